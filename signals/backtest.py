@@ -12,6 +12,7 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from pydantic.alias_generators import to_camel
 
 from contracts.durations import MINUTE
 from contracts.flags import Contract
@@ -182,8 +183,8 @@ def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
         measurements += [(point["value"], series.variation) for point in points if point["value"] is not None]
     value, variation = worst(measurements, key=lambda point: point[0], default=(None, None))
 
-    quiet_bound = (
-        _find_quiet_bound(detector, scale.bounds, history, has_fired=has_fired) if units >= scale.units else None
+    quiet_bound, quiet_settings = (
+        _suggest(detector, history, has_fired=has_fired) if units >= scale.units else (None, {})
     )
     fired = sorted(signals.values(), key=lambda signal: signal.time)
     return {
@@ -197,6 +198,7 @@ def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
         "most_units": units,
         "reached": {"value": value, "variation": variation},
         "quiet": quiet_bound,
+        "quiet_settings": [{"name": name, "value": value} for name, value in quiet_settings.items()],
         "fired": [signal.model_dump(mode="json", by_alias=True) for signal in fired],
         "curves": curves,
     }
@@ -214,10 +216,28 @@ def _downsample(until: Integers, values: Floats, worst: Callable[..., Any]) -> l
     return points
 
 
-def _find_quiet_bound(
-    detector: Detector[Any], bounds: Sequence[float], history: BacktestEvents, *, has_fired: bool
-) -> float | None:
-    """Return the strictest of these thresholds at which the rule would not have fired. Durations are in µs."""
+def _suggest(
+    detector: Detector[Any], history: BacktestEvents, *, has_fired: bool
+) -> tuple[float | None, dict[str, float | None]]:
+    """Return the strictest quiet value of a rule's main threshold, and of each setting if the rule has several.
+
+    A rule that has fired gets only the settings that must change, such as `latencyFactor` for a slow candidate.
+    """
+    parts = detector.split_by_threshold()
+    if len(parts) == 1:
+        return _find_quiet_bound(detector, history, has_fired=has_fired), {}
+
+    settings = {}
+    for part in parts:
+        if any(series.fires.any() if has_fired else series.units.any() for series in history.series_of(part)):
+            settings[to_camel(part.bound_field)] = _find_quiet_bound(part, history, has_fired=has_fired)
+    needs_several = has_fired and len(settings) > 1
+    return None if needs_several else settings.get(to_camel(detector.bound_field)), settings
+
+
+def _find_quiet_bound(detector: Detector[Any], history: BacktestEvents, *, has_fired: bool) -> float | None:
+    """Return the strictest threshold at which the rule would not have fired. Durations are in µs."""
+    bounds = detector.scale().bounds
     observations, time_range = history.input_of(detector)
 
     def is_quiet(bound: float) -> bool:

@@ -54,6 +54,16 @@ def _usual(requests: Requests, ending: Ending, share: float) -> Requests:
     return replace(requests, ending=np.where(requests.luck > 1 - share, ending, requests.ending))
 
 
+def _quick(requests: Requests, share: float) -> Requests:
+    """Let a share of the requests of both variations have short answers, at all times."""
+    scale = np.where(requests.luck > 1 - share, 0.05, 1)
+    return replace(requests, seconds=scale * requests.seconds, cost=scale * requests.cost)
+
+
+def _cold_cache(requests: Requests) -> Requests:
+    return requests.changed(~requests.is_candidate & (requests.luck < 0.8), seconds=0.003, cost=0)
+
+
 def _shared_hang(requests: Requests) -> Requests:
     return requests.changed(
         requests.during(0, 120), ending=Ending.FAILED, seconds=np.where(requests.is_candidate, 5, 90)
@@ -83,6 +93,12 @@ HARMS: Final = {
     "all fail, and a tenth of all users cancel": Scenario(
         lambda requests: _errors(_usual(requests, Ending.CANCELLED, 0.1), (0, np.inf)), needs_control=True
     ),
+    "all fail, and 90% of all users cancel": Scenario(
+        lambda requests: _errors(_usual(requests, Ending.CANCELLED, 0.9), (0, np.inf)), needs_control=True
+    ),
+    "ten times slower, but 55% are quick": Scenario(
+        lambda requests: _scaled(_quick(requests, 0.55), 0.45, seconds=10), needs_control=True
+    ),
 }
 
 HARMLESS: Final = {
@@ -109,4 +125,6 @@ HARMLESS: Final = {
         lambda requests: _usual(requests, Ending.CANCELLED, 0.1), needs_control=True
     ),
     "40% slower, 20% more cost": Scenario(lambda requests: _scaled(requests, seconds=1.4, cost=1.2)),
+    "twice as slow and expensive": Scenario(lambda requests: _scaled(requests, seconds=2, cost=2)),
+    "only control has a warm cache": Scenario(_cold_cache, needs_control=True),
 }

@@ -41,6 +41,7 @@ class Requests:
     is_candidate: Booleans
     seconds: Floats
     cost: Floats
+    """0 for a cache hit."""
     ending: Integers
     luck: Floats
     """A random number from 0 to 1, by which a scenario picks its share of the requests."""
@@ -94,7 +95,9 @@ class Requests:
 
         marks = {ending.name.lower(): self.ending == ending for ending in _MARKS}
         cost = np.where(self.ending == Ending.FAILED, 0, self.cost)
-        measured = _maps({"latencyMs": self.seconds * 1_000, "estimatedCost": cost, **marks})
+        measured = _maps(
+            {"latencyMs": self.seconds * 1_000, "estimatedCost": cost, "modelCalls": self.cost > 0, **marks}
+        )
         calls = self.as_table("outcome", "ai_model_call", self.end, values=measured)
 
         reporting = self.at(self.luck * 1_000 % 1 < _REPORTED_SHARE)

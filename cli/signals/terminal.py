@@ -143,7 +143,7 @@ def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
             Text.assemble(rule["name"], (f"\n{rule['title']}", "dim")),
             Text(words.describe_firings(rule), "bold red" if rule["fired"] else "dim"),
             words.describe_worst_value(rule),
-            words.strictest_quiet_threshold(rule),
+            words.strictest_quiet_threshold(rule, "\n"),
         )
     yield Padding(table, (1, 0))
     for rule in rules:

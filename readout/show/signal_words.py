@@ -68,8 +68,8 @@ def verdict(rule: Json) -> str:
     """Say when a rule would have fired or why it could not, and the strictest threshold that stays quiet."""
     if not could_fire(rule):
         return _explain_too_few_units(rule)
-    # `quiet` is the strictest threshold at which the rule would not have fired.
-    strictest = f"Strictest quiet threshold: {strictest_quiet_threshold(rule)}." if rule["quiet"] else ""
+    threshold = strictest_quiet_threshold(rule)
+    strictest = f"Strictest quiet threshold: {threshold}." if threshold else ""
     if not rule["fired"]:
         return strictest
 
@@ -130,8 +130,15 @@ def incidents(counts: Json) -> str:
     return f"{reports:,} incident{'s' * (reports != 1)} in {units:,} unit{'s' * (units != 1)}"
 
 
-def strictest_quiet_threshold(rule: Json) -> str:
-    """Return the strictest threshold that would not have fired, as it is written in a flag file."""
+def strictest_quiet_threshold(rule: Json, separator: str = ", ") -> str:
+    """Return the strictest threshold that would not have fired, as it is written in a flag file.
+
+    A rule with several thresholds names each setting. The text is empty if no threshold would have been quiet.
+    """
+    settings = rule["quiet_settings"]
+    if settings and all(setting["value"] for setting in settings):
+        return separator.join(f"{setting['name']}: {setting['value']:g}" for setting in settings)
+
     threshold = rule["quiet"]
     if threshold is None:
         return ""

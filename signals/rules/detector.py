@@ -187,6 +187,10 @@ class Detector(ABC, Generic[Rule]):
         """The rule's threshold for a rate or a metric."""
         return getattr(self.rule, self.bound_field, None)
 
+    def split_by_threshold(self) -> list[Self]:
+        """Return a detector for each threshold of the rule. The rule fires if any of them does."""
+        return [self]
+
     def with_rule(self, **fields: float) -> Self:
         """Return a detector of the rule with other values in these fields."""
         rule: Any = self.rule.model_copy(update=fields)

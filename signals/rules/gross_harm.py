@@ -1,9 +1,9 @@
 """Detects far more unusable, slow or expensive answers than control gives: `{unusable: true}`. Pure."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Final, Self
 
 import numpy as np
 import pyarrow as pa
@@ -12,9 +12,10 @@ from contracts.durations import HOUR, MINUTE
 from contracts.flag_files import GrossHarmRule
 from contracts.formatting import amount, duration, in_unit
 from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange, first_confirmed
+from signals.rules.harms import HARMS, LIMIT_KEYS, MEDIAN, UNUSABLE, Harm, HarmKind, HarmSizes
 from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
-from signals.statistics.gross_harm import BASELINE, LONG_SPANS, Comparison, HarmKind, HarmTest, normal_values
+from signals.statistics.gross_harm import BASELINE, LONG_SPANS, Comparison, HarmTest
 from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
 from signals.statistics.target import target_of
@@ -24,8 +25,11 @@ from unit_metrics.unit_values import attempts
 from unit_metrics.unit_values.observations import EventArrays, Floats
 from unit_metrics.unit_values.served import Answers, Ending, answers_sql, observe_answers
 
-_LIMITS: Final[Mapping[HarmKind, str]] = {"slow": "latency_limit", "expensive": "cost_limit"}
-"""The key of a signal's numbers that has the limit of a kind of harm. A signal about unusable answers has neither."""
+_FIELDS: Final[Mapping[HarmKind, str]] = {"unusable": "worse_by", "slow": "latency_factor", "expensive": "cost_factor"}
+"""The field of the rule that belongs to each kind of harm."""
+
+_BACKTEST_MARGINS: Final = (0.01, 0.02, 0.05, 0.1, 0.2)
+_BACKTEST_FACTORS: Final = (1.5, 2, 2.5, 3, 4, 5, 6, 8, 10, 12, 15, 20, 30, 50, 100)
 
 _ENDINGS: Final = {
     Ending.FAILED: "failed",
@@ -39,16 +43,25 @@ _ENDINGS: Final = {
 _MIN_CHART_REQUESTS: Final = 20
 
 
+@dataclass(frozen=True)
 class GrossHarmDetector(OutageDetector[GrossHarmRule]):
     """Compares the answers of each variation with control's."""
+
+    harm_kinds: tuple[HarmKind, ...] = tuple(_FIELDS)
 
     kind = "gross_harm"
     reads = "exposure"
     observes = ("exposure", "outcome")
-    bound_field = "worse_by"
     samples_by_variation = True
     columns = attempts.FAILURE_COLUMNS
     lookback = int(LONG_SPANS[-1]) + BASELINE
+
+    @property
+    def bound_field(self) -> str:
+        return _FIELDS[self.harm_kinds[0]]
+
+    def split_by_threshold(self) -> list[Self]:
+        return [replace(self, harm_kinds=(kind,)) for kind in self.harm_kinds]
 
     def observe(self, events: pa.Table) -> EventArrays:
         return observe_answers(self.contract, events, self.rule.event)
@@ -67,7 +80,8 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         numbers = signal.evidence.numbers
         total = f"{numbers['requests']:,.0f}"
         harmed = f"{numbers['harmed']:,.0f} of {total} answers"
-        match _kind_of(signal):
+        harm = Harm.of(signal)
+        match harm.kind:
             case "slow":
                 finding = f"{harmed} took over {amount(numbers['latency_limit'] / 1_000)} s"
             case "expensive":
@@ -78,11 +92,18 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         span = duration(numbers["incident_minutes"] * MINUTE)
         sample = "a sample of " if "one_in" in numbers else ""
         control = f"{numbers['control_harmed']:,.0f} of {numbers['control_requests']:,.0f}"
-        return f"{finding} ({sample}{signal.variation}, in {span}), against {control} in {self.contract.control}"
+        summary = f"{finding} ({sample}{signal.variation}, in {span}), against {control} in {self.contract.control}"
+        if harm.kind == "unusable":
+            return f"{summary}; cancelled requests are left out" if harm.without_cancelled else summary
+
+        factor = getattr(self.rule, _FIELDS[harm.kind])
+        quantile = "median" if harm.quantile == MEDIAN else f"p{100 * harm.quantile:.0f}"
+        return f"{summary}; that limit is {factor:g} times the {quantile} of {self.contract.control}"
 
     def scale(self) -> ChartScale:
         title = "How many more answers than in control were unusable, slow or expensive"
-        return ChartScale(title, "points", self.rule.worse_by, int(RECENT_SPANS[-1]), 1, (0.01, 0.02, 0.05, 0.1, 0.2))
+        bounds = _BACKTEST_MARGINS if "unusable" in self.harm_kinds else _BACKTEST_FACTORS
+        return ChartScale(title, "points", self.rule.worse_by, int(RECENT_SPANS[-1]), 1, bounds)
 
     def query(self, signal: Signal) -> str:
         return by_variation_sql(self.harm_sql(signal)[0], "count(*) AS requests, sum(value)::INTEGER AS harmed")
@@ -92,13 +113,15 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         outcomes = signal_events_sql(signal, "kind = 'outcome'", after=HOUR)
         answers = answers_sql(outcomes, self.rule.event, signal_window_sql(signal))
 
-        kind = _kind_of(signal)
+        harm = Harm.of(signal)
         units = "SELECT variation, unit_id, is_unusable::DOUBLE AS value FROM answers"
-        if kind != "unusable":
-            column = "latency" if kind == "slow" else "cost"
-            is_harmed = f"{column} > {signal.evidence.numbers[_LIMITS[kind]]}"
+        if harm.without_cancelled:
+            units += " WHERE NOT is_cancelled"
+        elif harm.kind != "unusable":
+            column = "latency" if harm.kind == "slow" else "cost"
+            is_harmed = f"{column} > {signal.evidence.numbers[LIMIT_KEYS[harm.kind]]}"
             units = f"SELECT variation, unit_id, ({is_harmed})::DOUBLE AS value FROM answers"  # noqa: S608 - a number
-            units += f" WHERE NOT is_unusable AND {column} IS NOT NULL"
+            units += f" WHERE NOT is_unusable AND {column} > 0"
         return (
             f"{attempts.attempts_sql(self.contract, exposures)}, {answers}, units AS (\n  {units}\n)",
             "nullif(value, 0)",
@@ -108,17 +131,10 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         windows = time_range.window_ends()
         longest = LONG_SPANS[-1] if any(windows % SLOW_STEP == 0) else RECENT_SPANS[-1]
         answers = Answers.of(observations, int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK)))
-        harms = _find_harms(answers, self.rule, self.variation_number(self.contract.control))
+        control = self.variation_number(self.contract.control)
+        harms = {harm: harm.measure(answers, self.rule, control) for harm in HARMS if harm.kind in self.harm_kinds}
         candidates = [name for name in sorted(self.contract.variations) if name != self.contract.control]
         return [_Watch(self, answers, harms, name, time_range) for name in candidates]
-
-
-class _Harm(NamedTuple):
-    """One kind of harm, for each request."""
-
-    is_known: Booleans
-    is_harmed: Booleans
-    limit: Floats | None = None
 
 
 @dataclass(frozen=True)
@@ -127,9 +143,11 @@ class _Watch:
 
     detector: GrossHarmDetector
     answers: Answers
-    harms: Mapping[HarmKind, _Harm]
+    harms: Mapping[Harm, HarmSizes]
     name: str
     time_range: TimeRange
+    _row_logs: dict[bytes, RequestLog] = field(default_factory=dict)
+    """For each set of requests, a log with row numbers as `harm`. Several tests share a set, which is sorted once."""
 
     @property
     def scope(self) -> SignalScope:
@@ -145,7 +163,7 @@ class _Watch:
         for window in np.flatnonzero(fires).tolist():
             since[window] = self._confirmed_harm(window)[1].span.since // 1_000 * 1_000  # signals store milliseconds
 
-        requests = self._tests["unusable"].candidate.count(self._windows, LONG_SPANS[-1:]).total[0]
+        requests = self._requests.count(self._windows, LONG_SPANS[-1:]).total[0]
         return RuleSeries(
             detector=self.detector,
             variation=self.name,
@@ -159,28 +177,28 @@ class _Watch:
             last_pause=self._last_pause,
         )
 
-    def _find_harm(self, window: int) -> tuple[HarmKind, Comparison] | None:
-        """Return the first kind of gross harm that a rollback would stop."""
-        for kind, test in self._tests.items():
+    def _find_harm(self, window: int) -> tuple[Harm, Comparison] | None:
+        """Return the first gross harm that a rollback would stop."""
+        for harm, test in self._tests.items():
             comparison = test.compare(window)
-            if comparison and self._is_target_healthier(kind, comparison.span):
-                return kind, comparison
+            if comparison and self._is_target_healthier(harm, comparison.span):
+                return harm, comparison
         return None
 
-    def _confirmed_harm(self, window: int) -> tuple[HarmKind, Comparison]:
+    def _confirmed_harm(self, window: int) -> tuple[Harm, Comparison]:
         harm = self._find_harm(window)
         assert harm is not None  # noqa: S101 - the rule fires in this window
         return harm
 
-    def _is_target_healthier(self, kind: HarmKind, span: TimeSpan) -> bool:
+    def _is_target_healthier(self, harm: Harm, span: TimeSpan) -> bool:
         """Return False if the rollback target's users fare no better: slow answers are better than none."""
         answers = self.answers
-        is_bad = self.harms[kind].is_harmed | ~answers.is_usable
+        is_bad = self.harms[harm].is_harmed | ~answers.is_usable
         own, target = (is_bad[self._began_in(name, span)] for name in (self.name, target_of(self.detector.contract)))
         return not len(target) or target_of(self.detector.contract) == self.name or target.mean() < own.mean()
 
     def _describe(self, window: int) -> SignalNumbers:
-        kind, (incident, span, candidate, control) = self._confirmed_harm(window)
+        harm, (incident, span, candidate, control) = self._confirmed_harm(window)
         numbers: SignalNumbers = {
             "incident_minutes": (span.until - span.since) / MINUTE,
             "incident_share": candidate.harm.mean(),
@@ -192,11 +210,13 @@ class _Watch:
             "control_requests": len(control.harm),
             "control_harmed": control.harm.sum(),
             TARGET_IS_HEALTHIER: 1,
+            **harm.as_numbers(),
         }
 
         rows = self._began_in(self.name, span) & (self.answers.end < self._windows[window])
-        if (limit := self.harms[kind].limit) is not None:
-            numbers[_LIMITS[kind]] = np.nanmin(limit[rows])
+        rows &= self.harms[harm].is_known
+        if (limit := self.harms[harm].limit) is not None:
+            numbers[LIMIT_KEYS[harm.kind]] = np.nanmin(limit[rows])
         else:
             counts = np.bincount(self.answers.ending[rows], minlength=len(Ending))
             numbers |= {ending.name.lower(): counts[ending] for ending in _ENDINGS if counts[ending]}
@@ -206,12 +226,14 @@ class _Watch:
         """Return for each sliding window whether the candidate has recovered, was rolled back, or has no traffic."""
         numbers = signal.evidence.numbers
         windows = self._windows
-        requests = self._tests[_kind_of(signal)].candidate
+        requests = self._tests[Harm.of(signal)].candidate
         wait = self._wait(requests, max(signal.time, int(windows[0])), numbers["allowed"])
 
-        is_over = requests.has_recovered(windows, signal.time + wait, numbers["allowed"], numbers["incident_share"])
+        # A quantile may be barely over its limit, and a recovery from so small an excess would take days to show.
+        share = max(numbers["incident_share"], min(2 * numbers["allowed"], 1))
+        is_over = requests.has_recovered(windows, signal.time + wait, numbers["allowed"], share)
         is_over |= is_rolled_back(self._traffic, self._variation, windows - wait) & (windows - wait > signal.time)
-        is_unused = self._tests["unusable"].candidate.count(windows, np.array([HOUR])).total[0] == 0
+        is_unused = self._requests.count(windows, np.array([HOUR])).total[0] == 0
         return np.asarray(is_over | (is_unused & (windows % SLOW_STEP == 0)))
 
     def _last_pause(self, window: int) -> int:
@@ -226,23 +248,41 @@ class _Watch:
         return incident.wait if incident else 0
 
     @cached_property
-    def _tests(self) -> dict[HarmKind, HarmTest]:
+    def _tests(self) -> dict[Harm, HarmTest]:
         restart = self.time_range.restarts.get(self.scope, 0)
         return {
-            kind: HarmTest(
-                self._log(self.name, harm).without_harm_before(restart),
-                self._log(self.detector.contract.control, harm),
-                self.detector.rule.worse_by,
+            harm: HarmTest(
+                self._log(self.name, sizes.size).without_harm_before(restart),
+                self._log(self.detector.contract.control, sizes.size),
+                sizes.tolerance,
                 self._windows,
+                self._awaited_share() if harm == UNUSABLE else np.ones(len(self._windows)),
             )
-            for kind, harm in self.harms.items()
+            for harm, sizes in self.harms.items()
         }
 
-    def _log(self, variation: str | None, harm: _Harm) -> RequestLog:
+    @property
+    def _requests(self) -> RequestLog:
+        """The candidate's requests that any test counts. The first test leaves out the fewest."""
+        return next(iter(self._tests.values())).candidate
+
+    def _awaited_share(self) -> Floats:
+        """Return by sliding window the share of control's recent requests that were not cancelled."""
+        is_cancelled = self.answers.ending == Ending.CANCELLED
+        control = self._log(self.detector.contract.control, is_cancelled.astype(float))
+        return np.asarray(1 - control.count(self._windows, np.array([BASELINE])).share[0])
+
+    def _log(self, variation: str | None, sizes: Floats) -> RequestLog:
         answers = self.answers
-        rows = np.flatnonzero(harm.is_known & (answers.variation == self.detector.variation_number(variation)))
-        is_harmed = harm.is_harmed[rows].astype(float)
-        return RequestLog.of(answers.start[rows], answers.end[rows], answers.unit[rows], is_harmed)
+        is_counted = np.isfinite(sizes) & (answers.variation == self.detector.variation_number(variation))
+        key = is_counted.tobytes()
+        if key not in self._row_logs:
+            rows = np.flatnonzero(is_counted)
+            self._row_logs[key] = RequestLog.of(
+                answers.start[rows], answers.end[rows], answers.unit[rows], rows.astype(float)
+            )
+        log = self._row_logs[key]
+        return replace(log, harm=sizes[log.harm.astype(int)])
 
     @cached_property
     def _traffic(self) -> EventArrays:
@@ -261,26 +301,6 @@ class _Watch:
         answers = self.answers
         is_variation = answers.variation == self.detector.variation_number(variation)
         return np.asarray(is_variation & (answers.start >= span.since) & (answers.start < span.until))
-
-
-def _find_harms(answers: Answers, rule: GrossHarmRule, control: int) -> dict[HarmKind, _Harm]:
-    """Return which requests were unusable, and which of the usable answers were slow or expensive."""
-    is_normal = answers.is_usable & (answers.variation == control)
-
-    def beyond(values: Floats, factor: float) -> _Harm:
-        limit = factor * normal_values(answers.start, answers.start[is_normal], values[is_normal])
-        is_known = answers.is_usable & np.isfinite(values + limit)
-        return _Harm(is_known, is_known & (values > limit), limit)
-
-    return {
-        "unusable": _Harm(np.ones(len(answers.start), bool), ~answers.is_usable),
-        "slow": beyond(answers.latency, rule.latency_factor),
-        "expensive": beyond(answers.cost, rule.cost_factor),
-    }
-
-
-def _kind_of(signal: Signal) -> HarmKind:
-    return next((kind for kind, limit in _LIMITS.items() if limit in signal.evidence.numbers), "unusable")
 
 
 def _describe_endings(numbers: Mapping[str, float], total: str) -> str:

@@ -1,13 +1,13 @@
 """Tests whether a candidate gives far more unusable, slow or expensive answers than control. Pure.
 
-Control says what is normal, so the test needs no threshold in milliseconds or dollars. With a margin of 5 points and 1%
-unusable answers in control, the candidate may have 6%. It fires once it is shown to have more, and has twice as much.
+Control says what is normal, so the test needs no threshold in milliseconds or dollars. The evidence is in shares of
+requests, which a single extreme value cannot decide. `Tolerance` says which shares.
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple, Self
 
 import numpy as np
 
@@ -17,8 +17,6 @@ from signals.statistics.spans import SpanShares
 from signals.statistics.windows import SLOW_STEP
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.unit_values.observations import Floats
-
-HarmKind = Literal["unusable", "slow", "expensive"]
 
 LONG_SPANS: Final = RECENT_SPANS[-1] * 2 ** np.arange(1, 5)
 """The spans for a candidate with little traffic: 21 minutes to three hours. They are tested every five minutes."""
@@ -30,11 +28,57 @@ _MIN_BASELINE_ANSWERS: Final = 20
 _MIN_Z: Final = math.sqrt(2 * math.log(10**5.5))
 """A likelihood ratio of 300,000. If control is healthy, five units without a usable answer are enough."""
 
-_GROSS: Final = 2
-"""The harmed share must be this many times the allowed share.
+_MIN_FACTOR_Z: Final = math.sqrt(2 * math.log(10**4))
+"""A likelihood ratio of 10,000, for how much worse a candidate is that is already shown to be worse."""
 
-With enough traffic, a model that is 40% slower is shown to have more slow answers too. That is not gross harm.
-"""
+
+@dataclass(frozen=True, slots=True)
+class Tolerance:
+    """How much worse than control a candidate may be.
+
+    Each request has a *size*: 1 or 0 for unusable or not, or its latency or cost divided by control's quantile.
+    Control's share above `normal_size` gives the *allowed* share. Harm is gross if:
+
+    - *Observed:* the candidate's share above `harmful_size` is more than allowed, and its mean size is at least
+      `harmful_size` times control's. Its share above `tested_size` reaches the *gross* share.
+    - *Shown to be worse:* its share above `tested_size` exceeds control's share above that size by `margin`.
+    - *Shown to be much worse:* that share is more than allowed. For unusable answers, this follows from the last point.
+    """
+
+    gross_ratio: float
+    margin: float
+    min_share: float = 0
+    normal_size: float = 0
+    harmful_size: float = 0
+
+    @classmethod
+    def of_unusable(cls, margin: float) -> Self:
+        """With a margin of 5 points and 1% unusable answers in control, 6% are allowed, and 12% are gross."""
+        return cls(gross_ratio=2, margin=margin)
+
+    @classmethod
+    def of_quantile(cls, quantile: float, factor: float, margin: float) -> Self:
+        """With a factor of 3, the candidate's quantile is observed at 3 times control's, and shown to be over 2 times.
+
+        For example, control's 90th percentile is 4 s. Over 10% of the answers must take over 12 s, and 15% over 8 s.
+        The mean must triple too, since a quantile jumps between two peaks, as when 45% are quick instead of 55%.
+        """
+        return cls(gross_ratio=1.5, margin=margin, min_share=1 - quantile, normal_size=1, harmful_size=factor)
+
+    @property
+    def tested_size(self) -> float:
+        return (self.normal_size + self.harmful_size) / 2
+
+    def allowed_share(self, control: Floats, awaited: Floats) -> Floats:
+        """Return the allowed share, given control's. The margin applies to the `awaited` share: the uncancelled."""
+        return np.maximum(control, self.min_share) if self.min_share else control + self.margin * awaited
+
+    def gross_share(self, allowed: Floats, awaited: Floats) -> Floats:
+        """Return the gross share. Harm to half of the awaited requests is always gross.
+
+        For example, users cancel 60% in control, so 62% are allowed. That cannot double, but 82% are gross.
+        """
+        return np.minimum(self.gross_ratio * allowed, allowed + awaited / 2)
 
 
 class Comparison(NamedTuple):
@@ -51,10 +95,18 @@ class Comparison(NamedTuple):
 class HarmTest:
     """Compares one kind of harm between a candidate and control, in sliding windows. Methods take a window's index."""
 
-    candidate: RequestLog
-    control: RequestLog
-    margin: float
+    candidate_sizes: RequestLog
+    control_sizes: RequestLog
+    """In both logs, `harm` is the request's size, as `Tolerance` defines it."""
+    tolerance: Tolerance
     windows: Integers
+    awaited: Floats
+    """By sliding window: the share of the compared requests that users normally do not cancel."""
+
+    @cached_property
+    def candidate(self) -> RequestLog:
+        """The candidate's requests, and which of them were harmed."""
+        return _above(self.candidate_sizes, self.tolerance.harmful_size)
 
     @cached_property
     def stands_out(self) -> Booleans:
@@ -67,41 +119,78 @@ class HarmTest:
             return None
         now = int(self.windows[window])
         known = TimeSpan(now - int(self._lengths[self._is_tested[:, window]][-1]), now)
-        requests = self.candidate.ended_in(known)
-        incident = Incident.find(requests, self._allowed_share[window])
+        requests = self.candidate_sizes.ended_in(known)
+        incident = Incident.find(_above(requests, self.tolerance.tested_size), self._allowed_share[window])
         if incident is None or not (incident.has_lasted and incident.goes_on):
             return None
 
         middle, *newer_parts = incident.spans_to_compare
         for since, compared in [(incident.span.since, middle), *((part.since, part) for part in newer_parts)]:
             span = TimeSpan(since, incident.span.until)
-            control = self.control.ended_in(known).began_in(compared)
-            comparison = Comparison(incident, span, requests.began_in(span), control)
-            if self._is_gross(comparison, control.began_in(compared.newer_half)):
-                return comparison
+            candidate = requests.began_in(span)
+            control = self.control_sizes.ended_in(known).began_in(compared)
+            if self._is_gross(window, candidate, control, control.began_in(compared.newer_half)):
+                harmful_size = self.tolerance.harmful_size
+                return Comparison(incident, span, _above(candidate, harmful_size), _above(control, harmful_size))
         return None
 
     def excess(self, min_requests: int) -> Floats:
         """Return how far the candidate's share has lately been above control's; NaN with too few requests."""
-        candidate, control = (log.count(self.windows, RECENT_SPANS[-1:]) for log in (self.candidate, self.control))
+        candidate, control = (log.count(self.windows, RECENT_SPANS[-1:]) for log in (self.candidate, self._control))
         has_enough = np.minimum(candidate.total, control.total) >= min_requests
-        return np.asarray(np.where(has_enough, candidate.share - control.share, np.nan)[0])
+        excess = candidate.share - np.maximum(control.share, self.tolerance.min_share)
+        return np.asarray(np.where(has_enough, excess, np.nan)[0])
 
-    def _is_gross(self, comparison: Comparison, newer_control: RequestLog) -> bool:
+    def _is_gross(self, window: int, candidate: RequestLog, control: RequestLog, newer_control: RequestLog) -> bool:
         """`newer_control` shows if control has begun to fail too, a few seconds after the candidate."""
-        logs = (comparison.candidate, comparison.control, newer_control)
+        tolerance = self.tolerance
+        logs = (
+            _above(candidate, tolerance.tested_size),
+            _above(control, tolerance.normal_size),
+            _above(newer_control, tolerance.normal_size),
+            _above(candidate, tolerance.harmful_size),
+            _above(control, tolerance.tested_size),
+        )
         shares = SpanShares.of_sums(np.stack([log.sum_terms() for log in logs], axis=1))
-        candidate, *control = shares.hits / np.maximum(shares.trials, 1e-9)
-        allowed = max(control) + self.margin
-        return bool(candidate >= _GROSS * allowed) and shares.z_score(0, 1, self.margin) >= _MIN_Z
+        tested, control_share, newer_share, harmed, _ = shares.hits / np.maximum(shares.trials, 1e-9)
+
+        awaited = self.awaited[window]
+        allowed = tolerance.allowed_share(max(control_share, newer_share), awaited)
+        if harmed <= allowed or tested < tolerance.gross_share(allowed, awaited):
+            return False
+        if not len(control.harm) or _mean(candidate) < tolerance.harmful_size * _mean(control):
+            return False
+
+        is_worse = shares.z_score(0, -1, tolerance.margin * awaited) >= _MIN_Z
+        allowed_excess = float(tolerance.allowed_share(control_share, awaited) - control_share)
+        return is_worse and shares.z_score(0, 1, allowed_excess) >= _MIN_FACTOR_Z
 
     @cached_property
     def _allowed_share(self) -> Floats:
         """By sliding window: the lowest allowed share of the spans in which the candidate stands out; else infinite."""
-        candidate, control = (log.count(self.windows, self._lengths) for log in (self.candidate, self.control))
-        allowed = control.share + self.margin
-        stands_out = (control.total > 0) & (candidate.share >= _GROSS * allowed) & candidate.stand_out(allowed)
-        return np.asarray(np.where(stands_out & self._is_tested, allowed, np.inf).min(axis=0))
+        tolerance = self.tolerance
+        tested_log = _above(self.candidate_sizes, tolerance.tested_size)
+
+        # Most windows would not stand out even against a perfect control, so they are skipped.
+        least_allowed = tolerance.allowed_share(np.zeros(1), self.awaited)
+        may_stand_out = tested_log.count(self.windows, self._lengths).stand_out(least_allowed) & self._is_tested
+        rows = np.flatnonzero(may_stand_out.any(axis=0))
+        lowest = np.full(len(self.windows), np.inf)
+        if not len(rows):
+            return lowest
+
+        logs = (tested_log, self.candidate, self._control, self.candidate_sizes, self.control_sizes)
+        tested, harmed, control, sizes, control_sizes = (log.count(self.windows[rows], self._lengths) for log in logs)
+        allowed = tolerance.allowed_share(control.share, self.awaited[rows])
+        is_gross = (harmed.share > allowed) & (tested.share >= tolerance.gross_share(allowed, self.awaited[rows]))
+        is_gross &= sizes.share >= tolerance.harmful_size * control_sizes.share  # the mean sizes
+        stands_out = may_stand_out[:, rows] & (control.total > 0) & is_gross & tested.stand_out(allowed)
+        lowest[rows] = np.where(stands_out, allowed, np.inf).min(axis=0)
+        return lowest
+
+    @cached_property
+    def _control(self) -> RequestLog:
+        return _above(self.control_sizes, self.tolerance.normal_size)
 
     @property
     def _lengths(self) -> Integers:
@@ -112,23 +201,29 @@ class HarmTest:
         return np.asarray((self._lengths <= RECENT_SPANS[-1])[:, np.newaxis] | (self.windows % SLOW_STEP == 0))
 
 
-def normal_values(times: Integers, control_times: Integers, control_values: Floats) -> Floats:
-    """Return the median of control's values around each time; NaN before it has any. It changes every five minutes.
-
-    Values of 0 are left out, so that cached answers do not make every other answer expensive.
-    """
-    rows = np.flatnonzero(control_values > 0)
-    rows = rows[np.argsort(control_times[rows])]
+def normal_values(times: Integers, control_times: Integers, control_values: Floats, quantile: float) -> Floats:
+    """Return a quantile of control's values around each time; NaN before it has any. It changes every five minutes."""
+    rows = np.argsort(control_times)
     values = control_values[rows]
 
     steps, step_of_time = np.unique(times // SLOW_STEP, return_inverse=True)
     ends = (steps + 1) * SLOW_STEP
     firsts, stops = np.searchsorted(control_times[rows], [ends - BASELINE, ends])
     firsts = np.clip(stops - _MIN_BASELINE_ANSWERS, 0, firsts)
-    medians = [_median(values[first:stop]) if stop else np.nan for first, stop in zip(firsts, stops, strict=True)]
-    return np.array(medians, float)[step_of_time]
+    by_step = [_quantile(values[first:stop], quantile) for first, stop in zip(firsts, stops, strict=True)]
+    return np.array(by_step, float)[step_of_time]
 
 
-def _median(values: Floats) -> float:
-    """Return the upper median. This takes a tenth of the time of `np.median`, for thousands of short arrays."""
-    return float(np.partition(values, len(values) // 2)[len(values) // 2])
+def _quantile(values: Floats, quantile: float) -> float:
+    """Return the upper quantile, or NaN. For thousands of short arrays, this is far quicker than `np.quantile`."""
+    rank = int(len(values) * quantile)
+    return float(np.partition(values, rank)[rank]) if len(values) else math.nan
+
+
+def _mean(sizes: RequestLog) -> float:
+    return float(np.average(sizes.harm, weights=sizes.weight))
+
+
+def _above(sizes: RequestLog, size: float) -> RequestLog:
+    """Count the requests above a size as harmed."""
+    return replace(sizes, harm=(sizes.harm > size).astype(float))

@@ -9,6 +9,8 @@ from benchmarks.canaries.traffic import ZERO, Requests
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import ContractError
 from contracts.flags import load_contract
+from readout.show import signal_words
+from signals.backtest import BacktestEvents, backtest
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
@@ -214,11 +216,100 @@ def test_a_call_belongs_to_the_request_that_began_with_it():
 def test_normal_is_the_median_of_15_minutes_or_of_20_answers(apart, changed, median):
     times = np.arange(0, 60 * MINUTE, apart * SECOND)
     values = np.where(times >= (60 - changed) * MINUTE, 9.0, 1.0)
-    assert normal_values(np.array([59 * MINUTE]), times, values).tolist() == [median]
+    assert normal_values(np.array([59 * MINUTE]), times, values, 0.5).tolist() == [median]
 
 
-def test_cached_answers_do_not_make_the_others_expensive():
-    assert normal_values(np.array([0]), np.arange(5), np.array([0, 0, 0, 2.0, 2.0])).tolist() == [2]
+def long_tailed():
+    requests = steady(until=1_800)
+    return replace(requests, seconds=np.random.default_rng(0).lognormal(0, 1, len(requests.start)))
+
+
+@pytest.mark.parametrize(("factor", "fires"), [(2.3, False), (3.5, True)])
+def test_a_factor_of_3_means_three_times_as_slow_with_a_long_tail(factor, fires):
+    requests = long_tailed()
+    assert bool(signals_of(harmed(requests, seconds=factor * requests.seconds))) == fires
+
+
+def test_the_signal_ends_when_the_candidate_is_within_the_factor_again():
+    requests = long_tailed()
+    [signal] = signals_of(harmed(requests, seconds=np.where(requests.during(0, 200), 10, 2) * requests.seconds))
+    assert 200 < seconds(signal.ended) < 900
+
+
+@pytest.mark.parametrize(("long_share", "quick_cost"), [(0.45, 0.001), (0.2, 0.001), (0.1, 0.001), (0.05, 0)])
+def test_quick_answers_and_cache_hits_do_not_hide_harm(long_share, quick_cost):
+    requests = steady(apart=0.25, until=600)
+    requests = requests.changed(requests.luck >= long_share, seconds=0.01, cost=quick_cost)
+    [signal] = signals_of(harmed(requests, long_share, seconds=10))
+    assert " answers took over 3 s " in signal.summary
+    assert "; that limit is 3 times the p9" in signal.summary
+
+
+@pytest.mark.parametrize(
+    ("in_control", "in_candidate", "quick_cost"), [(0.55, 0.45, 0.001), (0.55, 0, 0.001), (0.95, 0, 0)]
+)
+def test_quick_answers_and_cache_hits_do_not_fake_harm(in_control, in_candidate, quick_cost):
+    requests = steady()
+    is_quick = requests.luck < np.where(requests.is_candidate, in_candidate, in_control)
+    assert not signals_of(requests.changed(is_quick, seconds=0.01, cost=quick_cost))
+
+
+def test_the_median_shows_harm_that_stays_within_three_times_the_p90():
+    requests = steady()
+    [signal] = signals_of(harmed(requests.changed(requests.luck < 0.15, seconds=3), seconds=6))
+    assert signal.summary.endswith("3 times the median of control")
+
+
+def test_an_absurd_cost_in_control_does_not_hide_harm():
+    requests = steady()
+    requests = requests.changed(~requests.is_candidate & (requests.start % 30 == 0), cost=1e300)
+    assert signals_of(harmed(requests, cost=0.1))
+
+
+@pytest.mark.parametrize("cancelled", [0.45, 0.6, 0.95])
+@pytest.mark.parametrize("death", ["fails at once", "fails unless cancelled", "hangs"])
+def test_a_dead_canary_is_stopped_however_many_requests_users_cancel(cancelled, death):
+    requests = steady(until=900)
+    requests = requests.changed(requests.luck >= round(1 - cancelled, 2), ending=Ending.CANCELLED)
+    assert not signals_of(requests)
+
+    share = 1 if death == "fails at once" else round(1 - cancelled, 2)
+    [signal] = signals_of(harmed(requests, share, ending=Ending.CANCELLED if death == "hangs" else Ending.FAILED))
+    assert signal.rollback_helps
+    assert signal.ended is None
+    assert seconds(signal.time) <= {"fails at once": 60, "fails unless cancelled": 200, "hangs": 700}[death]
+
+
+@pytest.mark.parametrize(("share", "fires"), [(0.75, False), (0.85, True)])
+def test_more_cancellations_are_gross_if_they_halve_the_answers(share, fires):
+    requests = steady(apart=0.25)
+    requests = requests.changed(requests.luck < 0.6, ending=Ending.CANCELLED)
+    assert bool(signals_of(harmed(requests, share, ending=Ending.CANCELLED))) == fires
+
+
+@pytest.mark.parametrize("values", [{"ending": Ending.FAILED}, {"ending": Ending.CANCELLED}, {"seconds": 10}])
+def test_shared_trouble_that_leaves_control_a_little_earlier_rolls_nothing_back(values):
+    requests = harmed(steady(apart=0.25), until=140, **values)
+    assert not signals_of(requests.changed(~requests.is_candidate & requests.during(0, 130), **values))
+
+
+@pytest.mark.parametrize(
+    ("values", "suggestion", "quiet"),
+    [
+        ({"seconds": 4.5}, "latencyFactor: 5", None),
+        ({"seconds": 4.5, "cost": 0.07}, "latencyFactor: 5, costFactor: 8", None),
+        ({"share": 0.25, "ending": Ending.REFUSED}, "worseBy: 0.2", 0.2),
+        ({"seconds": 2.2}, "worseBy: 0.01, latencyFactor: 2.5, costFactor: 1.5", 0.01),
+        ({"ending": Ending.FAILED}, "", None),
+    ],
+)
+def test_the_backtest_suggests_the_setting_that_belongs_to_the_harm(values, suggestion, quiet):
+    requests = harmed(steady(), **values)
+    observations = concatenate([*map(detector().observe, requests.events())])
+    history = BacktestEvents(ZERO, ZERO + 5 * MINUTE, len(observations), {"gross_harm": observations}, {})
+    [rule] = backtest([detector()], history)["rules"]
+    assert (signal_words.strictest_quiet_threshold(rule), rule["quiet"]) == (suggestion, quiet)
+    assert bool(signals_of(requests, detector(suggestion))) == (not suggestion)
 
 
 def test_the_rule_needs_a_control_variation():

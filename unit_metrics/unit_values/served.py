@@ -23,6 +23,7 @@ from unit_metrics.unit_values.readings import unit_time_keys
 
 LATENCY_FIELD: Final = "latencyMs"
 COST_FIELD: Final = "estimatedCost"
+_MODEL_CALLS_FIELD: Final = "modelCalls"
 
 _ANSWERS: Final = """\
 {requests}, calls AS (  -- each call with the request that it belongs to
@@ -33,7 +34,10 @@ _ANSWERS: Final = """\
     ORDER BY abs(epoch_ms(calls.event_time) - coalesce({latency}, 0) - epoch_ms(requests.event_time))
   )
 ), answers AS (
-  SELECT variation, unit_id, max({latency}) AS latency, max({cost}) AS cost,
+  SELECT variation, unit_id,
+    max({latency}) FILTER ({model_calls} IS DISTINCT FROM 0) AS latency,
+    max({cost}) FILTER ({model_calls} IS DISTINCT FROM 0) AS cost,
+    bool_or(cancelled) IS TRUE AS is_cancelled,
     bool_or(failed OR cancelled OR {is_unusable}) IS TRUE AS is_unusable
   FROM requests LEFT JOIN calls USING (copy)
   WHERE {span}
@@ -66,7 +70,7 @@ class Answers:
     end: Integers
     ending: Integers
     latency: Floats
-    """In milliseconds; NaN if unknown."""
+    """In milliseconds; NaN if unknown. An answer without a model call, such as a cache hit, has no latency or cost."""
     cost: Floats
 
     @classmethod
@@ -116,6 +120,7 @@ def answers_sql(outcomes: str, call_event: str, span: str) -> str:
         calls=f"{outcomes} AND event = {literal(call_event)}",
         latency=field(LATENCY_FIELD),
         cost=field(COST_FIELD),
+        model_calls=field(_MODEL_CALLS_FIELD),
         is_unusable="\n      OR ".join(f"{field(ending.name.lower())} > 0" for ending in _CALL_ENDINGS),
         span=span,
     )
@@ -138,9 +143,11 @@ def _observe_calls(contract: Contract, outcomes: pa.Table) -> EventArrays:
         return column
 
     calls = observe_rows(contract, outcomes)
-    calls.value = field(LATENCY_FIELD)
-    calls.rank = field(COST_FIELD).view(np.int64)
-    calls.version = np.clip(np.nan_to_num(calls.value) * 1_000, 0, HOUR).astype(np.int64)
+    latency = field(LATENCY_FIELD)
+    is_cached = field(_MODEL_CALLS_FIELD) == 0
+    calls.value = np.where(is_cached, np.nan, latency)
+    calls.rank = np.where(is_cached, np.nan, field(COST_FIELD)).view(np.int64)
+    calls.version = np.clip(np.nan_to_num(latency) * 1_000, 0, HOUR).astype(np.int64)
     calls.time = calls.time - calls.version
     calls.label[:] = ~Ending.USABLE
     for ending in _CALL_ENDINGS:
