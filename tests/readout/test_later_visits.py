@@ -73,7 +73,9 @@ def test_a_candidate_does_not_win_by_driving_unhappy_users_away(tmp_path, desert
     result = play.read(close=False)
     assert (row(result).verdict, row(result).cause) == ("open", "attrition")
     if deserted == "candidate":
-        assert "units leave sooner" in said(result)
+        assert "come back on 50% fewer days" in said(result)
+        play.edit(fewerVisits="intended")
+        assert "units leave sooner" in said(play.read(close=False))
 
 
 @pytest.mark.slow
@@ -114,3 +116,14 @@ def test_a_ratio_cannot_have_a_part_with_a_minimum_window(tmp_path):
     ratio = {"kind": "ratio", "numerator": "cost", "denominator": "first_cost", "goal": "decrease"}
     with pytest.raises(EvidenceError, match="has a minimumWindow"):
         Play(tmp_path, metrics=METRICS | {"first_cost": COST, "ratio": ratio})
+
+
+@pytest.mark.slow
+def test_a_fact_window_closes_facts_early_and_leaves_the_readout_alone(tmp_path):
+    plays = [Play(tmp_path / "whole", metrics=METRICS), Play(tmp_path / "daily", metrics=METRICS, factWindow="1d")]
+    for play in plays:
+        visit_daily(play, range(5))
+    whole, daily = (play.read(close=False) for play in plays)
+    assert (daily.metrics, daily.next_step) == (whole.metrics, whole.next_step)
+    assert plays[1].read().metrics == plays[0].read().metrics
+    assert [play.ask("SELECT count(*) FROM facts") for play in plays] == [[(0,)], [(4 * USERS,)]]

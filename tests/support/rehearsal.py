@@ -21,6 +21,7 @@ from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release
 from readout.observe.lake import observe
+from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
 from signals.store import SignalStore
@@ -133,7 +134,9 @@ class Rehearsal:
         if topic in TOPICS:
             self.lab.publish(topic, value)
 
-    def serve(self, hours, users, solves=lambda variation, _: 0.8 if variation == "candidate" else 0.6):
+    def serve(
+        self, hours, users, solves=lambda variation, _: 0.8 if variation == "candidate" else 0.6, comes=lambda _: True
+    ):
         """Answer new users. One in ten is an employee, and one in five has the plan `enterprise`."""
         assign = self.flag.sdk()
         for _ in range(users):
@@ -143,6 +146,8 @@ class Rehearsal:
             attributes = {"role": "employee" if self.users % 10 == 3 else "customer"}
             attributes["plan"] = "free" if self.users % 5 else "enterprise"
             variation = assign(user, attributes) or "control"
+            if not comes(variation):
+                continue
             event = {"flagKey": self.flag.key, "unitId": user, "variation": variation}
             event["timestamp"] = format_time(self.now)
             route = {"modelRoute": self.models[variation], "assignmentUnit": "user"}
@@ -248,7 +253,7 @@ class ScriptedRehearsal(Rehearsal):
         result = msgspec.structs.replace(outline, next_step=self.next_step, why_no_comparison="Scripted.")
         traffic, pending = (SplitTraffic(status, since=now) for status in (self.traffic, self.pending_traffic))
         plan = ObservedPlan(flag.file.text, flag.records, True, True, None, traffic, pending)  # noqa: FBT003
-        return with_release(result, plan)
+        return with_release(result, msgspec.structs.replace(plan, check=read_check(self.storage, self.flag.key)))
 
     def says(self, next_step):
         """Change the readout, which takes an hour without new records."""

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from contracts.errors import SettingsError
-from contracts.flags import ContractBook
+from contracts.flags import ContractBook, load_contract
 from contracts.times import to_datetime
 from evidence_client import MemoryPublisher
 from operations.dev.event_log import EventLog
@@ -39,7 +39,7 @@ def describe(contract, kind, *values):
 
 
 def test_the_generated_flag_file_is_short_live_and_passes_all_checks(contract):
-    assert len([line for line in contract.text.splitlines() if line.partition("#")[0].strip()]) <= 30
+    assert len([line for line in contract.text.splitlines() if line.partition("#")[0].strip()]) <= 31
     assert timedelta() <= NOW - to_datetime(contract.live_since) < timedelta(minutes=1)
     checked = run({}, "contracts", "check", contract.file)
     assert "0 errors, 0 warnings" in checked.stdout
@@ -69,7 +69,7 @@ def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": [], "openai": openai})  # noqa: S102
     assert describe(contract, "outcome", *(json.dumps(event).encode() for event in published.outcomes)) == [
         "route: outcome ai_model_call, read by latency, cost and total_cost.",
-        "route: outcome task_done, read by solved.",
+        "route: outcome task_done, read by solved and solved_at_first.",
     ]
 
 
@@ -77,7 +77,7 @@ def test_a_wrong_event_field_or_model_is_named_once(contract):
     misnamed = outcome("u", 0)
     assert describe(contract, "outcome", misnamed, misnamed, misnamed.replace(b"done", b"task_done")) == [
         "route: outcome done, read by no metric. Metrics read task_done and ai_model_call.",
-        "route: outcome task_done, read by no metric. It lacks the field solved of the metric solved.",
+        "route: outcome task_done, read by no metric. It lacks the field solved.",
     ]
     assert describe(contract, "exposure", exposure("u", 0)) == [
         "route: exposures of control, answered by a. The flag file expects gpt-4.1."
@@ -114,3 +114,12 @@ def test_a_broker_port_that_is_in_use_is_refused(contract, tmp_path):
 def test_an_exposure_that_is_older_than_its_window_is_named(contract):
     [line] = describe(contract, "exposure", exposure("u", 0, timestamp="2026-01-01T00:00:00Z"))
     assert line.startswith("route: exposures of control, dated 2026-01-01. Their metric window has ended")
+
+
+def test_init_takes_names_and_a_goal(tmp_path):
+    options = ["init", "answer", "--control", "a", "--candidate", "b", "--canary", "5%", "--flags", str(tmp_path)]
+    assert "two different names" in run({}, *options, "--names", "v1").stderr
+    assert '"v2": "b"' in run({}, *options, "--names", "v1, v2", "--goal", "as_good", "--language", "python").stdout
+    written = load_contract((tmp_path / "answer.yaml").read_text(), "answer.yaml")
+    assert (written.control, written.plan.goal, str(written.metric("solved").margin)) == ("v1", "as_good", "0.03")
+    assert "0 errors, 0 warnings" in run({}, "contracts", "check", str(tmp_path)).stdout
