@@ -349,8 +349,8 @@ class GrossHarmRule(_Block):
         description="Always `true`: the rule counts requests that failed or were cancelled, and answers that were "
         "empty, refused, filtered or truncated."
     )
-    latency_factor: Factor = Field(3, description="An answer is slow above this many times control's median latency.")
-    cost_factor: Factor = Field(3, description="An answer is expensive above this many times control's median cost.")
+    latency_factor: Factor = Field(3, description="How many times as slow as control the candidate may be.")
+    cost_factor: Factor = Field(3, description="How many times as much as in control an answer may cost.")
     worse_by: Annotated[float, Field(gt=0, lt=0.5)] = Field(
         0.05, description="How much higher than in control the share of such answers may be; `0.05` is five points."
     )
