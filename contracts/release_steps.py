@@ -162,6 +162,14 @@ class Step(Struct, frozen=True, kw_only=True):
         return next((stage for stage in STAGES if stage == self.kind), None)
 
     @property
+    def control(self) -> str:
+        return self.terms.control if self.terms else "control"
+
+    @property
+    def candidate(self) -> str:
+        return self.terms.candidate if self.terms else "candidate"
+
+    @property
     def is_legacy(self) -> bool:
         """Whether version 0.6.0 has recorded the step."""
         return self.terms is None or self.terms.is_inferred

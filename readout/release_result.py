@@ -127,6 +127,7 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     problems: Sequence[ReleaseProblem] = ()
     finish: ProposedStep | None = None
     """Once all users have the candidate: the step that retires control."""
+    candidate: str = "candidate"
     is_finished: bool = False
     cleanup: str | None = None
     """After `finish`: what can be removed, and what must stay."""

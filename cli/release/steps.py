@@ -100,7 +100,9 @@ def exclude(
     if unproposed and not reason:
         raise StepNotPossible(f"the readout shows no harm for {unproposed[0]}; to exclude it anyway, add --why REASON")
 
-    print_result(safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split)}."))
+    print_result(
+        safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split, planned.candidate)}.")
+    )
     _confirm(yes=yes)
     approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=readout.next_step)
     desk.record(planned, approval)
@@ -117,7 +119,7 @@ def stop(
     desk = open_desk(flag)
     step = desk.stop(session.now(), _user(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
-        print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {words.instruction(step.split)}"))
+        print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {words.instruction(step)}"))
         return
 
     is_running = any(responder.mode == "rolls_back" for responder in desk.responders(session.now()))
@@ -131,7 +133,9 @@ def stop(
         else "No responder has answered; check that it runs."
     )
     print_result(
-        safe_text(f"Approved step {step.number}, but it has not taken effect. {cause} {words.by_hand(step.split)}")
+        safe_text(
+            f"Approved step {step.number}, but it has not taken effect. {cause} {words.by_hand(step, desk.read())}"
+        )
     )
     raise typer.Exit(ExitCode.PARTLY)
 
@@ -153,7 +157,9 @@ def adopt(
     desk = open_desk(flag)
     planned, _, progress = read_release(desk)
     step = adoption(planned, _split_to_adopt(planned, progress.served, share), session.now(), by=_user(), why=reason)
-    print_result(safe_text(f"{flag}: Adopt {words.describe_split(step.split)}, as the step {step.kind}."))
+    print_result(
+        safe_text(f"{flag}: Adopt {words.describe_split(step.split, step.candidate)}, as the step {step.kind}.")
+    )
     if step.kind in {"canary", "ab"}:
         print_result("That stage begins now, so earlier units do not count.")
     _confirm(yes=yes)
@@ -191,7 +197,7 @@ def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
     elif step.kind != "stop" and any(responder.sets_splits for responder in responders):
         following = "The responder applies it, and verifies it by traffic."
     else:
-        following = words.instruction(step.split)
+        following = words.instruction(step)
     print_result(safe_text(f"Approved step {step.number}. {following}"))
 
 
@@ -206,7 +212,7 @@ def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) 
     except ValueError as error:
         raise SettingsError(f"--share {error}") from None
     if served and served.share != stated:
-        raise StepNotPossible(f"the flag serves {words.describe_split(served)}; leave out --share, or change the flag")
+        raise StepNotPossible(f"the flag serves {flag.candidate} to {served}; leave out --share, or change the flag")
     segments = flag.split_of("canary")
     return served or Split.of(stated, segments.included, segments.excluded)
 

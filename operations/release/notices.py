@@ -53,7 +53,10 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     action = words.ACTIONS[step.kind]
     name = _name(step.flag_key, step.experiment_key, f"{step.number}-{step.kind}")
     if step.is_taken:
-        lines = [f"The flag serves {words.describe_split(step.split)}.", release_steps.describe_approval(step)]
+        lines = [
+            f"The flag serves {words.describe_split(step.split, step.candidate)}.",
+            release_steps.describe_approval(step),
+        ]
         if step == situation.history.finish:
             lines[0] = describe_cleanup(situation.flag)
         return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines, needs_action=False)
@@ -68,7 +71,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     progress = situation.progress
     must_be_applied_by_hand = progress and not (situation.sets_splits or progress.has_responder)
     if step.is_pending and step.by == BY_PLAN and must_be_applied_by_hand:
-        return ReleaseNotice(name, f"{action}: {step.flag_key}", [words.instruction(step.split)])
+        return ReleaseNotice(name, f"{action}: {step.flag_key}", [words.instruction(step)])
     return None
 
 
@@ -127,7 +130,7 @@ def _stop_status(situation: ReleaseSituation, stop: Step) -> tuple[IncidentStatu
         is_bad_news = verdict and verdict.status != "rolled_back"
         return (verdict.status, verdict.describe(stop.detail.rstrip("."))) if verdict and is_bad_news else None
 
-    by_hand = words.by_hand(stop.split)
+    by_hand = words.by_hand(stop, situation.flag)
     if not situation.rolls_back:
         return "needs_action", f"No automatic rollback: this responder runs without --apply. {by_hand}"
     attempt = situation.rollback

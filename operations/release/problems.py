@@ -99,7 +99,9 @@ def _differing_traffic(situation: ReleaseSituation) -> ReleaseProblem | None:
         return None
     if traffic is None or traffic.status != "differs" or situation.history.pending:
         return None
-    return ReleaseProblem("traffic", f"The traffic does not show {words.describe_split(step.split)}.", _CHECK_THE_SDK)
+    return ReleaseProblem(
+        "traffic", f"The traffic does not show {words.describe_split(step.split, step.candidate)}.", _CHECK_THE_SDK
+    )
 
 
 def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
@@ -112,7 +114,7 @@ def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
 
 def _explain_delay(situation: ReleaseSituation, step: Step) -> str:
     """Say what a pending step waits for, and what a person can do."""
-    by_hand = words.by_hand(step.split)
+    by_hand = words.by_hand(step, situation.flag)
     if step.kind == "stop" or not situation.sets_splits:
         return f"{step.detail} {by_hand}".strip()
     if situation.service.outage or step.begun_at:

@@ -45,7 +45,9 @@ def answer_from_log(flag: PlannedFlag, expected: PlannedFlag | str, goal: Milest
     order = [*STAGES, "finish"]
     reached = [step for step in steps if step.kind in order[order.index(goal) :]]
     if reached and (history.finish or any(step.status == "verified" for step in steps[steps.index(reached[0]) :])):
-        return WaitAnswer("reached", f"{key} has reached {goal}, with {words.describe_split(history.split)}.")
+        return WaitAnswer(
+            "reached", f"{key} has reached {goal}, with {words.describe_split(history.split, history.terms.candidate)}."
+        )
     return None
 
 

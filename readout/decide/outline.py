@@ -47,7 +47,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         proposal="pause" if has_severe_signal else None,
         proposals={},
         state=state,
-        question=STATE_POLICIES[state_of(contract, observed)].question,
+        question=_question(contract, observed),
         next_step="pause" if has_severe_signal else None,
         next_steps={},
         notes=[*observed.notes, *describe_skipped_steps(contract, observed)],
@@ -145,3 +145,9 @@ def _describe_start(contract: Contract, now: datetime) -> str:
 def _describe_route_part(part: str, value: str) -> str:
     """Return a part of a route, as in `gpt-5`, `prompt v2` or `reasoningEffort high`."""
     return f"{_PART_NAMES.get(part, part.removeprefix('settings.'))} {value}".strip()
+
+
+def _question(contract: Contract, observed: ObservedRelease) -> str:
+    state = state_of(contract, observed)
+    is_gain_optional = state == "ab" and contract.experiment and contract.experiment.goal == "as_good"
+    return "Is the candidate as good as control?" if is_gain_optional else STATE_POLICIES[state].question

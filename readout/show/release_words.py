@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
 from contracts.formatting import share
+from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import STAGES, StepKind
 from contracts.release_steps import Split, Step, StepStatus
 from contracts.release_summaries import ReleaseSummary
@@ -102,8 +103,9 @@ def _describe_share_and_start(step: Step) -> str:
     return candidate_share + (moment(step.since) if step.since else "")
 
 
-def describe_split(split: Split) -> str:
-    return f"the candidate for {split}"
+def describe_split(split: Split, candidate: str, article: str = "the") -> str:
+    """Say who gets the candidate. It is named, since in a later release control may have the name `candidate`."""
+    return f"{article} candidate for {split}" if candidate == "candidate" else f"{candidate} for {split}"
 
 
 def step_cells(step: Step) -> list[str]:
@@ -121,7 +123,9 @@ def describe_record(step: Step) -> str:
     """Return a line about a step's new status."""
     subject = f"Step {step.number}, {step.kind}"
     status = f"approved by {step.by}" if step.status == "approved" else step.status
-    result = f"The flag serves {describe_split(step.split)}." if step.status == "applied" else step.detail
+    result = (
+        f"The flag serves {describe_split(step.split, step.candidate)}." if step.status == "applied" else step.detail
+    )
     return f"{subject}: {status}. {result}".strip()
 
 
@@ -129,14 +133,14 @@ def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
     """Say what a proposed step does, as in "Start the canary, with the candidate for 5% of users"."""
     action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
     is_split_obvious = step.kind in {"stop", "finish"} or (step.kind == "expand" and not step.split.excluded)
-    return f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split)}."
+    return f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split, progress.candidate)}."
 
 
 def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
     """Yield the titles and texts that say where a release is."""
-    yield "Planned", f"The candidate for {progress.split}."
+    yield "Planned", f"{describe_split(progress.split, progress.candidate, 'The')}."
     if progress.served and str(progress.served) != str(progress.split):
-        yield "Flag", f"The candidate for {progress.served}."
+        yield "Flag", f"{describe_split(progress.served, progress.candidate, 'The')}."
     if traffic := progress.traffic:
         yield "Observed", f"{describe_traffic(traffic)}. {_TRAFFIC_VERDICTS[traffic.status]}"
     if progress.steps and progress.steps[-1].status in {"dropped", "refused"}:
@@ -157,7 +161,7 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
 def describe_next(progress: ReleaseProgress) -> str:
     """Say what happens next, and what it waits for."""
     if pending := progress.pending:
-        waits_for = "A responder applies it within minutes." if progress.has_responder else instruction(pending.split)
+        waits_for = "A responder applies it within minutes." if progress.has_responder else instruction(pending)
         if not progress.has_responder and progress.pending_traffic and progress.pending_traffic.status == "shown":
             waits_for = "The traffic shows it. A responder, or the next command, records that."
         return f"{ACTIONS[pending.kind]}: approved. {pending.detail or waits_for}"
@@ -190,18 +194,20 @@ def _describe_ending(progress: ReleaseProgress) -> str:
     return f"{action} It is automatic on {moment(step.due_at)} UTC." if step.is_automatic and step.due_at else action
 
 
-def by_hand(split: Split) -> str:
+def by_hand(step: Step, flag: PlannedFlag) -> str:
     """Say what a person can set while a responder fails to."""
-    if not split.serves_candidate:
-        return "To do it by hand, serve control to all users of the candidate in your flag service."
-    return f"To do it by hand, set {describe_split(split)} in your flag service."
+    if not step.split.serves_candidate:
+        target = flag.rollback_target if step.control == flag.retired else step.control
+        return f"To do it by hand, serve {target} to all users of {step.candidate} in your flag service."
+    return f"To do it by hand, set {describe_split(step.split, step.candidate)} in your flag service."
 
 
-def instruction(split: Split) -> str:
+def instruction(step: Step) -> str:
     """Say what a person must set, if no responder can."""
+    split = describe_split(step.split, step.candidate)
     return (
         "No responder that sets splits is running. Start one, or set this in your flag service: "
-        f"{describe_split(split)}, and control for all other users. Keep the order of the variations. "
+        f"{split}, and {step.control} for all other users. Keep the order of the variations. "
         "The step counts once the traffic shows it."
     )
 

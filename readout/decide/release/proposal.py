@@ -46,6 +46,7 @@ def release_progress(
     next_stage = _propose_stage(flag, readout, obstacles, unexplained)
     return ReleaseProgress(
         version=flag.file.version,
+        candidate=flag.candidate,
         stages=flag.plan.stages,
         stage=history.stage,
         is_stopped=history.stop is not None,

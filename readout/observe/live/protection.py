@@ -66,6 +66,8 @@ def protection_of(
     }
 
     modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]
+    if modes and contract.rollback_target in contract.candidates:  # control is retired, so a rollback has no route
+        modes = ["notifies"]
     return ProtectionStatus(
         responder=min(modes, key=get_args(ResponderMode).index, default=None),  # the mode that does the most
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),

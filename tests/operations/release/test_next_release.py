@@ -73,6 +73,7 @@ def test_four_releases_follow_each_other(release):
     win(release)
     second_canary = begin_next(release, "fixed", "v3")  # without waiting for `finish`
     assert variations(release) == {"candidate", "v3"}
+    assert release.inbox[-1].lines[0] == "The flag serves v3 for 20% of users."
     assert release.flag.default() in {"candidate", None}
     win(release)
     finish(release)
