@@ -119,7 +119,7 @@ class ReleaseTraffic:
 
 def _failing_since_stop(flag: PlannedFlag, units: Sequence[UnitExposure], now: int) -> list[str]:
     stop = flag.history.last_taken
-    if stop is None or stop.kind != "stop" or now - _time_of(stop) > DAY:
+    if stop is None or stop.kind != "stop" or stop.candidate != flag.candidate or now - _time_of(stop) > DAY:
         return []
     since = max(_time_of(stop), now - HOUR)
     return find_failing(unit for unit in units if unit.began_at >= since and unit.variation != flag.candidate)

@@ -31,9 +31,11 @@ def observe_signals(
     """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
 
     A signal from before the experiment is left out, unless it still holds the release, that is, blocks its next step.
+    The loser of an earlier release holds nothing.
     """
+    earlier_losers = {*history.contract.flag.retired} - {*history.contract.allocation}
     for signal in reversed(signals):
-        if signal.time > min(now, history.span.until):
+        if signal.time > min(now, history.span.until) or signal.variation in earlier_losers:
             continue
         holds = signal.is_open(now)
         if review := reviews.get(signal.id):  # a severe issue holds until it is acknowledged, or its route is replaced

@@ -1,11 +1,14 @@
 """Fixes, migrations and small features pass without a reason, harm does not, and every stage ends."""
 
+import json
 from contextlib import ExitStack
 from datetime import timedelta
 
 import pytest
 
 from contracts.durations import DAY, HOUR
+from contracts.times import format_time
+from operations.release.next_file import NextRelease, next_flag_file
 from readout.decide.explain import explanation
 from readout.show.release_words import summary
 from tests.support.flag_services.splits import FLAGS
@@ -139,3 +142,23 @@ def test_a_plan_without_a_test_goes_from_the_canary_to_all_users(begin, outcomes
     assert "The plan has no A/B test" in words(release)
     assert last_step(release) == "expand"
     assert len(release.flag.served()) == 400
+
+
+def test_the_failures_of_the_last_candidate_do_not_hold_back_its_fix(begin):
+    release = begin(f"test: 14d, {AUTOMATIC}")
+    release.serve(1, 200)
+    release.raise_signal()
+    release.respond(1)
+    for user in range(10):  # an SDK takes some seconds to see the rollback
+        event = {"event": "answer", "flagKey": release.flag.key, "unitId": str(user), "variation": "candidate"}
+        event |= {"assignmentUnit": "user", "failed": True, "timestamp": format_time(release.now + 1_000_000)}
+        release.publish("exposures", json.dumps(event).encode())
+    release.serve(0.1, 200)
+    release.respond()
+
+    fix = next_flag_file(release.desk.read(), NextRelease({"modelRoute": "fixed"}))
+    release.edit(release.file.read_text(), fix.text)
+    release.flag.add_variation("v3")
+    release.respond()
+    assert release.steps == [("canary", "applied")]
+    assert "Rolled back" not in words(release)
