@@ -165,10 +165,16 @@ class ReleaseHistory:
 
     @property
     def unconfirmed_writes(self) -> list[Step]:
-        """The steps since the last stage that were dropped while a responder was writing their split."""
-        last_stage = max((step.number for step in self.taken if step.stage), default=0)
-        dropped = (step for step in self.all_steps if step.status == "dropped" and not step.is_legacy)
-        return [step for step in dropped if step.begun_at and step.number > last_stage]
+        """The recent writes that a responder has begun without success. They may still reach the flag service.
+
+        Once a later stage is taken, such a write gives the candidate to nobody new, unless that stage is stopped.
+        """
+        stages = [step.number for step in self.last_attempt if step.stage]
+        first = min(stages, default=0) if self.stop else max(stages, default=0) + 1
+        confirmed = {step.begun_at for step in self.taken}
+        settled = {step.number for step in self.all_steps if step.is_taken or step.status == "dropped"}
+        writes = (step for step in self.records if step.status == "applying" and step.begun_at not in confirmed)
+        return [step for step in writes if step.number >= first and step.number in settled and not step.is_legacy]
 
     @property
     def restarted_at(self) -> datetime | None:

@@ -109,10 +109,10 @@ def _take_back(situation: ReleaseSituation) -> Step | None:
             stop = new_stop(flag, situation.now, by=BY_RESPONDER, why=why)
             return replace(stop, experiment_key=last.experiment_key, terms=last.terms)  # it ends that route's attempt
 
-    # A write has reached the service after its step was abandoned.
+    # A write has reached the service after it was given up.
     for step in history.unconfirmed_writes if situation.has_excess else ():
-        if service is None or service.serves(step.split):
-            why = f"Step {step.number} was dropped, but its change has reached the flag"
+        if service is None or service.serves(step.split) or service.serves(step.split.without(history.split.excluded)):
+            why = f"A change of step {step.number} has reached the flag too late"
             return new_stop(flag, situation.now, by=BY_RESPONDER, why=why)
     return None
 

@@ -14,6 +14,8 @@ pytestmark = pytest.mark.slow
 
 ASK_SERVICE = ReleaseWitnesses._ask_service  # noqa: SLF001 - a fault replaces it
 
+RARE_SEEDS = [1827]  # a write that was retried arrives after a stop
+
 FAULTS = {
     "a stopped flag is not read": (
         "1",
@@ -34,7 +36,7 @@ FAULTS = {
 
 
 def test_users_get_no_more_than_was_approved():
-    assert [*filter(None, map(violations_of, range(60)))] == []
+    assert [*filter(None, map(violations_of, [*range(60), *RARE_SEEDS]))] == []
 
 
 @pytest.mark.parametrize("fault", FAULTS)
