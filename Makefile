@@ -72,6 +72,7 @@ bench: venv ## measure speed and memory for benchmarks/README.md; run it on an i
 	$(BIN)/python -m benchmarks.importing 200000
 	$(BIN)/python -m benchmarks.readout_size 300-users 70000-users 700000-users
 	$(BIN)/python -m benchmarks.many_flags
+	$(BIN)/python -m benchmarks.planned_flags
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 	$(BIN)/python -m tests.support.kafka.brokers run
