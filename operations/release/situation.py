@@ -136,7 +136,7 @@ class ReleaseSituation:
             return (
                 None
                 if service.serves(applied_so_far) or service.serves(after)
-                else f"the release serves the candidate to {before}, but {service}"
+                else f"the flag should serve the candidate to {before}, but {service}"
             )
 
         if service.served.share in {0, after.share} and {*service.split.included} <= {*after.included}:

@@ -208,7 +208,10 @@ class Responder:
     def _incident_of(self, signal: Signal, now: int) -> _Incident:
         """Return the incident that a signal joins. After a failed rollback, a new signal opens a new incident."""
         for incident in self._incidents:
-            has_failed = "still_exposed" in incident.reported and not incident.closed_at
+            # If all its signals have ended, a new signal shows that the variation has users again.
+            has_relapsed = incident.change and all(earlier.id in self._ended_signal_ids for earlier in incident.signals)
+            is_new_harm = has_relapsed and signal.time > incident.changed_at
+            has_failed = ("still_exposed" in incident.reported or is_new_harm) and not incident.closed_at
             was_refused = incident.closed_at and not incident.change
             if not (has_failed or was_refused) and _incident_key(incident.signals[0]) == _incident_key(signal):
                 return incident

@@ -386,6 +386,9 @@ class History(World):
         self.is_stopped, self.is_edited_by_hand = True, False
 
     def on_approval(self, step, route):
+        history = self.planned().history
+        if self.is_stopped and step.why is None and history.split_before(step).serves_candidate:
+            return  # a restore has lost the stop. This approval must have no effect, which `on_growth` checks.
         if step.why is None:
             earned = {"canary": 0, "ab": 0.1, "expand": CANARY + 0.1}[step.kind]
             self.expect(self.approved[route] >= earned, "3: a route has inherited a stage")
