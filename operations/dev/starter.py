@@ -145,8 +145,8 @@ class StarterFlag:
                 "spending": {"metric": "total_cost", "worseBy": "50%"},
             },
             "rollbackAction": {
-                "immediate": "Serve control to everyone in your flag service",
-                "scoped": "Serve control to that segment",
+                "immediate": "Serve the previous route to everyone in your flag service",
+                "scoped": "Serve the previous route to that segment",
             },
         }
 

@@ -67,7 +67,8 @@ def headline(readout: BaseReadout) -> str:
     still_harmful = [name for name, step in readout.next_steps.items() if step in STOP_STEPS and name not in stopped]
     if stopped and still_harmful:
         return _HEADLINES["pause"].format(join_names(still_harmful))
-    return _describe_next_step(readout)
+    is_finished = readout.release and readout.release.is_finished
+    return "Finished, but a rule has fired since" if is_finished else _describe_next_step(readout)
 
 
 def summary(readout: BaseReadout) -> str:

@@ -31,6 +31,8 @@ def with_release(readout: BaseReadout, observed: ObservedPlan, unexplained: Sequ
     decision = replace(
         readout.decision, stop=command("stop", readout.flag_key), scoped=command("exclude", readout.flag_key)
     )
+    if flag.rollback_target == flag.candidate:
+        decision = replace(decision, stop=f"Change the flag by hand: {flag.control} is retired", scoped=None)
     progress = release_progress(flag, readout, observed, unexplained)
     return replace(without_orders(readout, progress), release=progress, variations=variations, decision=decision)
 

@@ -96,6 +96,8 @@ def test_four_releases_follow_each_other(release):
     release.raise_signal(variation="v5")
     release.respond(1)
     assert (variations(release), release.inbox.titles[-1]) == ({"v5"}, "Action needed")
+    assert explanation.headline(release.readout()) == "Finished, but a rule has fired since"
+    assert release.readout().decision.stop == "Change the flag by hand: v3 is retired"
     if release.flag.name != "featbit":  # it has no seed
         for earlier, later in ((first_canary, second_canary), (third_canary, fourth_canary)):
             assert len(earlier & later) < len(later) / 2
