@@ -336,9 +336,9 @@ class History(World):
         *[deliver_late_writes, crash_at_next_write, restart_responders, back_up, restore, wait],
     )
 
-    def play(self, length=12):
+    def play(self, actions=ACTIONS, length=12):
         """Return the statements that were broken."""
-        for action in self.random.choices(self.ACTIONS, k=length):
+        for action in self.random.choices(actions, k=length):
             self.now += SECOND
             self.events.append(action.__name__)
             with suppress(EvidenceError):  # a command may refuse
@@ -453,13 +453,13 @@ class _Unforeseen(logging.Handler):
             self.errors.append(self.format(record))
 
 
-def violations_of(seed):
+def violations_of(seed, actions=History.ACTIONS):
     """Play one history. Return its first broken statement with its events, or None."""
     unforeseen = _Unforeseen()
     logging.getLogger().addHandler(unforeseen)
     with tempfile.TemporaryDirectory() as folder:
         history = History(seed, Path(folder))
-        violations = history.play() + unforeseen.errors
+        violations = history.play(actions) + unforeseen.errors
     logging.getLogger().removeHandler(unforeseen)
     if not violations:
         return None

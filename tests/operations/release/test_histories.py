@@ -8,7 +8,7 @@ from operations.release import conductor, decision, problems
 from operations.release.situation import ServiceReport
 from operations.release.witnesses import ReleaseWitnesses
 from sinks.committing.withdrawals import PlanWithdrawals
-from tests.support.release_histories import violations_of
+from tests.support.release_histories import History, violations_of
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,6 @@ FAULTS = {
     ),
     "an approval is for any route": ("13", (Step, "is_for"), lambda step, _, key: step.experiment_key == key),
     "a deleted plan goes on": ("5", (PlanWithdrawals, "withdrawn"), lambda *_: set()),
-    "a new key forgets a stop": ("5", (ReleaseHistory, "is_first_attempt"), property(lambda self: not self.steps)),
     "a step has no deadline": ("6", (problems, "_overdue_step"), lambda _: None),
 }
 """For each fault: the statements that it breaks, and the code that it replaces."""
@@ -45,3 +44,11 @@ def test_the_histories_find_a_fault(fault, monkeypatch):
     statements, place, faulty = FAULTS[fault]
     monkeypatch.setattr(*place, faulty)
     assert any(violation[0] in statements for violation in filter(None, map(violations_of, range(300))))
+
+
+def test_histories_of_stops_and_edits_find_that_a_new_key_forgets_a_stop(monkeypatch):
+    actions = [History.stop, History.edit_file, History.wait]
+    with monkeypatch.context() as patch:
+        patch.setattr(ReleaseHistory, "is_first_attempt", property(lambda self: not self.attempt))
+        seed = next(seed for seed in range(100) if (violations_of(seed, actions) or "").startswith("5"))
+    assert violations_of(seed, actions) is None
