@@ -27,7 +27,7 @@ def describe_misplaced_field(path: Sequence[str | int]) -> str:
     """Name the blocks that have the field at this path. A nearly equal name in its own block takes precedence."""
     name = str(path[-1])
     blocks = _blocks_by_field()
-    own_names = [field for field in blocks if any(_is_block(path[:-1], block) for block in blocks[field])]
+    own_names = [*_fields_of_block(path[:-1])]
     elsewhere = get_close_matches(name, blocks, n=1, cutoff=_NEARLY_EQUAL)
     if not elsewhere or get_close_matches(name, own_names, n=1, cutoff=_NEARLY_EQUAL):
         return describe_unknown_field(name, own_names)
@@ -36,6 +36,12 @@ def describe_misplaced_field(path: Sequence[str | int]) -> str:
     places = sorted(f"under {'.'.join(block)}" if block else "to the top level" for block in blocks[field])
     renaming = "" if field == name else f", as {field}"
     return f"is not a field here; move it {' or '.join(places)}{renaming}"
+
+
+def _fields_of_block(path: Sequence[str | int]) -> Iterator[str]:
+    for field, blocks in _blocks_by_field().items():
+        if any(_is_block(path, block) for block in blocks):
+            yield field
 
 
 def _is_block(path: Sequence[str | int], block: _BlockPath) -> bool:

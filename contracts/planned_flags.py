@@ -15,7 +15,7 @@ from contracts.durations import DAY
 from contracts.exclusions import AttributeValue
 from contracts.flag_files import State
 from contracts.flags import Contract, load_contract
-from contracts.release_history import ReleaseHistory
+from contracts.release_history import ReleaseHistory, last_stage_step
 from contracts.release_plan import SHARE_DIGITS, STAGES, ReleasePlan, Stage
 from contracts.release_steps import RouteParts, Split, Step, StepTerms
 from contracts.times import MIN_TIME, format_time, to_microseconds
@@ -118,7 +118,7 @@ class PlannedFlag:
     @property
     def stage_deadline(self) -> datetime | None:
         """When the running stage must be decided. Before the test, that is a week after the stage could have ended."""
-        step = next((step for step in reversed(self.history.attempt) if step.stage), None)
+        step = last_stage_step(self.history.attempt)
         if step is None or step.since is None or self.history.stop or self.next_stage is None:
             return None
         if step.kind == "ab":

@@ -54,6 +54,10 @@ class ReleaseHistory:
         return self.last if self.last and self.last.is_pending else None
 
     @property
+    def pending_stop(self) -> Step | None:
+        return self.pending if self.pending and self.pending.kind == "stop" else None
+
+    @property
     def pending_since(self) -> datetime | None:
         """When the pending step was approved, or the first of the equal steps that it has replaced."""
         pending = self.pending
@@ -152,16 +156,21 @@ class ReleaseHistory:
     @property
     def stop(self) -> Step | None:
         """The rollback that is pending, or that has ended this release's last attempt."""
-        if self.pending and self.pending.kind == "stop":
-            return self.pending
+        if self.pending_stop:
+            return self.pending_stop
         step = self.last_taken
         return step if step and step.kind == "stop" and step.experiment_key == self.experiment_key else None
 
     @property
     def open_stop(self) -> Step | None:
         """The rollback, of any release, that the traffic has yet to show."""
-        step = self.pending if self.pending and self.pending.kind == "stop" else self.last_taken
+        step = self.pending_stop or self.last_taken
         return step if step and step.kind == "stop" and step.status != "verified" else None
+
+    @property
+    def enforced_stop(self) -> Step | None:
+        """The open stop, unless a later step is pending."""
+        return self.open_stop if self.pending in {None, self.open_stop} else None
 
     @property
     def unconfirmed_writes(self) -> list[Step]:
@@ -220,6 +229,11 @@ def newest_records(records: Sequence[Step]) -> list[Step]:
     return steps
 
 
+def last_stage_step(steps: Sequence[Step]) -> Step | None:
+    """Return the newest of these steps that begins a stage."""
+    return next((step for step in reversed(steps) if step.stage), None)
+
+
 def _continues(attempt: Sequence[Step], step: Step) -> bool:
     """Return whether a step belongs to an attempt: a stop, an exclusion, or a later stage of the same route."""
     previous = attempt[-1]
@@ -234,7 +248,8 @@ def _continues(attempt: Sequence[Step], step: Step) -> bool:
 
 
 def _stage_of(attempt: Sequence[Step]) -> Stage | None:
-    return next((step.stage for step in reversed(attempt) if step.stage), None)
+    step = last_stage_step(attempt)
+    return step.stage if step else None
 
 
 def _outcome(step: Step) -> tuple[object, ...]:

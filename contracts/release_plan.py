@@ -24,6 +24,9 @@ Milestone = Literal[Stage, "finish"]
 
 StepKind = Literal[Stage, "exclude", "stop", "finish"]
 
+REDUCTIONS: Final[tuple[StepKind, ...]] = ("exclude", "stop")
+"""The steps that take the candidate away from users."""
+
 ReleaseGoal = Literal["better", "as_good"]
 
 SHARE_DIGITS: Final = 3

@@ -6,7 +6,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from contracts.release_history import newest_records
+from contracts.release_history import last_stage_step, newest_records
 from contracts.release_steps import BY_RESPONDER, Step
 
 ReleaseResult = Literal["running", "released", "stopped", "replaced"]
@@ -52,11 +52,12 @@ def _summarize(steps: Sequence[Step], *, is_current: bool) -> ReleaseSummary:
     elif taken and not taken[-1].split.serves_candidate:
         result = "stopped"
 
-    terms = ([step for step in steps if step.stage] or steps)[-1].terms
+    last = last_stage_step(steps) or steps[-1]
+    terms = last.terms
     return ReleaseSummary(
         experiment_key=steps[0].experiment_key,
-        control=terms.control if terms else "control",
-        candidate=terms.candidate if terms else "candidate",
+        control=last.control,
+        candidate=last.candidate,
         routes={terms.control: dict(terms.control_route), terms.candidate: dict(terms.route)} if terms else {},
         result=result,
         is_finished=not is_current or any(step.kind == "finish" for step in taken),

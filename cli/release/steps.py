@@ -186,7 +186,7 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
 
 def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step) -> None:
     desk.record(planned, step)
-    finished = PlannedFlag(planned.file, (*planned.records, step.settled("applied", session.now(), "")))
+    finished = PlannedFlag(planned.file, (*planned.records, step))
     print_result(safe_text(f"Recorded step {step.number}. {describe_cleanup(finished)}"))
 
 

@@ -120,7 +120,8 @@ def _segments(strategy: Json, split_strategy: Json) -> list[AttributeValue]:
     audience = split_strategy.get("constraints") or ()
     constraints = strategy.get("constraints") or []
     further = [constraint for constraint in constraints if constraint not in audience] or constraints[-1:]
-    has_own_segments = not {*(strategy.get("segments") or ())} <= {*(split_strategy.get("segments") or ())}
+    audience_segments = set(split_strategy.get("segments") or ())
+    has_own_segments = not audience_segments.issuperset(strategy.get("segments") or ())
     match further:
         case [{"contextName": attribute, "operator": "IN", "values": values} as constraint]:
             is_plain = _is_for_everyone(strategy) and not has_own_segments and not constraint.get("inverted")

@@ -39,4 +39,6 @@ def _lines_of_totals(names: Mapping[int, str]) -> list[int]:
     last_case = max(cases)
     trailing = {name for line, name in names.items() if line > last_case}
     suspects = sorted(names.keys() - cases.keys())
-    return [line for line in suspects if are_numbered or names[line] in trailing or _TOTAL.fullmatch(names[line])]
+    if are_numbered:
+        return suspects
+    return [line for line in suspects if names[line] in trailing or _TOTAL.fullmatch(names[line])]

@@ -58,10 +58,8 @@ def approve(  # noqa: PLR0913 - the parts of an approval
 
 
 def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> Step:
-    """Return the approval of a stop. It replaces a pending step, so it keeps that step's exclusions for a restart."""
-    history = flag.history
-    split = history.split.without(history.pending.split.excluded if history.pending else ())
-    return new_step(flag, "stop", split.stopped(), now, by=by, why=why)
+    """Return the approval of a stop. It keeps the exclusions for a restart."""
+    return new_step(flag, "stop", _with_pending_exclusions(flag.history).stopped(), now, by=by, why=why)
 
 
 def lost_stop(before: PlannedFlag, after: PlannedFlag) -> Step | None:
@@ -138,9 +136,7 @@ def split_without(flag: PlannedFlag, segments: Sequence[AttributeValue]) -> Spli
     if history.pending and history.pending.status == "applying":
         raise StepNotPossible(f"step {history.pending.number} is being applied; try again in a moment")
 
-    # A new step replaces a pending step, so it must keep that step's exclusions.
-    before = history.split.without(history.pending.split.excluded if history.pending else ())
-    split = before.without([*segments, *flag.exclusions])
+    split = _with_pending_exclusions(history).without([*segments, *flag.exclusions])
     if split == history.split:
         raise StepNotPossible(f"{' and '.join(map(str, segments))} is excluded already")
     if not split.serves_candidate:
@@ -162,3 +158,8 @@ def verify_by_traffic(history: ReleaseHistory, progress: ReleaseProgress, now: d
     if current and is_awaiting_traffic and progress.traffic and progress.traffic.status == "shown":
         return replace(current, status="verified")
     return None
+
+
+def _with_pending_exclusions(history: ReleaseHistory) -> Split:
+    """Return the split on which a new step builds. It replaces a pending step, so it keeps that step's exclusions."""
+    return history.split.without(history.pending.split.excluded if history.pending else ())

@@ -229,4 +229,4 @@ class ReleaseConductor:
 
 
 def _has_pending_stop(flag: PlannedFlag) -> bool:
-    return flag.history.pending is not None and flag.history.pending.kind == "stop"
+    return flag.history.pending_stop is not None

@@ -18,6 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from contracts.release_plan import REDUCTIONS
 from contracts.release_steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step
 from operations.flag_services.splits import ServiceSplit
 from operations.release.approvals import approve, new_stop, verify_by_traffic
@@ -48,7 +49,7 @@ def decide(situation: ReleaseSituation) -> Step | None:
     """
     history = situation.history
     pending = history.pending
-    if (stop := history.open_stop) and pending in {None, stop}:
+    if stop := history.enforced_stop:
         return _continue_stop(situation, stop)
     if pending and (service := situation.service.split) and service.has_taken(situation.flag, pending):
         return applied_record(pending, service, situation.now)
@@ -138,7 +139,7 @@ def _approve_automatically(situation: ReleaseSituation) -> Step | None:
     proposed = situation.ready_step
     if proposed is None or not proposed.is_automatic:
         return None
-    if proposed.kind not in {"exclude", "stop"} and (situation.has_open_signal or find_problems(situation)):
+    if proposed.kind not in REDUCTIONS and (situation.has_open_signal or find_problems(situation)):
         return None
     return approve(situation.flag, proposed, situation.now, by=BY_PLAN, readout=situation.recommendation)
 

@@ -60,8 +60,8 @@ class ReleaseDesk:
             if flag.rollback_target == flag.candidate:
                 fix = "name an emergency route in rollback.defaultVariation, or change the flag by hand"
                 raise StepNotPossible(f"{flag.control} is retired, so a rollback has no route to serve; {fix}")
-            stop = flag.history.stop
-            if stop and stop.is_pending and not stop.detail:
+            stop = flag.history.pending_stop
+            if stop and not stop.detail:
                 return stop
             step = new_stop(flag, now, by=by, why=why)
             if ContractStore(self.storage).steps.append(step, flag.records):
@@ -77,10 +77,8 @@ class ReleaseDesk:
         while True:
             # A later stop may have replaced this stop.
             records = steps.read(self.flag_key)
-            newest = [
-                step,
-                *(record for record in records if record.number >= step.number and record.kind == step.kind),
-            ][-1]
+            since = [record for record in records if record.number >= step.number and record.kind == step.kind]
+            newest = since[-1] if since else step
             if newest.is_taken or newest.detail or monotonic() >= deadline:
                 return newest
             sleep(0.5)

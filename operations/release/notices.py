@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from contracts.release_plan import REDUCTIONS
 from contracts.release_steps import BY_PLAN, Step
 from operations.notifications.updates import STATUS_TITLES, IncidentStatus, IncidentUpdate, response_name
 from operations.release.problems import is_overdue
@@ -91,7 +92,7 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
 
     progress = situation.progress
     step = situation.ready_step
-    if progress and step and not step.is_automatic and (step.kind in {"exclude", "stop"} or not problems):
+    if progress and step and not step.is_automatic and (step.kind in REDUCTIONS or not problems):
         lines = [
             *filter(None, [step.because]),
             f"{words.describe_action(progress, step)} It waits for approval.",

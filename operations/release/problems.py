@@ -7,6 +7,8 @@ problem, its plan approves no stage.
 from datetime import timedelta
 from typing import Final
 
+from contracts.release_history import last_stage_step
+from contracts.release_plan import REDUCTIONS
 from contracts.release_steps import Step
 from operations.release.situation import ReleaseSituation
 from readout.decide.explain.release_steps import WITHDRAWN, command
@@ -38,7 +40,7 @@ def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
 def is_overdue(situation: ReleaseSituation) -> bool:
     """Return whether a step has been pending beyond its deadline."""
     history = situation.history
-    deadline = REDUCTION_DEADLINE if history.pending and history.pending.kind in {"exclude", "stop"} else STAGE_DEADLINE
+    deadline = REDUCTION_DEADLINE if history.pending and history.pending.kind in REDUCTIONS else STAGE_DEADLINE
     return history.pending_since is not None and situation.now >= history.pending_since + deadline
 
 
@@ -47,7 +49,7 @@ def sentence(clause: str) -> str:
 
 
 def _failing_rollback(situation: ReleaseSituation) -> ReleaseProblem | None:
-    reached = next((step for step in reversed(situation.history.last_attempt) if step.stage), None)
+    reached = last_stage_step(situation.history.last_attempt)
     if not situation.traffic.failing or reached is None:
         return None
     text = f"Since the rollback, most requests of {join_names(situation.traffic.failing)} fail."
@@ -57,7 +59,7 @@ def _failing_rollback(situation: ReleaseSituation) -> ReleaseProblem | None:
 
 def _unapproved_users(situation: ReleaseSituation) -> ReleaseProblem | None:
     history = situation.history
-    if history.stop and history.stop.is_pending and not history.stop.detail:  # its first attempt is under way
+    if history.pending_stop and not history.pending_stop.detail:  # its first attempt is under way
         return None
     flag_key = situation.flag.file.flag_key
     approval = f"Its route is approved for {history.allowed}."

@@ -76,8 +76,8 @@ class ReleaseTraffic:
         since = self._update_baseline(flag, served, now).since
         sample = self._samples.get(flag.file.flag_key)
         failing = _failing_since_stop(flag, sample.units if sample else (), now)
-        stop = history.open_stop
-        if stop is None or history.pending not in {None, stop}:
+        stop = history.enforced_stop
+        if stop is None:
             units = [unit for unit in sample.units if unit.began_at >= since] if sample else []
             return TrafficReport(find_excess(units, flag.candidate, history.allowed, now), failing=failing)
 

@@ -24,14 +24,11 @@ def answer_from_log(flag: PlannedFlag, expected: PlannedFlag | str, goal: Milest
     """
     key = expected if isinstance(expected, str) else expected.file.experiment_key
     history = flag.history
-    if key != history.experiment_key or not (
-        isinstance(expected, str) or flag.terms.has_same_candidate(expected.terms)
-    ):
-        is_replaced = key != history.experiment_key and any(step.experiment_key == key for step in flag.records)
-        if is_replaced:
-            return WaitAnswer(
-                "needs_person", f"{history.experiment_key} has replaced {key}; see evidence release history."
-            )
+    has_same_key = key == history.experiment_key
+    if not has_same_key and any(step.experiment_key == key for step in flag.records):
+        return WaitAnswer("needs_person", f"{history.experiment_key} has replaced {key}; see evidence release history.")
+    has_same_candidate = isinstance(expected, str) or flag.terms.has_same_candidate(expected.terms)
+    if not (has_same_key and has_same_candidate):
         return WaitAnswer("not_yet", f"The workers do not use this flag file of {key} yet.")
 
     # The attempt has only steps for the present route, so an earlier candidate's result does not count.

@@ -79,8 +79,8 @@ class ReleaseWitnesses:
 
     def as_stopped(self, flag: PlannedFlag) -> PlannedFlag:
         """Return the flag with the file that an open stop was approved under, since an edit may rename variations."""
-        stop = flag.history.open_stop
-        file = self.tracker.file_of(stop) if stop and flag.history.pending in {None, stop} else None
+        stop = flag.history.enforced_stop
+        file = self.tracker.file_of(stop) if stop else None
         return PlannedFlag(file, flag.records) if file else flag
 
     def _ask_service(self, flag: PlannedFlag) -> ServiceReport:

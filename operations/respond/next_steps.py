@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from contracts.durations import HOUR
+from contracts.release_plan import REDUCTIONS
 from operations.notifications.notifier import Notification, Notifier
 from operations.notifications.outbox import Outbox
 from operations.notifications.updates import StepChange, flag_link
@@ -106,6 +107,6 @@ def _is_reported_by_release(readout: BaseReadout) -> bool:
     progress = readout.release
     if progress is None:
         return False
-    has_remedy = progress.is_stopped or (progress.next is not None and progress.next.kind in {"exclude", "stop"})
+    has_remedy = progress.is_stopped or (progress.next is not None and progress.next.kind in REDUCTIONS)
     is_handled = has_remedy or not progress.is_current or explanation.unapproved_traffic(readout) is not None
     return is_handled or readout.next_step not in {*_URGENT, "resume"}

@@ -66,8 +66,8 @@ class _Incident:
     change: str = ""
     """What was done to the flag, as a sentence; empty while the flag is unchanged."""
     changed_at: int = 0
-    refused_at: int = 0
-    """When the flag service refused the rollback."""
+    is_refused_by_service: bool = False
+    """Whether the flag service has refused the rollback."""
     is_in_release_log: bool = False
     closed_at: int = 0
     reported: set[IncidentStatus] = field(default_factory=set)
@@ -289,7 +289,7 @@ class Responder:
             if self._policy.apply:
                 self.failed_at[signal.flag_key] = now
                 is_refused = isinstance(error, RollbackRefused) and not isinstance(error, ChangedAfterSignal)
-                incident.refused_at = now if is_refused else 0
+                incident.is_refused_by_service = is_refused
             if isinstance(error, ChangeUnconfirmed):  # it may have been applied, and must not block the retry
                 changes.append((now, clock()))
             raise
@@ -395,7 +395,7 @@ class Responder:
     def _record_release_steps(self) -> None:
         """Record each rollback of a release as a step, so that no later step is taken without a new approval."""
         for incident in self._incidents:
-            is_attempted = incident.change or incident.refused_at
+            is_attempted = incident.change or incident.is_refused_by_service
             if is_attempted and not incident.is_in_release_log and self.tracker.flag(incident.signals[0].flag_key):
                 with suppress(EvidenceError):  # the next iteration tries again
                     self._deadline.call(partial(self._record_stop, incident))

@@ -5,6 +5,7 @@ from typing import Literal
 
 from contracts.times import to_datetime
 from readout.decide.assessment import CandidateAssessment
+from readout.result import GOOD_VERDICTS
 from readout.thresholds import MAX_SOURCE_DELAY
 
 TestTime = Literal["running", "last_values", "over", "incomplete"]
@@ -32,7 +33,7 @@ def are_estimates_within_margins(assessment: CandidateAssessment) -> bool:
     """Return whether each deciding metric has passed, or is inconclusive with an estimate within its margin."""
     for metric in assessment.deciding_metrics:
         verdict = assessment.verdicts[metric.name]
-        if verdict.name in {"better", "as_good"}:
+        if verdict.name in GOOD_VERDICTS:
             continue
         effect = verdict.comparison.effect
         if not verdict.is_inconclusive or effect is None:

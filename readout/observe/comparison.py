@@ -107,9 +107,10 @@ def add_unit_counts(observed: ObservedRelease, reader: SnapshotReader, history: 
     reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
     entries = ExperimentPopulation(reader, history, observed.phase, reference).entries(since=0)
     units = {name: entries.units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
-    counts = {name: len(members) for name, members in units.items() if len(members) or name == contract.control}
+    counts = {name: len(members) for name, members in units.items()}
+    shown = {name: count for name, count in counts.items() if count or name == contract.control}
     entered = entry_span(units.values())
-    return replace(observed, units=counts, first_entry=to_datetime(entered.since) if entered else None)
+    return replace(observed, units=shown, first_entry=to_datetime(entered.since) if entered else None)
 
 
 def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> int | None:

@@ -139,7 +139,10 @@ def _read_head(body: object, reply: ModelReply) -> None:
 
 
 def _is_choice(choice: object) -> bool:
-    return has(choice, "finish_reason") or has(get(choice, "delta") or get(choice, "message"), "role", *_OUTPUT)
+    if has(choice, "finish_reason"):
+        return True
+    message = get(choice, "delta") or get(choice, "message")
+    return has(message, "role", *_OUTPUT)
 
 
 def _is_delta(choice: object) -> bool:

@@ -11,7 +11,8 @@ def classify(payload: object) -> PayloadKind | None:
     has_message = get(get(payload, "message"), "role") == "assistant"
     if done:
         return "response" if has_message or has(payload, "done_reason", "eval_count") else None
-    return "chunk" if has_message or (has(payload, "response") and has(payload, "created_at")) else None
+    has_generated_text = has(payload, "response") and has(payload, "created_at")
+    return "chunk" if has_message or has_generated_text else None
 
 
 def read_response(response: object, reply: ModelReply) -> None:

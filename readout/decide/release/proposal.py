@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from contracts.exclusions import AttributeValue
 from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
+from contracts.release_history import last_stage_step
 from contracts.release_plan import SHARE_DIGITS, StepKind
 from contracts.release_steps import Split
 from contracts.release_summaries import summarize_releases
@@ -126,7 +127,7 @@ def _propose_resumption(
     A rollback can make things worse, so a reason overrules every obstacle to this step, even an open signal.
     """
     history = flag.history
-    reached = next((step for step in reversed(history.last_attempt) if step.stage), None)
+    reached = last_stage_step(history.last_attempt)
     has_lost = flag.retired == flag.candidate
     if not history.stop or has_lost or reached is None:
         return None
