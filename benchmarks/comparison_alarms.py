@@ -17,15 +17,9 @@ from signals.rules.detector import SavedState, TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.signal import SignalScope
+from signals.unit_values.observations import ANY_VARIATION, EXPOSED, UNIT_HASH_COUNT, EventArrays, concatenate
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values.observations import (
-    ANY_VARIATION,
-    EXPOSED,
-    UNIT_HASH_COUNT,
-    EventArrays,
-    Floats,
-    concatenate,
-)
+from unit_metrics.kernel.arrays import Floats
 
 MetricName = Literal["solved", "cost", "latency"]
 

@@ -25,7 +25,7 @@ from readout.observed import MetricSample
 from readout.result import GOOD_VERDICTS, Verdict
 from readout.statistics import ErrorBudget
 from tests.support.readout.samples import sample_of
-from unit_metrics.population.values import GroupValues
+from unit_metrics.cohorts.values import GroupValues
 
 SPLITS: Final = {"50 : 50": 0.5, "95 : 5": 0.05}
 BUDGET: Final = ErrorBudget(candidates=1, metrics=5, tuned_to=5_000, has_planned_end=True)

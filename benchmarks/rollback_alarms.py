@@ -19,8 +19,8 @@ from signals.statistics.silence import find_silence
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_significance import ThresholdTest, is_outage, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP
+from signals.unit_values.observations import EXPOSED, EventArrays, concatenate
 from tests.support.signals.traffic import contract_with
-from unit_metrics.unit_values.observations import EXPOSED, EventArrays, concatenate
 
 Values = npt.NDArray[np.float64]
 Steps = npt.NDArray[np.int64]

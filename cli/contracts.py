@@ -248,7 +248,7 @@ def check_files(files: Mapping[str, str | ContractError], today: date) -> tuple[
 
 def table_findings(contracts: Iterable[Contract], lake: str) -> Iterator[RuleFinding]:
     """Yield a finding for each metric whose table cannot be read from this machine."""
-    from unit_metrics.warehouse.rows import read_table_rows  # noqa: PLC0415 - loads DuckDB
+    from unit_metrics.lake.warehouse_rows import read_table_rows  # noqa: PLC0415 - loads DuckDB
 
     for contract in contracts:
         for metric in contract.all_metrics:

@@ -1,7 +1,7 @@
 """The markers by which the relay says that an outcome replaces another outcome, or has an unreadable value.
 
 Markers are stored among the outcome's values, so the join and the lake's format need no support for them. The view
-`source.current_unit_events` in `unit_metrics/query/views.sql` applies them.
+`source.current_unit_events` in `unit_metrics/lake/views.sql` applies them.
 """
 
 from typing import Final

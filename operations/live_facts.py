@@ -21,8 +21,8 @@ from sinks.formats.segments import SegmentReader, open_segment
 from sinks.formats.tables import FACTS
 from sinks.storage import open_storage, parallel_map
 from sinks.storage.protocol import StoredFile
-from unit_metrics.query.failures import translated_file_errors
-from unit_metrics.query.lazy import LazyTable
+from unit_metrics.lake.failures import translated_file_errors
+from unit_metrics.lake.lazy import LazyTable
 from unit_metrics.tasks.reader import LakePart
 
 _SCHEMA: Final = FACTS.append(pa.field("final_at", TIMESTAMP))

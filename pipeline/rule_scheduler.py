@@ -23,7 +23,7 @@ from signals.evaluation.windows import WindowEvaluator
 from signals.rule_progress import RuleGroup, RuleProgress, kinds_of_rules, write_progress
 from signals.statistics.windows import STEP
 from sinks.storage import Storage
-from unit_metrics.unit_values.observations import NEVER
+from unit_metrics.kernel.arrays import NEVER
 
 log = logging.getLogger(__name__)
 

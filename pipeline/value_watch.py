@@ -31,7 +31,7 @@ from signals.lost_values import (
 )
 from signals.signal import Signal
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
-from unit_metrics.unit_values.answers import CALL_EVENT
+from unit_metrics.kernel.answers import CALL_EVENT
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
-from unit_metrics.population.history import Phase
+from unit_metrics.history.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
 """The span of recent traffic in which segments are compared, in addition to the whole test."""

@@ -1,7 +1,7 @@
 """The thresholds by which a readout decides, each with its reason. docs/readout-details.md lists them.
 
 Error rates are in `readout.statistics`. The thresholds for periods, stops and gaps in the traffic are in
-`unit_metrics.population`.
+`unit_metrics.cohorts`.
 """
 
 from datetime import timedelta

@@ -1,6 +1,6 @@
 """Rollback signals: the rules of flag files, evaluated on recent events.
 
-- `rules` has a detector for each kind of rule. A detector gets units' values from `unit_metrics.unit_values`, and
+- `rules` has a detector for each kind of rule. A detector gets units' values from `unit_values`, and
   raises and ends signals.
 - `statistics` has the tests that distinguish harm from chance.
 - `evaluation` reads new events from the lake in a worker, and runs the detectors when they are due.

@@ -24,6 +24,8 @@ from signals.rules.detector import Detector, RuleSeries, TimeRange, columns_of_a
 from signals.rules.episodes import find_signal_changes
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
+from signals.unit_values.observations import EventArrays, concatenate
+from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake_id
 from sinks.formats.arrays import Integers
@@ -31,10 +33,9 @@ from sinks.query_streams import stream_batches
 from sinks.snapshot import take_snapshot
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage import open_storage
-from unit_metrics.query.failures import translate_query_error
-from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats, concatenate
+from unit_metrics.kernel.arrays import NEVER, Floats
+from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.views import connect
-from unit_metrics.warehouse.observations import add_table_rows
 
 Json = dict[str, Any]
 

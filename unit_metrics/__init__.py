@@ -1,5 +1,13 @@
 """Selects the units that a test compares, and computes the values of their metrics.
 
-Start with `views`, which opens a lake in DuckDB with the SQL of `query`. `population` selects the units, and
-`unit_values` computes their metrics. `warehouse` reads metrics from users' tables, with the readers in `files`.
+The packages are layers, and each imports only those before it in this list:
+
+- `kernel`: pure definitions of metrics and requests, which readouts and rollback rules share.
+- `files`: readers of users' CSV, JSON and Parquet files.
+- `lake`: a snapshot of the lake, as DuckDB views and as Arrow batches.
+- `tasks`: runs a function on each slice of a snapshot.
+- `history`: what happened to a flag, from its traffic and its flag files.
+- `entries`: each unit's first exposure, with its requests and metrics.
+- `cohorts`: which entries of a candidate and of control are compared.
+- `views`: opens a lake with all views. Start here.
 """

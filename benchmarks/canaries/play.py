@@ -19,9 +19,9 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
 from signals.statistics.windows import STEP
-from unit_metrics.unit_values.attempts import arrival_times
-from unit_metrics.unit_values.observations import EventArrays, concatenate
-from unit_metrics.unit_values.served import Ending
+from signals.unit_values.attempts import arrival_times
+from signals.unit_values.observations import EventArrays, concatenate
+from signals.unit_values.served import Ending
 
 _SECONDS_ALLOWED: Final = 90
 _REQUESTS_ALLOWED: Final = 30

@@ -17,11 +17,11 @@ from contracts.text import safe_text
 from contracts.times import format_time
 from operations.live_facts import create_live_facts
 from pipeline.runtime.settings import Settings, load
-from unit_metrics.query.failures import translate_query_error
-from unit_metrics.query.read_only import check_read_only, lock_settings
-from unit_metrics.query.retries import CompactionRetries
+from unit_metrics.lake.failures import translate_query_error
+from unit_metrics.lake.read_only import check_read_only, lock_settings
+from unit_metrics.lake.retries import CompactionRetries
+from unit_metrics.lake.warehouse_views import table_errors
 from unit_metrics.views import connect
-from unit_metrics.warehouse.views import table_errors
 
 
 def query(

@@ -13,7 +13,7 @@ from sinks.formats import version_1
 from sinks.query_streams import stream_batches
 from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage.temporary import process_directory
-from unit_metrics.query.session import limit_memory
+from unit_metrics.files.session import limit_memory
 
 _MEMORY_LIMIT_MB: Final = 500  # DuckDB sorts and joins larger tables on disk
 _BATCH_ROWS: Final = 2_048

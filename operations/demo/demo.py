@@ -36,7 +36,7 @@ from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.sql_text import quote_identifier
 from sinks.storage import LocalStorage
-from unit_metrics.query.flag_views import view_name
+from unit_metrics.lake.flag_views import view_name
 from unit_metrics.views import connect
 
 EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")

@@ -15,10 +15,10 @@ from contracts.route_settings import step_models
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, SampleShare
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import FactBuilder
+from signals.unit_values.attempts import is_answered, is_set
+from signals.unit_values.fallbacks import is_declared_model
+from signals.unit_values.observing import filter_by_kind
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
-from unit_metrics.unit_values.attempts import is_answered, is_set
-from unit_metrics.unit_values.fallbacks import is_declared_model
-from unit_metrics.unit_values.observing import filter_by_kind
 
 MAX_EXCLUDED_SHARE: Final = 0.9  # some units are excluded on purpose, but this share indicates a mistake
 MIN_EXPOSURES: Final = 100  # needed before an attribute that no exposure has is reported as missing

@@ -32,10 +32,11 @@ from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
 from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.windows import SLOW_STEP, STEP
+from signals.unit_values.observations import UNIT_HASH_COUNT, EventArrays
+from signals.unit_values.observing import filter_by_kind
 from sinks.formats.arrays import map_lookup
-from unit_metrics.population.silences import MIN_EXPECTED_HITS, has_stopped
-from unit_metrics.unit_values.observations import UNIT_HASH_COUNT, EventArrays, hash_rows
-from unit_metrics.unit_values.observing import filter_by_kind
+from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped
+from unit_metrics.kernel.arrays import hash_rows
 
 _MIN_UNITS: Final = 100
 """A sample needs this many units to estimate the traffic that a rule sees."""

@@ -25,7 +25,7 @@ from pipeline.join.preview import preview_join
 from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
-from unit_metrics.query.duplicates import find_duplicates
+from unit_metrics.lake.duplicates import find_duplicates
 
 MAX_TOPIC_RECORDS: Final = 500_000  # the most records read per topic; they take about 250 MB of memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY

@@ -17,7 +17,7 @@ from sinks.sql_text import literal
 from unit_metrics.files.cells import ID, NUMBER, TIME, CellType, time_in_order
 from unit_metrics.files.sheets import DataSheet, ParsedColumn, SheetColumn
 from unit_metrics.files.text import cite
-from unit_metrics.query.conditions import cell_matches_sql
+from unit_metrics.lake.conditions import cell_matches_sql
 
 MAX_VARIATIONS: Final = 20
 

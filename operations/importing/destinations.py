@@ -27,7 +27,7 @@ from sinks.committing.lineage import LAKE_FILE, newest_manifests
 from sinks.query_streams import stream_batches
 from sinks.storage import open_storage
 from unit_metrics.files.delimited import BadRow, BadRowHandler
-from unit_metrics.query.connection import translated_errors
+from unit_metrics.lake.connection import translated_errors
 from unit_metrics.views import connect
 
 if TYPE_CHECKING:

@@ -19,8 +19,8 @@ from pipeline.flag_directory import read_flag_texts
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile
+from unit_metrics.files.session import configure
 from unit_metrics.files.sheets import DataSheet, read_sheets
-from unit_metrics.query.session import configure
 
 
 class ImportInputs:

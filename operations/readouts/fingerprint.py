@@ -15,7 +15,7 @@ from signals.responses import read_presences
 from sinks.formats.tables import day_of
 from sinks.snapshot import LakeSnapshot, longest_window_of, take_snapshot
 from sinks.storage import open_storage
-from unit_metrics.warehouse.rows import find_table_files
+from unit_metrics.lake.warehouse_rows import find_table_files
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,13 +24,13 @@ from readout.show.terminal import render_readout
 from readout.show.web.page import page
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import is_bucket, location_of, open_storage
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.view import comparison_schema, read_comparison_rows
-from unit_metrics.query.read_only import check_read_only, lock_settings
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.lake.read_only import check_read_only, lock_settings
 from unit_metrics.tasks.choice import engine_for
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_in_tasks, read_with_retries
+from unit_metrics.views.comparison import comparison_schema, read_comparison_rows
 
 __all__ = ["EvidenceError", "Lake", "Readout", "open_lake"]
 

@@ -20,12 +20,12 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
 from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.view import comparison_rows, comparison_schema, read_comparison_rows
-from unit_metrics.query.calls import CallFiles
+from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_in_tasks
+from unit_metrics.views.calls import CallFiles
+from unit_metrics.views.comparison import comparison_rows, comparison_schema, read_comparison_rows
 
 CallsLayout = Literal["file", "daily", "none"]
 

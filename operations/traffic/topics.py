@@ -24,7 +24,7 @@ from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
 from signals.signal import Signal
 from sinks.formats.arrays import DictionaryColumn
-from unit_metrics.unit_values.eligibility import find_excluded
+from unit_metrics.kernel.eligibility import find_excluded
 
 log = logging.getLogger(__name__)
 

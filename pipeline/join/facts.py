@@ -25,7 +25,7 @@ from sinks.formats.arrays import (
     to_microseconds,
 )
 from sinks.formats.tables import FACTS
-from unit_metrics.unit_values.eligibility import find_excluded, is_other_unit
+from unit_metrics.kernel.eligibility import find_excluded, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *ROUTE_COLUMNS)
 _EXPOSURE_COLUMNS: Final = [

@@ -26,7 +26,7 @@ from sinks.formats.arrays import (
     meet_conditions,
     to_microseconds,
 )
-from unit_metrics.unit_values.aggregating import Numbers, aggregate_groups
+from unit_metrics.kernel.aggregating import Numbers, aggregate_groups
 
 OUTCOME_COLUMNS: Final = ["event", "event_time", "checksum", "values", "attributes"]
 """The outcome columns that are needed to compute metrics."""

@@ -4,9 +4,9 @@ from contracts.flags import Metric, RatioMetric
 from contracts.times import format_time
 from readout.observed import metrics_by_role
 from sinks.sql_text import literal, quote_identifier
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.view import CALLS, comparison_columns
-from unit_metrics.query.flag_views import view_name
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.lake.flag_views import view_name
+from unit_metrics.views.comparison import CALLS, comparison_columns
 
 
 def analyst_query(history: ExperimentHistory, final_at: int | None) -> str:

@@ -5,9 +5,9 @@ from typing import Final
 from contracts.durations import DAY
 from readout.observe.samples import entered_in
 from readout.observe.segments import count_members
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.traffic import TimeSpan
-from unit_metrics.population.unit_sets import UnitSet, entry_span
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
+from unit_metrics.history.traffic import TimeSpan
 
 ARRIVAL_RATE_WINDOW: Final = 7 * DAY
 """The rate of new units is measured over this time before the last unit."""

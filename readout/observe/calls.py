@@ -15,13 +15,13 @@ from readout.observe.percentages import PercentageSums
 from readout.observe.samples import MetricSampler
 from readout.observed import MetricStats, RequestStats
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
-from unit_metrics.population.cohort import EQUAL_WEIGHTS, Cohort, UnitWeights
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.population import LATEST_SCOPE, ExperimentPopulation
-from unit_metrics.population.traffic import ALL_TIME, TimeSpan
-from unit_metrics.population.values import GroupValues, ReadValues
-from unit_metrics.unit_values.answers import ANSWER_FAULTS
-from unit_metrics.unit_values.requests import shares_of_requests
+from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort, UnitWeights
+from unit_metrics.cohorts.population import LATEST_SCOPE, ExperimentPopulation
+from unit_metrics.cohorts.values import GroupValues, ReadValues
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.kernel.answers import ANSWER_FAULTS
+from unit_metrics.kernel.requests import shares_of_requests
 
 
 def units_with_fallback(group: UnitGroup) -> GroupValues:

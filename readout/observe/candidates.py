@@ -35,13 +35,13 @@ from readout.observed import (
     metrics_by_role,
 )
 from readout.result import PeriodRow
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.measurement import CohortMeasurement, is_conversion_rate, measure
-from unit_metrics.population.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
-from unit_metrics.population.traffic import ALL_TIME, TimeSpan
-from unit_metrics.population.unit_sets import entry_span
-from unit_metrics.population.values import GroupValues, ReadValues
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.measurement import CohortMeasurement, is_conversion_rate, measure
+from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, ExperimentPopulation
+from unit_metrics.cohorts.unit_sets import entry_span
+from unit_metrics.cohorts.values import GroupValues, ReadValues
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan
 from unit_metrics.tasks.progress import report_each
 
 _TREND_POINTS: Final = 24

@@ -29,12 +29,12 @@ from readout.observed import (
 )
 from readout.result import TraceRow
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.history import ExperimentHistory, Phase
-from unit_metrics.population.population import PHASE_SCOPE, ExperimentPopulation
-from unit_metrics.population.traces import worst_traces
-from unit_metrics.population.traffic import TimeSpan
-from unit_metrics.population.unit_sets import UnitSet, entry_span
+from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
+from unit_metrics.cohorts.traces import worst_traces
+from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.history import ExperimentHistory, Phase
+from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import merge_all
 

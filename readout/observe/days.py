@@ -9,9 +9,9 @@ from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY, HOUR
 from readout.thresholds import MAX_HOLIDAY
 from sinks.formats.arrays import Integers, is_run_start
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.measurement import DueUnits
-from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.measurement import DueUnits
+from unit_metrics.history.traffic import TimeSpan
 
 _HOURS_PER_DAY: Final = DAY // HOUR
 

@@ -7,8 +7,8 @@ import numpy as np
 from contracts.flags import ROUTE_DIMENSIONS, Route
 from contracts.route_settings import helper_models, step_models
 from readout.observed import RouteDifference
-from unit_metrics.population.call_reports import RouteReport
-from unit_metrics.population.population import ExperimentPopulation
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.call_reports import RouteReport
 
 
 def read_difference(population: ExperimentPopulation, candidate: str) -> RouteDifference:

@@ -9,9 +9,9 @@ from contracts.flags import Metric, RatioMetric
 from contracts.windows import MetricWindow
 from readout.observe.percentages import PercentageSums
 from readout.observe.samples import MetricSampler, all_units
-from unit_metrics.population.cohort import UnitWeights
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.values import ReadValues
+from unit_metrics.cohorts.cohort import UnitWeights
+from unit_metrics.cohorts.values import ReadValues
+from unit_metrics.entries.entries import UnitGroup
 
 _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 

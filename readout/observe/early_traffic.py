@@ -7,8 +7,8 @@ from contracts.durations import DAY, MINUTE
 from contracts.release_steps import Step
 from contracts.times import to_datetime, to_microseconds
 from readout.observed import EarlyTraffic
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import TimeSpan
 
 _PROPAGATION: Final = 2 * MINUTE
 

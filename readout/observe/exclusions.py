@@ -8,9 +8,9 @@ from typing import Final
 from contracts.exclusions import AttributeValue
 from readout.format import join_names, shortlist
 from readout.observe.segments import most_frequent
-from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.eligibility import matches_sql
 from unit_metrics.tasks.reader import SnapshotReader
-from unit_metrics.unit_values.eligibility import matches_sql
 
 _EXPOSURES: Final = """
     WITH exposures AS (

@@ -18,10 +18,10 @@ from readout.observe.large_shares import IdColumn, IdKey, LargeShares, ReadAmoun
 from readout.observe.samples import MetricSampler, all_units
 from readout.observed import InfluentialUnit, SamplePair
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import EntryTable, UnitGroup
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.values import Floats, ReadValues
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.cohorts.values import Floats, ReadValues
+from unit_metrics.entries.entries import EntryTable, UnitGroup
 
 _ID_NAME: Final = re.compile(
     r"(?i:(^|[_.-])(id|uuid|guid)$|^(customer|tenant|account|org|organi[sz]ation|company|workspace|user)([_.-]?name)?$)"

@@ -25,9 +25,9 @@ from readout.observed import (
 from signals.responses import RollbackReader, read_presences
 from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.storage import open_storage
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.traffic import ALL_TIME
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import ALL_TIME
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import SnapshotReader

@@ -18,9 +18,9 @@ from contracts.comparison import ControlAndCandidate
 from readout.observe.samples import Subset
 from readout.thresholds import DOMINANT_SHARE, MIN_UNITS_FOR_ABSENCE
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.values import Floats
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.values import Floats
+from unit_metrics.entries.entries import UnitGroup
 
 IdKey = str | int | None
 """The value of an attribute, or the hash of an ID."""

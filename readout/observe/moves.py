@@ -8,10 +8,10 @@ from contracts.comparison import ControlAndCandidate
 from contracts.durations import MINUTE
 from contracts.times import to_datetime
 from readout.observed import CurrentSplit
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.periods import find_periods
-from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.periods import find_periods
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.tasks.summaries import TimeCounts
 
 

@@ -6,8 +6,8 @@ from contracts.durations import DAY
 from contracts.flags import Contract, Metric, RatioMetric
 from readout.observed import metrics_by_role
 from sinks.committing.contract_store import ContractRelease
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.query.metrics import has_same_definition
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.lake.metrics import has_same_definition
 
 
 def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRelease], first_entry: int) -> int | None:

@@ -11,9 +11,9 @@ from contracts.flags import Metric
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
 from readout.observed import RecordLosses
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.traffic import ALL_TIME, TimeSpan
-from unit_metrics.query.records import LakeRecords
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import count_unaccounted
 

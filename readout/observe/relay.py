@@ -10,8 +10,8 @@ from contracts.mapping import LostEvent
 from contracts.relay_markers import UNREADABLE_PREFIX, VERSION_MARKER
 from readout.observed import RecordLosses
 from sinks.relay_losses import RelayLetter, RelayLosses
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.traffic import TimeSpan
 
 _UNREADABLE: Final = f"""
     WITH marked AS (

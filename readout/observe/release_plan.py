@@ -20,10 +20,10 @@ from signals.signal import Signal
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.sql_text import literal
 from sinks.storage import open_storage
-from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.eligibility import is_excluded_sql, matches_sql
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge
-from unit_metrics.unit_values.eligibility import is_excluded_sql, matches_sql
 
 _SPANS: Final = 200
 """The time since a step is divided into this many spans, to find when its split took effect."""

@@ -10,9 +10,9 @@ import numpy as np
 from contracts.exclusions import AttributeValue, Exclusion
 from readout.observe.samples import Subset
 from sinks.formats.arrays import Booleans, Integers, Rows
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.tasks.reader import SnapshotReader
 
 _MAX_ATTRIBUTES: Final = 8

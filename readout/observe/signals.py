@@ -22,7 +22,7 @@ from readout.observed import (
 )
 from signals.signal import Signal
 from signals.store import IssueReview
-from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.history.history import ExperimentHistory
 
 
 def observe_signals(

@@ -10,15 +10,15 @@ from contracts.formatting import share
 from contracts.times import to_datetime
 from readout.observed import SourceCoverage, SourceStop
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE, PLACEHOLDER_SHARE
-from unit_metrics.population.attribute_names import read_attribute_names
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.measurement import CohortMeasurement
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.silences import MIN_EXPECTED_HITS
-from unit_metrics.population.traffic import TimeSpan
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.measurement import CohortMeasurement
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.attribute_names import read_attribute_names
+from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.lake.warehouse_views import relation_name
 from unit_metrics.tasks.summaries import Extent, merge_all
-from unit_metrics.warehouse.views import relation_name
 
 _EVENTS: Final = """
     SELECT unit_id, event_time, $field IS NULL OR source.value_of("values", $field) IS NOT NULL AS has_field

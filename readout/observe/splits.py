@@ -17,13 +17,13 @@ from readout.observed import CovariateImbalance
 from readout.result import PeriodRow
 from readout.statistics import SPLIT_LEVEL, split_p_value
 from sinks.formats.arrays import Integers
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.history import DeclaredSplit
-from unit_metrics.population.periods import Period, find_periods
-from unit_metrics.population.silences import find_silences
-from unit_metrics.population.traffic import TimeSpan
-from unit_metrics.population.values import GroupValues
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.periods import Period, find_periods
+from unit_metrics.cohorts.values import GroupValues
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.history import DeclaredSplit
+from unit_metrics.history.silences import find_silences
+from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.tasks.summaries import TimeCounts, align_counts, merge
 
 _PRIOR_VARIANCE: Final = 0.2

@@ -9,7 +9,7 @@ import numpy as np
 from contracts.comparison import SummaryStats
 from readout.observe.call_values import CallCounter, CallValues
 from sinks.formats.arrays import Booleans, Rows, rows_of, take_rows
-from unit_metrics.population.values import Floats, GroupValues
+from unit_metrics.cohorts.values import Floats, GroupValues
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.summaries import Extent
 

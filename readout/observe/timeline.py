@@ -15,9 +15,9 @@ from contracts.times import to_datetime
 from readout.format import join_names, moment, to_second
 from readout.observe.timeline_steps import read_steps
 from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.traffic import ALL_TIME, TimeSpan
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan
 
 _STEPS: Final = {
     MINUTE // 6: 5 * MINUTE,

@@ -12,11 +12,11 @@ from readout.observe.live.values import provisional_values
 from readout.observe.samples import MetricSampler, entered_in, estimate
 from readout.observed import FAILURE_RATE, FALLBACK_RATE, metrics_by_role
 from readout.result import DayRow
-from unit_metrics.population.cohort import EQUAL_WEIGHTS, Cohort
-from unit_metrics.population.measurement import measure
-from unit_metrics.population.population import RELEASE_SCOPE, ExperimentPopulation
-from unit_metrics.population.traffic import SLOT, TimeSpan
-from unit_metrics.population.values import ReadValues
+from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
+from unit_metrics.cohorts.measurement import measure
+from unit_metrics.cohorts.population import RELEASE_SCOPE, ExperimentPopulation
+from unit_metrics.cohorts.values import ReadValues
+from unit_metrics.history.traffic import SLOT, TimeSpan
 
 _MIN_UNITS_PER_STEP: Final = 10
 """A step with fewer units gets no value, because its noise would only stretch the chart."""

@@ -11,9 +11,9 @@ from contracts.windows import MetricWindow
 from readout.observe.samples import MetricSampler
 from readout.observed import SamplePair, UnitUsage
 from readout.statistics import ATTRITION_LEVEL, effect_of, mean_bounds
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.values import GroupValues, ReadValues
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.values import GroupValues, ReadValues
+from unit_metrics.entries.entries import UnitGroup
 
 
 class _RequestSums(NamedTuple):

@@ -28,11 +28,11 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
 from signals.store import SignalStore
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
-from unit_metrics.unit_values.observations import EventArrays
-from unit_metrics.warehouse.observations import add_table_rows
 
 log = logging.getLogger(__name__)
 

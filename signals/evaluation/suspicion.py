@@ -15,9 +15,9 @@ from contracts.flags import Contract
 from signals.rules.detector import OutageDetector, columns_of_all, published_at
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
+from signals.unit_values.attempts import arrival_times
+from signals.unit_values.observations import EventArrays, concatenate
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
-from unit_metrics.unit_values.attempts import arrival_times
-from unit_metrics.unit_values.observations import EventArrays, concatenate
 
 _MAX_PENDING_ROWS: Final = 100_000
 _MAX_ROWS_PER_VARIATION: Final = 2_000

@@ -30,10 +30,10 @@ from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.signal import Signal
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
+from signals.unit_values.observations import EventArrays
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
-from unit_metrics.unit_values.observations import EventArrays
 
 log = logging.getLogger(__name__)
 

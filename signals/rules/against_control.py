@@ -13,11 +13,11 @@ from signals.rules.detector import Detector, wait_of
 from signals.rules.queries import by_variation_sql
 from signals.signal import Signal
 from signals.statistics.cohorts import ComparisonSample
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.observing import observe_metric, required_columns
+from signals.unit_values.query import UnitSelection, overall_sql, units_sql
+from signals.unit_values.timeline import TimelineEntries
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import EventArrays
-from unit_metrics.unit_values.observing import observe_metric, required_columns
-from unit_metrics.unit_values.query import UnitSelection, overall_sql, units_sql
-from unit_metrics.unit_values.timeline import TimelineEntries
 
 _Rule = TypeVar("_Rule", bound=ComparisonRule | SegmentRule)
 

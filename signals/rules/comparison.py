@@ -23,10 +23,11 @@ from signals.statistics.cohorts import MAX_COHORT_LENGTH, MIN_COHORT_LENGTH, Com
 from signals.statistics.e_detector import FIRST_STAKE, log_evidence, log_wealth
 from signals.statistics.rollbacks import is_abandoned, is_rolled_back, last_pause
 from signals.statistics.windows import SLOW_STEP, STEP
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.timeline import MetricTimeline, TimelineEntries, may_need_whole_window, reentry_period
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values.aggregating import are_shares, may_be_share
-from unit_metrics.unit_values.observations import EventArrays, Floats
-from unit_metrics.unit_values.timeline import MetricTimeline, TimelineEntries, may_need_whole_window, reentry_period
+from unit_metrics.kernel.aggregating import are_shares, may_be_share
+from unit_metrics.kernel.arrays import Floats
 
 _ALPHA: Final = 0.01
 """The chance of a false signal in 14 days, divided among a flag's rules of this kind and candidates (Bonferroni)."""

@@ -21,10 +21,11 @@ from contracts.flag_files import RollbackRule, TelemetryRule
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.windows import STEP
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.observing import BASIC_COLUMNS
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
-from unit_metrics.unit_values.eligibility import exclusion_columns
-from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
-from unit_metrics.unit_values.observing import BASIC_COLUMNS
+from unit_metrics.kernel.arrays import NEVER, Floats
+from unit_metrics.kernel.eligibility import exclusion_columns
 
 SignalNumbers = dict[str, float]
 """The measurements behind a signal, by name; NaN if unknown."""

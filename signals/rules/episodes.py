@@ -7,7 +7,7 @@ import numpy as np
 
 from signals.rules.detector import Detector, RuleSeries, SavedState, TimeRange, restarts_after
 from signals.signal import Signal, SignalScope
-from unit_metrics.unit_values.observations import EventArrays
+from signals.unit_values.observations import EventArrays
 
 
 def find_signal_changes(

@@ -20,10 +20,11 @@ from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, Tim
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
 from signals.statistics.target import target_of
 from signals.statistics.windows import SLOW_STEP
+from signals.unit_values import attempts
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.served import Answers, Ending, answers_sql, observe_answers
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values import attempts
-from unit_metrics.unit_values.observations import EventArrays, Floats
-from unit_metrics.unit_values.served import Answers, Ending, answers_sql, observe_answers
+from unit_metrics.kernel.arrays import Floats
 
 _FIELDS: Final[Mapping[HarmKind, str]] = {"unusable": "worse_by", "slow": "latency_factor", "expensive": "cost_factor"}
 """The field of the rule that belongs to each kind of harm."""

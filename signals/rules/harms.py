@@ -8,9 +8,9 @@ import numpy as np
 from contracts.flag_files import GrossHarmRule
 from signals.signal import Signal
 from signals.statistics.gross_harm import Tolerance, normal_values
+from signals.unit_values.served import Answers, Ending
 from sinks.formats.arrays import Booleans
-from unit_metrics.unit_values.observations import Floats
-from unit_metrics.unit_values.served import Answers, Ending
+from unit_metrics.kernel.arrays import Floats
 
 HarmKind = Literal["unusable", "slow", "expensive"]
 

@@ -19,7 +19,7 @@ from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.requests import FailureRateDetector, FallbackRateDetector
 from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
-from unit_metrics.unit_values.observing import as_compared
+from signals.unit_values.observing import as_compared
 
 AnyDetector = (
     FailureRateDetector

@@ -16,12 +16,12 @@ from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal
 from signals.statistics.threshold_significance import LONGEST_SPAN, span_lengths
 from signals.statistics.windows import STEP
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.observing import observe_metric, required_columns
+from signals.unit_values.query import UnitSelection, units_sql
+from signals.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
+from signals.unit_values.timeline import MetricTimeline, improves_with_events
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import EventArrays
-from unit_metrics.unit_values.observing import observe_metric, required_columns
-from unit_metrics.unit_values.query import UnitSelection, units_sql
-from unit_metrics.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
-from unit_metrics.unit_values.timeline import MetricTimeline, improves_with_events
 
 MAX_OUTCOME_DELAY: Final = HOUR
 """How long to wait for outcomes that are published late, in µs. After that, the flag is taken to be unused."""

@@ -16,10 +16,10 @@ from signals.rules.threshold_windows import ThresholdWindows
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal, SignalScope
 from signals.statistics.incidents import RequestLog, TimeSpan
-from unit_metrics.unit_values import attempts, fallbacks
-from unit_metrics.unit_values.observations import EventArrays, concatenate
-from unit_metrics.unit_values.observing import filter_by_kind
-from unit_metrics.unit_values.sliding import SlidingUnits
+from signals.unit_values import attempts, fallbacks
+from signals.unit_values.observations import EventArrays, concatenate
+from signals.unit_values.observing import filter_by_kind
+from signals.unit_values.sliding import SlidingUnits
 
 _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
 

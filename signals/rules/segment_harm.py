@@ -26,9 +26,9 @@ from signals.rules.detector import ChartScale, RuleSeries, SignalNumbers, TimeRa
 from signals.signal import Signal
 from signals.statistics.cohorts import NO_MARGIN, ComparisonSample
 from signals.statistics.rollbacks import find_restarts, is_abandoned
+from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, UNTESTED, EventArrays
+from signals.unit_values.timeline import MetricTimeline, TimelineEntries
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_lookup
-from unit_metrics.unit_values.observations import ALWAYS_SAMPLED_UNIT, UNTESTED, EventArrays
-from unit_metrics.unit_values.timeline import MetricTimeline, TimelineEntries
 
 LOOK_INTERVAL: Final = HOUR
 

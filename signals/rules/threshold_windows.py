@@ -14,9 +14,10 @@ from signals.statistics.rollbacks import ROLLBACK_LOOKBACK
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_significance import WINDOW_SPAN, ThresholdTest
 from signals.statistics.windows import SLOW_STEP, sum_by_window
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import EventArrays, Floats
-from unit_metrics.unit_values.sliding import SlidingUnits
+from unit_metrics.kernel.arrays import Floats
 
 if TYPE_CHECKING:
     from signals.rules.thresholds import ThresholdDetector

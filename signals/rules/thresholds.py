@@ -25,10 +25,11 @@ from signals.statistics.incidents import RequestLog, TimeSpan
 from signals.statistics.target import target_of
 from signals.statistics.threshold_significance import span_lengths
 from signals.statistics.windows import STEP
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.readings import UnitValues
+from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import EventArrays, Floats
-from unit_metrics.unit_values.readings import UnitValues
-from unit_metrics.unit_values.sliding import SlidingUnits
+from unit_metrics.kernel.arrays import Floats
 
 _Rule = TypeVar("_Rule", bound=FallbackRule | FailureRule | MetricRule)
 

@@ -22,9 +22,9 @@ import numpy as np
 
 from contracts.durations import HOUR, MINUTE
 from contracts.margins import Margin
+from signals.unit_values.readings import UnitValues
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.unit_values.observations import Floats
-from unit_metrics.unit_values.readings import UnitValues
+from unit_metrics.kernel.arrays import Floats
 
 NO_MARGIN: Final = Margin(0.0, is_relative=False)
 

@@ -17,7 +17,7 @@ import numpy as np
 
 from contracts.durations import DAY
 from signals.statistics.cohorts import CohortStatistics
-from unit_metrics.unit_values.observations import Floats
+from unit_metrics.kernel.arrays import Floats
 
 _BETS: Final = np.array([0.1, 0.3, 0.9, 2.7])[:, np.newaxis]
 """The tuning parameters of the test, which the literature on e-values calls bet sizes.

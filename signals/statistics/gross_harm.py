@@ -16,7 +16,7 @@ from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, Tim
 from signals.statistics.spans import SpanShares
 from signals.statistics.windows import SLOW_STEP
 from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.unit_values.observations import Floats
+from unit_metrics.kernel.arrays import Floats
 
 LONG_SPANS: Final = RECENT_SPANS[-1] * 2 ** np.arange(1, 5)
 """The spans for a candidate with little traffic: 21 minutes to three hours. They are tested every five minutes."""

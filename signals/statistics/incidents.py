@@ -28,7 +28,7 @@ from contracts.durations import MINUTE, SECOND
 from signals.statistics.spans import SpanShares, binomial_surprise, divergence, find_onset
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.unit_values.observations import Floats
+from unit_metrics.kernel.arrays import Floats
 
 BLIP: Final = 25 * SECOND
 """Harm that fits into this time is a *blip*: 20 seconds of trouble, plus the requests that were under way."""

@@ -9,9 +9,10 @@ import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.statistics.windows import STEP, count_by_window
+from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.population.silences import has_stopped
-from unit_metrics.unit_values.observations import NEVER, EventArrays, Floats
+from unit_metrics.history.silences import has_stopped
+from unit_metrics.kernel.arrays import NEVER, Floats
 
 _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 """The lengths of pauses that are tested. The less traffic there is, the longer a pause must be to stand out."""

@@ -11,7 +11,7 @@ from typing import Final, Self
 
 import numpy as np
 
-from unit_metrics.unit_values.observations import Floats
+from unit_metrics.kernel.arrays import Floats
 
 MAX_UNIT_WEIGHT: Final = 20
 """A unit weighs at most this many calls, so that a single script can neither hide harm nor fake it."""

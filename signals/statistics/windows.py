@@ -7,9 +7,10 @@ from typing import Final
 
 import numpy as np
 
+from signals.unit_values.observations import EventArrays
+from signals.unit_values.sliding import ConstantValueRanges
 from sinks.formats.arrays import Integers
-from unit_metrics.unit_values.observations import EventArrays, Floats
-from unit_metrics.unit_values.sliding import ConstantValueRanges
+from unit_metrics.kernel.arrays import Floats
 
 STEP: Final = 20_000_000
 """µs between the ends of two sliding windows."""

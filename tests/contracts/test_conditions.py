@@ -7,7 +7,7 @@ import pytest
 from contracts.conditions import Condition
 from contracts.flags import Metric
 from sinks.formats.arrays import meet_conditions
-from unit_metrics.query.conditions import cell_matches_sql, conditions_sql
+from unit_metrics.lake.conditions import cell_matches_sql, conditions_sql
 
 VALUES = [None, "", "a", "A", "1", "1.1", "1.10", "yes", "t", 0, 1, 1.1, True]
 

@@ -22,13 +22,13 @@ from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import WAITED_MINUTES, TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import AnyDetector, detectors_of
+from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.lineage import newest_manifests
 from tests.support.metrics import model
 from tests.support.metrics.model import Model
 from tests.support.metrics.strategies import END, HOUR, VARIATIONS, Drawn, draw_metrics
 from tests.support.readout.releases import BEGIN, row
 from unit_metrics.views import connect
-from unit_metrics.warehouse.observations import add_table_rows
 
 pytestmark = pytest.mark.slow
 

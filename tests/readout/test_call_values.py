@@ -5,7 +5,7 @@ import pyarrow as pa
 import pytest
 
 from readout.observe.sums import ALL_ROWS, sum_calls_up_to
-from unit_metrics.population.values import GroupValues
+from unit_metrics.cohorts.values import GroupValues
 
 
 @pytest.mark.parametrize("number_type", [np.uint16, np.float32, np.float64])

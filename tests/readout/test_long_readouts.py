@@ -89,7 +89,7 @@ def test_tasks_find_their_records_in_the_newer_files(tmp_path, monkeypatch, befo
     assert expected.losses.refused
 
     monkeypatch.setattr("unit_metrics.tasks.reader.ROWS_PER_PART", 1)
-    monkeypatch.setattr("unit_metrics.query.records.SMALL_FILE_ROWS", 0)
+    monkeypatch.setattr("unit_metrics.lake.records.SMALL_FILE_ROWS", 0)
     engine = SlowEngines(lambda: replace_all_files(play), before_round)
     observed = observe(play.root, "route", at(3), open_engine=engine)
 
@@ -108,7 +108,7 @@ def test_a_readout_starts_again_if_retention_deletes_its_events(tmp_path, monkey
             assert enforcer.expire(lab.writer(play.storage).base)
 
     monkeypatch.setattr("unit_metrics.tasks.reader.ROWS_PER_PART", 1)
-    monkeypatch.setattr("unit_metrics.query.retries.PAUSE_S", 0)
+    monkeypatch.setattr("unit_metrics.lake.retries.PAUSE_S", 0)
     engine = SlowEngines(expire, before_round=1)
     observed = observe(play.root, "route", at(3), open_engine=engine)
 

@@ -5,12 +5,12 @@ import pytest
 
 from contracts.errors import ContractError
 from readout.observe.unit.path import read_unit_path
+from signals.unit_values.observations import IGNORED
+from signals.unit_values.observing import observe_metric
 from sinks.maintenance.forgetting import UnitRemover
 from tests.support.lake.auditing import audited
 from tests.support.lake.searching import files_with
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row
-from unit_metrics.unit_values.observations import IGNORED
-from unit_metrics.unit_values.observing import observe_metric
 
 ODD = 'it\'s "late"'
 ESCALATED = metric(None, "proportion", "happened", "decrease", where={"status": ["escalated", ODD]})
@@ -167,7 +167,7 @@ def test_the_audit_accepts_how_earlier_versions_counted_quoted_numbers_and_negat
     play.expose(1, "later", "control")
     with monkeypatch.context() as earlier:
         earlier.setattr("contracts.flags.Contract.quoted_fields", frozenset())
-        earlier.setattr("unit_metrics.unit_values.aggregating.as_counted", lambda _, values: values)
+        earlier.setattr("unit_metrics.kernel.aggregating.as_counted", lambda _, values: values)
         play.work()
     assert play.ask("SELECT liked FROM metrics_route") == [(0,)]
     assert audited(play.lab).clean

@@ -29,7 +29,7 @@ SECRET = "known-only-to-the-coordinator"
 
 AS_FOR_LARGE_LAKES = (
     "from unit_metrics.tasks import scratch; scratch._MAX_BYTES_IN_MEMORY = 0; "
-    "from unit_metrics.query import records; records.SMALL_FILE_ROWS = 0"
+    "from unit_metrics.lake import records; records.SMALL_FILE_ROWS = 0"
 )
 
 
@@ -119,7 +119,7 @@ def test_a_table_that_workers_see_only_in_part_is_an_error(cluster, tmp_path, on
     row = json.dumps({"id": "u1", "at": at(MINUTE).isoformat(), "score": 1})
     (tmp_path / "scores-1.jsonl").write_text(row)
     (tmp_path / "scores-2.jsonl").write_text(row)
-    monkeypatch.setattr("unit_metrics.query.retries.PAUSE_S", 0)
+    monkeypatch.setattr("unit_metrics.lake.retries.PAUSE_S", 0)
 
     with pytest.raises(FilesReplaced, match=r"there is no file \S+scores-\*.jsonl.*make the table readable on each"):
         play.read(open_engine=engine_for(cluster.address))

@@ -19,7 +19,7 @@ from readout.statistics import (
     split_p_value,
 )
 from tests.support.readout.samples import sample_of
-from unit_metrics.population.values import GroupValues
+from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.tasks.distribution import WeightedDistribution
 
 FIXED = 1.959963984540054

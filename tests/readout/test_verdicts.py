@@ -15,7 +15,7 @@ from readout.observed import EMPTY_SAMPLE, MetricSample, MetricStats
 from readout.result import Verdict
 from readout.statistics import ConfidenceLevel
 from tests.support.readout.samples import sample_of
-from unit_metrics.population.values import GroupValues
+from unit_metrics.cohorts.values import GroupValues
 
 POINT = Margin(0.01, is_relative=False)
 

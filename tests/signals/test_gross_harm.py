@@ -15,8 +15,8 @@ from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.statistics.gross_harm import normal_values
-from unit_metrics.unit_values.observations import concatenate
-from unit_metrics.unit_values.served import Answers, Ending
+from signals.unit_values.observations import concatenate
+from signals.unit_values.served import Answers, Ending
 
 FLAG = """\
 flag:

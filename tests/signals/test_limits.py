@@ -8,8 +8,8 @@ from signals.statistics.rollbacks import find_restarts, is_rolled_back
 from signals.statistics.silence import SPANS_NEEDED, find_silence
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_significance import ThresholdTest, span_lengths
+from signals.unit_values.observations import EventArrays
 from tests.support.signals.example import NOON, SIGNAL
-from unit_metrics.unit_values.observations import EventArrays
 
 
 def threshold_test(affected, window=15 * MINUTE):

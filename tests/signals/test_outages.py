@@ -9,10 +9,10 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.statistics.spans import SpanShares
 from signals.statistics.threshold_significance import is_outage
+from signals.unit_values.attempts import end_times
+from signals.unit_values.observations import EventArrays
 from tests.support.signals.outages import CONTRACT, ONSET, SECOND, arrived, requests
 from tests.support.signals.traffic import START
-from unit_metrics.unit_values.attempts import end_times
-from unit_metrics.unit_values.observations import EventArrays
 
 [DETECTOR] = detectors_of(CONTRACT)
 

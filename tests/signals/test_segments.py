@@ -14,8 +14,8 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.rules.segment_harm import LOOK_INTERVAL
 from signals.signal import Signal, SignalScope
+from signals.unit_values.observations import EXPOSED, EventArrays, concatenate
 from tests.support.readout.lakes import BEGIN, FLAG, Unit, experiment, written
-from unit_metrics.unit_values.observations import EXPOSED, EventArrays, concatenate
 
 RULES = """\
   rollbackWhen:

@@ -11,8 +11,8 @@ from signals.rules.kinds import detectors_of
 from signals.statistics.incidents import TimeSpan
 from signals.statistics.spans import SpanShares
 from signals.statistics.target import TargetComparison
+from signals.unit_values.attempts import arrival_times
 from tests.support.signals.traffic import MINUTE, START, contract_with, events, traffic
-from unit_metrics.unit_values.attempts import arrival_times
 
 FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, minimumUnits: 100}")
 

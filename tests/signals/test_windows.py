@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from contracts.flags import Metric
 from signals.statistics.spans import binomial_surprise
 from signals.statistics.windows import STEP, sum_by_window
-from unit_metrics.unit_values.observations import ANY_VARIATION, EventArrays
-from unit_metrics.unit_values.readings import deduplicate_readings
-from unit_metrics.unit_values.sliding import SlidingUnits
+from signals.unit_values.observations import ANY_VARIATION, EventArrays
+from signals.unit_values.readings import deduplicate_readings
+from signals.unit_values.sliding import SlidingUnits
 
 AGGREGATES = {
     "any": any,

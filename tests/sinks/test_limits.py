@@ -4,7 +4,7 @@ import duckdb
 import pytest
 
 from cli.console import ExitCode, exit_on_error
-from unit_metrics.query.session import limit_memory, open_database
+from unit_metrics.files.session import limit_memory, open_database
 
 
 @pytest.mark.parametrize(("cores", "megabytes", "threads"), [(2, 900, 2), (32, 900, 4), (32, 100, 1)])

@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from unit_metrics.population.chunks import UnitChunks, drop_duplicates
+from unit_metrics.entries.chunks import UnitChunks, drop_duplicates
 
 
 def events(count, units):

@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 
 from sinks.committing.manifest import PartitionLog
-from unit_metrics.query.decided_offsets import DecidedOffsets
+from unit_metrics.lake.decided_offsets import DecidedOffsets
 
 LOGS = [PartitionLog(1, "exposures", 0), PartitionLog(1, "outcomes", 0), PartitionLog(2, "outcomes", 0)]
 

@@ -17,11 +17,11 @@ from contracts.windows import MetricWindow
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.releases import MODELS, Play, metric
 from tests.support.readout.slicing import slice_finely
-from unit_metrics.population.entry_query import EntryQuery
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.traffic import TimeSpan
-from unit_metrics.population.unit_sets import EntrySet
-from unit_metrics.population.values import values_of
+from unit_metrics.cohorts.unit_sets import EntrySet
+from unit_metrics.cohorts.values import values_of
+from unit_metrics.entries.entry_query import EntryQuery
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.views import read_in_tasks
 
 pytestmark = pytest.mark.slow

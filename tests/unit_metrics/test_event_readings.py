@@ -8,10 +8,10 @@ import pytest
 
 from contracts.flags import Metric
 from tests.support.readout.releases import Play, metric
-from unit_metrics.query.metrics import group_by_source
-from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
-from unit_metrics.query.templates import _ENVIRONMENT
-from unit_metrics.unit_values.event_readings import NamedEvents
+from unit_metrics.kernel.event_readings import NamedEvents
+from unit_metrics.lake.metrics import group_by_source
+from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
+from unit_metrics.lake.templates import _ENVIRONMENT
 from unit_metrics.views import read_in_tasks
 
 TIERS = [None, "", "pro", "free", "5", "5.0", "yes", 5, 1.1, "1.10", True, False]
@@ -56,7 +56,7 @@ def test_readings_equal_those_of_the_views_for_any_condition(tmp_path):
 
     def compare(records):
         [(_, events)] = records.read(RecordSelection("route", OUTCOME_KINDS, COLUMNS))
-        sql = _ENVIRONMENT.get_template("query/metrics.sql").module.readings(source, "route", None)
+        sql = _ENVIRONMENT.get_template("lake/metrics.sql").module.readings(source, "route", None)
         in_views = records.connection.sql(sql).to_arrow_table().sort_by("unit_id")
         events = events.sort_by("unit_id")
         for column in source.columns:

@@ -20,7 +20,7 @@ from contracts.flags import Table, load_contract
 from tests.support.pages import docs
 from unit_metrics.files.delimited import CsvFile, refuse
 from unit_metrics.files.ids import read_ids
-from unit_metrics.warehouse.rows import read_table_rows
+from unit_metrics.lake.warehouse_rows import read_table_rows
 
 TIME = "2026-06-07T10:15:30Z"
 

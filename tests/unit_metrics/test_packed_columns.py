@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from unit_metrics.population.packed_columns import pack, unpack
+from unit_metrics.entries.packed_columns import pack, unpack
 
 ROWS = 3_000
 
@@ -43,7 +43,7 @@ def test_numbers_take_the_smallest_type_that_holds_them(values, dtype, size):
 @pytest.mark.parametrize("count", [0, 4, 5])
 @pytest.mark.parametrize("scale", [1, 0.1])
 def test_overlapping_lists_are_stored_one_after_the_other(monkeypatch, count, scale):
-    monkeypatch.setattr("unit_metrics.population.packed_columns._LISTS_PER_PIECE", 2)
+    monkeypatch.setattr("unit_metrics.entries.packed_columns._LISTS_PER_PIECE", 2)
     is_null = pa.array([False, False, True, False, False])
     lists = pa.ListViewArray.from_arrays([0, 1, 3, 2, 5], [3, 2, 0, 4, 1], np.arange(6.0) * scale, mask=is_null)[:count]
     order = np.arange(count)[::-1]

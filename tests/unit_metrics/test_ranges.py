@@ -5,8 +5,8 @@ import pyarrow as pa
 import pytest
 
 from contracts.windows import MetricWindow
-from unit_metrics.unit_values.observations import NEVER
-from unit_metrics.unit_values.ranges import EntryWindows, sort_by_unit
+from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.ranges import EntryWindows, sort_by_unit
 
 
 def draw_events(rng, count, span):

@@ -14,10 +14,10 @@ from sinks.formats.arrays import map_lookup
 from sinks.snapshot import take_snapshot, with_newer_files
 from tests.support.lake.released import RELEASES, Release
 from tests.support.readout.releases import MINUTE, Play, at
-from unit_metrics.population.call_reports import REPORT_COLUMNS
-from unit_metrics.query.connection import translated_errors
-from unit_metrics.query.record_selection import OUTCOME_KINDS, RecordSelection
-from unit_metrics.query.records import LakeRecords, RecordIndex
+from unit_metrics.history.call_reports import REPORT_COLUMNS
+from unit_metrics.lake.connection import translated_errors
+from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
+from unit_metrics.lake.records import LakeRecords, RecordIndex
 
 COLUMNS = ["unit_id", "kind", "variation", "event_time", "guardrail", "failed", "segments", "partition", "copy"]
 MAPS = {"attributes": "plan", "values": "cost"}
@@ -59,15 +59,15 @@ def open_reader(play, **options):
 
 @pytest.fixture(params=[1_000, 0], ids=["Arrow", "DuckDB"])
 def either_decoder(request, monkeypatch):
-    monkeypatch.setattr("unit_metrics.query.records.MAX_SMALL_FILES", request.param)
+    monkeypatch.setattr("unit_metrics.lake.records.MAX_SMALL_FILES", request.param)
 
 
 @pytest.mark.usefixtures("either_decoder")
 @pytest.mark.parametrize(("since_day", "rows_per_batch"), [(-1, 3), (0.5, 100_000), (2.2, 3)])
 def test_each_selection_gets_the_rows_of_the_view(tmp_path, monkeypatch, since_day, rows_per_batch):
     monkeypatch.setattr("sinks.formats.parquet.ROW_GROUP_ROWS", rows_per_batch)
-    monkeypatch.setattr("unit_metrics.query.batches.BATCH_ROWS", rows_per_batch)
-    monkeypatch.setattr("unit_metrics.query.segment_rows._MAX_SMALL_BYTES", rows_per_batch)
+    monkeypatch.setattr("unit_metrics.lake.batches.BATCH_ROWS", rows_per_batch)
+    monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", rows_per_batch)
     since = to_microseconds(at(since_day))
     selections = [RecordSelection("route", kinds, [*COLUMNS, *MAPS], since) for kinds in (["exposure"], OUTCOME_KINDS)]
 
@@ -90,7 +90,7 @@ def test_the_events_of_other_flags_are_left_out(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RELEASES)
 def test_arrow_reads_the_files_of_every_release(tmp_path, monkeypatch, name):
-    monkeypatch.setattr("unit_metrics.query.records.SMALL_FILE_ROWS", 0)
+    monkeypatch.setattr("unit_metrics.lake.records.SMALL_FILE_ROWS", 0)
     release = Release(name, tmp_path / "lake")
     snapshot = take_snapshot(release.storage)
     with closing(LakeRecords(str(release.lake), snapshot)) as records:
@@ -107,7 +107,7 @@ def test_only_many_small_files_need_a_database(tmp_path, monkeypatch, spare_file
     play.call(9, "closes all earlier windows", "control")
     play.work()
     most_files = max(Counter(file.table for file in take_snapshot(play.storage).files).values())
-    monkeypatch.setattr("unit_metrics.query.records.MAX_SMALL_FILES", most_files + spare_files)
+    monkeypatch.setattr("unit_metrics.lake.records.MAX_SMALL_FILES", most_files + spare_files)
 
     with open_reader(play) as records:
         assert [*records.read(RecordSelection("route", KINDS, COLUMNS))]

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unit_metrics.unit_values.requests import NO_TRACE, find_evaluations, find_last_attempts, shares_of_requests
+from unit_metrics.kernel.requests import NO_TRACE, find_evaluations, find_last_attempts, shares_of_requests
 
 FAILED, CANCELLED, ANSWERED = range(3)
 

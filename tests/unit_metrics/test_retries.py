@@ -5,12 +5,12 @@ from itertools import count, repeat
 import pytest
 
 from contracts.errors import FilesReplaced
-from unit_metrics.query.retries import PATIENCE_S, TRIES, retry_on_compaction
+from unit_metrics.lake.retries import PATIENCE_S, TRIES, retry_on_compaction
 
 
 @pytest.fixture(autouse=True)
 def _no_pause(monkeypatch):
-    monkeypatch.setattr("unit_metrics.query.retries.PAUSE_S", 0)
+    monkeypatch.setattr("unit_metrics.lake.retries.PAUSE_S", 0)
 
 
 def failing_for(files):

@@ -23,8 +23,8 @@ from sinks.snapshot import take_snapshot
 from sinks.storage import LocalStorage
 from tests.support import ROOT
 from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
-from unit_metrics.query.flag_views import view_name
-from unit_metrics.query.segment_rows import SegmentRows
+from unit_metrics.lake.flag_views import view_name
+from unit_metrics.lake.segment_rows import SegmentRows
 from unit_metrics.views import connect, read_with_retries
 
 FLAG_FILE = ROOT / "examples" / "support_answer_model_route.yaml"

@@ -8,7 +8,7 @@ import pytest
 
 from contracts.errors import UnreadableTable
 from contracts.flags import Table
-from unit_metrics.warehouse.rows import read_table_rows
+from unit_metrics.lake.warehouse_rows import read_table_rows
 
 EXPECTED = [("1001", datetime(2026, 6, 17, 10, 15, tzinfo=UTC), 1234.5), ("1002", datetime(2026, 6, 18, tzinfo=UTC), 2)]
 HEAD = "customer id,refunded at,amount"

@@ -22,8 +22,8 @@ from unit_metrics.files.cells import CURRENCY, NUMBER, CellType, as_value, trim_
 from unit_metrics.files.delimited import BadRow, BadRowHandler, CsvFile, normalise_title, refuse
 from unit_metrics.files.json_rows import flatten, is_json, read_objects
 from unit_metrics.files.listing import DataFile
+from unit_metrics.files.session import open_database
 from unit_metrics.files.text import cite, read_lines
-from unit_metrics.query.session import open_database
 
 _BATCH_ROWS: Final = 20_000
 _BATCH_CELLS: Final = 200_000

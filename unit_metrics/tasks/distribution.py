@@ -7,8 +7,8 @@ import numpy as np
 import numpy.typing as npt
 
 from sinks.formats.arrays import Integers, is_run_start
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.tasks.summaries import Extent
-from unit_metrics.unit_values.observations import Floats
 
 MAX_EXACT_VALUES: Final = 8_192
 """Up to this many distinct values are kept exactly. More values are put into buckets."""

@@ -12,9 +12,9 @@ from contracts.errors import FilesReplaced
 from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot, group_partitions, with_newer_files
 from sinks.storage import open_storage
-from unit_metrics.query.connection import table_metrics, translated_errors
-from unit_metrics.query.records import LakeRecords, RecordIndex
-from unit_metrics.query.retries import retry_on_compaction
+from unit_metrics.lake.connection import table_metrics, translated_errors
+from unit_metrics.lake.records import LakeRecords, RecordIndex
+from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress, report_each
 from unit_metrics.tasks.same_files import TableFiles, check_table_files, explain_other_lake, list_table_files

@@ -8,7 +8,7 @@ from contracts.flags import Metric, Table
 from sinks.committing.lineage import newest_manifests
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import open_storage
-from unit_metrics.warehouse.rows import find_table_files
+from unit_metrics.lake.warehouse_rows import find_table_files
 
 TableFiles = Mapping[Table, frozenset[str]]
 """The names of the files of each warehouse table."""

@@ -15,16 +15,16 @@ from contracts.times import to_datetime
 from readout.format import finite_or_none, to_second
 from readout.live_result import ActivityStep, RecentActivity, RequestSummary
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
+from signals.unit_values.attempts import FAILURE_COLUMNS, is_set
+from signals.unit_values.observing import duplicate_keys, hash_texts, observe_rows
+from signals.unit_values.served import COST_FIELD, LATENCY_FIELD
 from sinks.committing.lineage import newest_manifests
 from sinks.formats.arrays import map_lookup
 from sinks.storage import Storage
-from unit_metrics.unit_values.answers import ANSWER_FAULTS, CALL_EVENT
-from unit_metrics.unit_values.attempts import FAILURE_COLUMNS, is_set
-from unit_metrics.unit_values.duplicates import find_duplicates
-from unit_metrics.unit_values.observations import hash_rows
-from unit_metrics.unit_values.observing import duplicate_keys, hash_texts, observe_rows
-from unit_metrics.unit_values.requests import find_evaluations, find_last_attempts
-from unit_metrics.unit_values.served import COST_FIELD, LATENCY_FIELD
+from unit_metrics.kernel.answers import ANSWER_FAULTS, CALL_EVENT
+from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.duplicates import find_duplicates
+from unit_metrics.kernel.requests import find_evaluations, find_last_attempts
 
 _SHORT_STEP: Final = MINUTE // 6
 _MAX_AGE_FOR_SHORT_STEPS: Final = 5 * MINUTE

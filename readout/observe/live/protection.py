@@ -21,8 +21,8 @@ from contracts.times import to_microseconds
 from readout.live_result import ProtectionStatus
 from readout.observed import ObservedSignal
 from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
-from unit_metrics.population.traffic import TrafficCounts
-from unit_metrics.unit_values.observing import RANDOMISED_STATES, as_compared
+from signals.unit_values.observing import RANDOMISED_STATES, as_compared
+from unit_metrics.history.traffic import TrafficCounts
 
 _MAX_SILENCE: Final = timedelta(minutes=3)
 """A responder records its presence in the lake once a minute. After this time without that, it counts as stopped."""

@@ -15,12 +15,12 @@ from readout.live_result import ProvisionalMetric, ProvisionalValue, SourceStatu
 from readout.observe.samples import estimate
 from readout.observe.sums import ALL_ROWS, SampleSums, sum_sample
 from readout.observed import metrics_by_role
-from unit_metrics.population.entries import UnitGroup
-from unit_metrics.population.measurement import time_until_due
-from unit_metrics.population.population import ExperimentPopulation
-from unit_metrics.population.values import GroupValues, ReadValues, read_ratio, values_of
+from unit_metrics.cohorts.measurement import time_until_due
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.cohorts.values import GroupValues, ReadValues, read_ratio, values_of
+from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.kernel.aggregating import are_shares, may_be_share
 from unit_metrics.tasks.summaries import Extent, merge_all
-from unit_metrics.unit_values.aggregating import are_shares, may_be_share
 
 _MAX_NAMES: Final = 20
 

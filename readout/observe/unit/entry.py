@@ -12,14 +12,14 @@ import numpy as np
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.unit_result import LeftOut
-from unit_metrics.population.cohort import Cohort
-from unit_metrics.population.entries import EntryTable, UnitGroup
-from unit_metrics.population.history import ExperimentHistory
-from unit_metrics.population.measurement import measure
-from unit_metrics.population.population import PHASE_SCOPE, RELEASE_SCOPE, ExperimentPopulation
-from unit_metrics.population.traffic import TimeSpan
-from unit_metrics.population.unit_sets import EntrySet, entry_span
-from unit_metrics.population.values import values_of
+from unit_metrics.cohorts.cohort import Cohort
+from unit_metrics.cohorts.measurement import measure
+from unit_metrics.cohorts.population import PHASE_SCOPE, RELEASE_SCOPE, ExperimentPopulation
+from unit_metrics.cohorts.unit_sets import EntrySet, entry_span
+from unit_metrics.cohorts.values import values_of
+from unit_metrics.entries.entries import EntryTable, UnitGroup
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 
 

@@ -17,8 +17,8 @@ from readout.unit_result import PathOfUnit, RecordOfUnit, UnitUnderFlag
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
-from unit_metrics.population.history import flag_keys
-from unit_metrics.query.duplicates import UNIT_EVENT_KEY
+from unit_metrics.history.history import flag_keys
+from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import query_unit, read_in_tasks, read_with_retries

@@ -45,7 +45,7 @@ judged AS (
     -- Metrics read only the first copy of an event.
     SELECT
         *,
-        coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in unit_metrics/query/metrics.sql
+        coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in unit_metrics/lake/metrics.sql
         fate <> 'refused' AND (reason IS DISTINCT FROM 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND NOT coalesce(
             is_copy,
             coalesce(event_id, checksum::VARCHAR) IS NOT NULL AND row_number() OVER (

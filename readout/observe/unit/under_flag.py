@@ -13,7 +13,7 @@ from readout.observe.unit.entry import UnitEntry
 from readout.observe.unit.explanations import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, explain_not_counted
 from readout.observed import metrics_by_role
 from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
-from unit_metrics.population.history import ExperimentHistory
+from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.tasks.reader import SnapshotReader
 
 Row = Mapping[str, Any]

@@ -18,7 +18,7 @@ from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from sinks.storage import LocalStorage
 from tests.support.lake.compacting import copy_lake, lab_with_small_files
 from tests.support.pipeline.lab import Lab, exposure
-from unit_metrics.query.retries import TRIES
+from unit_metrics.lake.retries import TRIES
 from unit_metrics.views import connect
 
 
@@ -62,7 +62,7 @@ def moving(tmp_path: Path, lake: Path, monkeypatch: pytest.MonkeyPatch) -> Calla
         return connection
 
     monkeypatch.setattr(cli.query.cli, "connect", connect_to_it)
-    monkeypatch.setattr("unit_metrics.query.retries.PAUSE_S", 0)
+    monkeypatch.setattr("unit_metrics.lake.retries.PAUSE_S", 0)
 
     def files(times: int) -> str:
         nonlocal left
@@ -78,7 +78,7 @@ def test_a_query_whose_files_were_replaced_is_run_again(lake: Path, moving: Call
 
 
 def test_a_query_whose_files_are_replaced_for_too_long_is_an_error(lake, moving, monkeypatch):
-    monkeypatch.setattr("unit_metrics.query.retries.PATIENCE_S", 0)
+    monkeypatch.setattr("unit_metrics.lake.retries.PATIENCE_S", 0)
     with pytest.raises(
         EvidenceError, match=r"No such file.*; table files were merged while the query ran, run it again"
     ):

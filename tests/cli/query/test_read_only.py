@@ -12,7 +12,7 @@ from contracts.errors import EvidenceError
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from unit_metrics.query.read_only import check_read_only
+from unit_metrics.lake.read_only import check_read_only
 
 WRITES: Final = [
     "COPY (SELECT 1) TO '{lake}/lake.json'",

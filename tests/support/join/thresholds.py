@@ -10,7 +10,7 @@ from pipeline.write import staging
 from sinks.committing import archives
 from sinks.formats import file_index, parquet, segments
 from sinks.maintenance import compaction, forgetting, generations, retention
-from unit_metrics.query import batches, segment_rows
+from unit_metrics.lake import batches, segment_rows
 
 SMALL = (
     (fast_reader, "_MAX_VALUES", (1, 2)),

@@ -12,12 +12,12 @@ from tests.support.readout.releases import Play
 def slice_finely(monkeypatch, calls_per_slice=1_500):
     """Lower all size limits of tasks. A lake of 3,000 calls then has a part per partition, and blocks in files."""
     monkeypatch.setattr("unit_metrics.tasks.reader.ROWS_PER_PART", 1)
-    monkeypatch.setattr("unit_metrics.query.records.SMALL_FILE_ROWS", calls_per_slice // 50)
-    monkeypatch.setattr("unit_metrics.query.records.MAX_SMALL_FILES", 1)
+    monkeypatch.setattr("unit_metrics.lake.records.SMALL_FILE_ROWS", calls_per_slice // 50)
+    monkeypatch.setattr("unit_metrics.lake.records.MAX_SMALL_FILES", 1)
     monkeypatch.setattr("unit_metrics.tasks.scratch._MAX_BYTES_IN_MEMORY", 0)
-    monkeypatch.setattr("unit_metrics.population.entry_tasks.CALLS_PER_SLICE", calls_per_slice)
-    monkeypatch.setattr("unit_metrics.population.entry_tasks.CALLS_PER_CHUNK", calls_per_slice // 5)
-    monkeypatch.setattr("unit_metrics.population.entries.ENTRIES_PER_BLOCK", calls_per_slice // 5)
+    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_SLICE", calls_per_slice)
+    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", calls_per_slice // 5)
+    monkeypatch.setattr("unit_metrics.entries.entries.ENTRIES_PER_BLOCK", calls_per_slice // 5)
 
 
 class PartitionedPlay(Play):

@@ -9,7 +9,7 @@ from contracts.errors import FilesReplaced, StorageUnavailable, UnreadableTable
 from sinks.snapshot import take_snapshot
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at
 from tests.support.readout.slicing import slice_finely
-from unit_metrics.population.entry_tasks import EntryTask
+from unit_metrics.entries.entry_tasks import EntryTask
 from unit_metrics.tasks.same_files import explain_other_lake
 
 
@@ -40,7 +40,7 @@ def test_a_table_that_fails_only_while_entries_are_read_is_an_error(tmp_path, mo
         raise UnreadableTable("permission denied")
 
     def read_entries_without_permission(task, connection):
-        monkeypatch.setattr("unit_metrics.warehouse.views.read_table_rows", refuse)
+        monkeypatch.setattr("unit_metrics.lake.warehouse_views.read_table_rows", refuse)
         return read_entries(task, connection)
 
     monkeypatch.setattr(EntryTask, "__call__", read_entries_without_permission)

@@ -1,0 +1,314 @@
+"""Reduces a table of events to the few numbers per event that a rollback rule needs for one metric.
+
+Start with `observe_metric`. An exposure gets a label, which says whether it takes part in the test. An event that the
+metric reads becomes a *reading*: it gets a value, and a key by which `readings` drops duplicates later.
+
+For example, for a metric on the field `cost` of the outcome `answered`, in a flag that excludes the segment `staff`:
+
+    event                        value      label
+    exposure in the state `ab`   EXPOSED    0, or the number of its segment
+    exposure of `staff`          EXPOSED    EXCLUDED
+    `answered` with cost 0.02    0.02       0; it would be 1 for the denominator of a ratio
+    `answered` without a cost    IGNORED    0
+    any other outcome            (no row)
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.aggregates import aggregate_traits
+from contracts.columns import Kind
+from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
+from contracts.flags import Contract, Metric, RatioMetric
+from contracts.partitioners import unit_hashes
+from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.times import MAX_TIME
+from signals.unit_values.observations import (
+    ALWAYS_SAMPLED_UNIT,
+    ANY_VARIATION,
+    EXCLUDED,
+    EXPOSED,
+    IGNORED,
+    OFFLINE,
+    UNIT_HASH_COUNT,
+    UNREADABLE_VALUE,
+    UNTESTED,
+    EventArrays,
+    concatenate,
+)
+from sinks.formats.arrays import (
+    Booleans,
+    DictionaryColumn,
+    Integers,
+    as_array,
+    map_entries,
+    map_lookup,
+    meet_conditions,
+    to_microseconds,
+)
+from unit_metrics.kernel.arrays import Floats, hash_rows
+from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
+
+RANDOMISED_STATES: Final = frozenset({"canary", "ab", "decision"})
+"""The states in which units get their variation at random."""
+
+BASIC_COLUMNS: Final = frozenset({"kind", "event_time", "unit_id", "variation"})
+
+_GENERATION_SHIFT: Final = 48  # more bits than any offset has
+
+
+def required_columns(metric: Metric | RatioMetric) -> set[str]:
+    """Return the columns that a metric needs from events with a flag, in addition to `BASIC_COLUMNS`."""
+    columns = {"event", "segments", "assignment_unit", "values", "event_id", "checksum"}
+    for part in metric.parts:
+        if part.where or part.unit:
+            columns.add("attributes")
+        if part.reads == "guardrail":
+            columns |= {"guardrail", *GUARDRAIL_CONDITION_FIELDS}
+        if part.table:
+            columns.add("trace_id")
+    return columns
+
+
+def filter_by_kind(events: pa.Table, kind: Kind) -> pa.Table:
+    is_of_kind = _equals(events["kind"], kind)
+    if not is_of_kind.any():
+        return events.slice(0, 0)
+    return events if is_of_kind.all() else events.filter(pa.array(is_of_kind))
+
+
+def observe_rows(contract: Contract, events: pa.Table) -> EventArrays:
+    """Return the time, unit and variation of each event. An absent or undeclared variation is `ANY_VARIATION`."""
+    variation = np.full(len(events), ANY_VARIATION)
+    if _has_flag(events):
+        numbers = {name: number for number, name in enumerate(sorted(contract.variations))}
+        variation = DictionaryColumn.encode(events["variation"]).map_to_integers(
+            lambda name: numbers.get(name, ANY_VARIATION)
+        )
+
+    is_hashed = "unit_hash" in events.column_names
+    hashes = events["unit_hash"].to_numpy().view(np.int64) if is_hashed else hash_texts(events["unit_id"])
+    return EventArrays(
+        to_microseconds(events["event_time"]), _truncate_unit_hashes(hashes), variation, np.full(len(events), EXPOSED)
+    )
+
+
+def observe_metric(
+    contract: Contract,
+    metric: Metric | RatioMetric,
+    events: pa.Table,
+    segment_of: Callable[[pa.Table], Integers | int] = lambda _: 0,
+) -> EventArrays:
+    """Return the exposures and the metric's readings among a flag's events, or among rows of `unit_events`."""
+    exposures = _observe_exposures(contract, metric, events, segment_of)
+    return concatenate([exposures, _observe_readings(contract, metric, events)])
+
+
+def observe_table(part: Metric, rows: pa.RecordBatch, exposures: EventArrays) -> EventArrays:
+    """Return the readings in rows of a warehouse table.
+
+    If the table is keyed by trace, each row gets the unit and time of its trace's first exposure.
+    """
+    values = rows["value"].fill_null(IGNORED).to_numpy()
+    if part.field and aggregate_traits(part.aggregate).counts_events:
+        values = np.where(values == IGNORED, IGNORED, 1.0)
+    hashes = hash_texts(rows["unit_id"])
+    if part.table is None or part.table.traces_of is None:
+        return EventArrays(
+            to_microseconds(rows["event_time"]),
+            _truncate_unit_hashes(hashes),
+            np.full(len(rows), ANY_VARIATION),
+            values,
+        )
+
+    by_time = np.argsort(exposures.time)
+    exposure_index = pc.index_in(hashes, pa.array(exposures.key[by_time])).fill_null(-1).to_numpy()
+    has_exposure = exposure_index >= 0
+    traced = exposures.at(by_time[exposure_index[has_exposure]])
+    return EventArrays(traced.time, traced.unit, np.full(len(traced), ANY_VARIATION), values[has_exposure])
+
+
+def as_compared(contract: Contract) -> Contract:
+    """Return the flag file for the rules that compare with control.
+
+    If a release has no live state, its candidate should have no users. Any users that it has are guarded as in a test.
+    """
+    return replace(contract, states=()) if contract.live_since == MAX_TIME else contract
+
+
+def states_at(contract: Contract, time: Integers) -> DictionaryColumn:
+    """Return the state at each time: None before the first, and always `ab` for a flag without states."""
+    names = [None if contract.states else "ab", *(state for state, _ in contract.states)]
+    return DictionaryColumn(np.searchsorted([since for _, since in contract.states], time, side="right"), names)
+
+
+def duplicate_keys(events: pa.Table) -> Integers:
+    """Return a hash that all copies of an event share: of its ID, or else of its time and content."""
+    keys = hash_texts(events["event_id"])
+    if not events["event_id"].null_count:
+        return keys
+
+    has_checksum = "checksum" in events.column_names
+    content = _integers(events["checksum"]) if has_checksum else _hash_maps(events["attributes"])
+    content_keys = hash_rows(to_microseconds(events["event_time"]), content, _hash_maps(events["values"]))
+    return np.where(keys != 0, keys, content_keys)
+
+
+def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
+    """Return a hash of each text; 0 for null."""
+    array = as_array(texts)
+    if array.null_count == len(array):
+        return np.zeros(len(array), np.int64)
+    if pa.types.is_dictionary(array.type):
+        hashes = hash_texts(array.dictionary).take(array.indices.fill_null(0).to_numpy())
+    else:
+        hashes = unit_hashes(array.fill_null("")).view(np.int64)
+    return np.where(array.is_valid(), hashes, 0)
+
+
+def _observe_exposures(
+    contract: Contract, metric: Metric | RatioMetric, events: pa.Table, segment_of: Callable[[pa.Table], Integers | int]
+) -> EventArrays:
+    """Return the exposures among a flag's events, labelled with their segment or with why they are outside the test."""
+    is_exposure = _equals(events["kind"], "exposure")
+    if not is_exposure.any():
+        return concatenate([])
+
+    rows = observe_rows(contract, events)
+    is_exposure &= rows.variation >= 0
+    if metric.unit:
+        owners = map_lookup(events["attributes"], metric.unit)
+        is_exposure &= np.asarray(owners.is_valid())
+        rows.unit = _truncate_unit_hashes(hash_texts(owners))
+    if any(part.table and part.table.traces_of for part in metric.parts):
+        rows.key = hash_texts(events["trace_id"])
+
+    state = states_at(contract, rows.time)
+    has_other_unit = DictionaryColumn.encode(events["assignment_unit"]).where(
+        lambda name: is_other_unit(contract, name)
+    )
+
+    # Later labels take precedence.
+    rows.label[:] = segment_of(events)
+    rows.label[state.where(lambda name: name not in RANDOMISED_STATES) | has_other_unit] = UNTESTED
+    rows.label[is_excluded(contract, events)] = EXCLUDED
+    rows.label[state.where(lambda name: name == "offline")] = OFFLINE
+    return rows.at(is_exposure)
+
+
+def _observe_readings(contract: Contract, metric: Metric | RatioMetric, events: pa.Table) -> EventArrays:
+    """Return the readings of each part of a metric, labelled with the index of the part."""
+    readings = []
+    for index, part in enumerate(metric.parts):
+        if part.table or (part.unit and _has_flag(events)):
+            continue  # this part reads another source
+
+        name_column = "guardrail" if part.reads == "guardrail" else "event"
+        is_read = _equals(events["kind"], part.reads) & _equals(events[name_column], part.event)
+        if is_read.any():
+            part_events = events if is_read.all() else events.filter(pa.array(is_read))
+            readings.append(_observe_part(contract, part, part_events, label=index))
+    return concatenate(readings)
+
+
+def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int) -> EventArrays:
+    """Return the readings of a metric, or of one part of a ratio, with the columns that deduplication needs."""
+    has_flag = _has_flag(events)
+    rows = observe_rows(contract, events)
+    rows.value = _read_values(part, events)
+    rows.label[:] = label
+
+    # Adding `has_flag` keeps an event with a flag from being a duplicate of an event without a flag.
+    rows.key = hash_rows(rows.unit, duplicate_keys(events) + has_flag)
+    rows.version = _integers(map_lookup(events["values"], VERSION_MARKER))
+
+    if has_flag:
+        rows.rank = _integers(events["checksum"])
+        return rows.at(rows.variation >= 0)
+
+    rows.rank = _integers(events["generation"]) << _GENERATION_SHIFT | _integers(events["offset"])
+    return _rank_latest_version_first(rows, events) if rows.version.any() else rows
+
+
+def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArrays:
+    """Prepare relayed events without a flag so that deduplication keeps only the latest version of each event.
+
+    For example, a database row is inserted with the rating 2, updated to 5, and deleted. All three changes get the same
+    key. The deletion wins and has the value `IGNORED`, so no rating counts.
+    """
+    sequence = map_lookup(events["values"], SEQUENCE_MARKER)
+    is_row_change = np.asarray(sequence.is_valid())
+    is_deleted = np.asarray(map_lookup(events["values"], DELETED_MARKER).is_valid())
+
+    # The lowest rank wins, so negating a rank prefers the latest event.
+    arrival_rank = np.where(rows.version > 0, -rows.rank, rows.rank)
+    versions = replace(
+        rows,
+        unit=np.where(is_deleted, ALWAYS_SAMPLED_UNIT, rows.unit),
+        value=np.where(is_deleted, IGNORED, rows.value),
+        # The key of a database row omits the unit, because an update may move the row to another unit.
+        key=np.where(is_row_change, hash_texts(events["event_id"]), rows.key),
+        rank=np.where(is_row_change, -_integers(sequence), arrival_rank),
+    )
+
+    # A change also replaces any copy that came without a version. Such a copy has the key that includes the unit.
+    tombstones = replace(rows, value=np.full(len(rows), IGNORED)).at(is_row_change)
+
+    # Row IDs are unique only within a database table, so the key includes the table. Version 0.4.0 relayed rows without
+    # their table, so each change also replaces any copy whose key lacks the table.
+    table = _integers(map_lookup(events["values"], TABLE_MARKER))
+    without_table = replace(versions, value=np.full(len(rows), IGNORED)).at(table != 0)
+    versions = replace(versions, key=versions.key ^ table)
+    return concatenate([versions, tombstones, without_table])
+
+
+def _read_values(metric: Metric, events: pa.Table) -> Floats:
+    """Return the number that each event contributes to a metric, or `IGNORED`, or `UNREADABLE_VALUE`."""
+    values = np.ones(len(events))
+    if metric.field is not None:
+        values = map_lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
+
+    if aggregate_traits(metric.aggregate).counts_events:
+        values = np.where(values == IGNORED, IGNORED, 1.0)
+    if metric.field is not None and metric.missing is not None:
+        is_unreadable = map_lookup(events["values"], UNREADABLE_PREFIX + metric.field).is_valid()
+        values = np.where(is_unreadable, UNREADABLE_VALUE, values)
+
+    meets_conditions = np.ones(len(events), bool)
+    for condition in metric.where:
+        if metric.reads == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
+            meets_conditions &= DictionaryColumn.encode(events[condition.field]).where(condition.matches)
+        else:
+            meets_conditions &= meet_conditions([condition], events)
+    return np.where(meets_conditions, values, IGNORED)
+
+
+def _has_flag(events: pa.Table) -> bool:
+    """Return whether a table holds a flag's events, rather than rows of `unit_events`."""
+    return "variation" in events.column_names
+
+
+def _equals(column: pa.ChunkedArray, expected: str | None) -> Booleans:
+    return DictionaryColumn.encode(column).where(lambda text: text == expected)
+
+
+def _hash_maps(maps: pa.ChunkedArray) -> Integers:
+    """Return a hash of each map that does not depend on the order of its keys."""
+    keys, values, row = map_entries(maps)
+    numbers = hash_texts(values) if pa.types.is_string(values.type) else values.to_numpy()
+    hashes = np.zeros(len(maps), np.int64)
+    np.add.at(hashes, row, hash_rows(hash_texts(keys), numbers))
+    return hashes
+
+
+def _integers(column: pa.ChunkedArray | pa.Array) -> Integers:
+    return np.asarray(column.fill_null(0), np.int64)
+
+
+def _truncate_unit_hashes(hashes: Integers) -> Integers:
+    return (hashes >> 32) & (UNIT_HASH_COUNT - 1)

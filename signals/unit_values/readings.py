@@ -1,0 +1,172 @@
+"""Deduplicates and sorts the readings of a metric, and computes units' values from them for any span of time."""
+
+import math
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Final, Self
+
+import numpy as np
+import numpy.typing as npt
+
+from contracts.flags import Metric, RatioMetric
+from signals.unit_values.observations import ANY_VARIATION, IGNORED, UNREADABLE_VALUE, EventArrays
+from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
+from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted
+from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, unit_time_keys
+from unit_metrics.kernel.duplicates import find_duplicates
+
+_BY_UNIT: Final = ("total", "size", "start", "latest")
+
+
+@dataclass(frozen=True, slots=True)
+class UnitValues:
+    """A metric for some units. Unless it is a quantile, it is the sum of `total` divided by the sum of `size`."""
+
+    metric: Metric | RatioMetric
+    total: Floats
+    """NaN without a value."""
+    size: Floats
+    """The denominator of a ratio, the number of calls of a metric that compares calls, or else 1."""
+    latest: Integers
+    """The time of the unit's last reading; 0 if it has no readings."""
+    start: Integers
+    """Where the unit's calls begin in `calls`."""
+    calls: Floats
+
+    @property
+    def is_known(self) -> Booleans:
+        return ~np.isnan(self.total)
+
+    def at(self, rows: Integers | slice) -> Self:
+        return replace(self, **{name: getattr(self, name)[rows] for name in _BY_UNIT})
+
+    def where(self, is_kept: Booleans) -> Self:
+        return self.at(np.flatnonzero(is_kept))
+
+    def with_values(self, rows: Integers, values: Self) -> Self:
+        """Return a copy in which some units have other values."""
+        columns = {name: getattr(self, name).copy() for name in _BY_UNIT}
+        for name, column in columns.items():
+            column[rows] = getattr(values, name)
+        return replace(self, **columns)
+
+    def compared_values(self) -> tuple[Integers, Floats]:
+        """Return the unit and value of each call if the metric compares calls, and otherwise of each unit."""
+        known = np.flatnonzero(self.is_known)
+        if not self.metric.per_call:
+            return known, self.total[known]
+        owner, rows = list_ranges(self.start[known], self.size[known].astype(np.int64))
+        return known[owner], self.calls[rows]
+
+    def count_beyond(self, threshold: float, *, is_above: bool) -> Floats:
+        """Return for each unit how many of its `compared_values` are beyond a threshold."""
+        is_beyond = np.greater if is_above else np.less
+        if not self.metric.per_call:
+            return is_beyond(self.total, threshold).astype(float)
+        counts: Floats = np.append(0.0, np.cumsum(is_beyond(self.calls, threshold)))
+        return counts.take(self.start + self.size.astype(np.int64)) - counts.take(self.start)
+
+    def overall(self) -> float:
+        """Return the metric of all units together; NaN without any value, and infinite for a denominator of 0."""
+        is_known = self.is_known
+        if not is_known.any():
+            return math.nan
+        if self.metric.quantile is not None:
+            return float(np.quantile(self.compared_values()[1], self.metric.quantile))
+        with np.errstate(divide="ignore", invalid="ignore"):
+            return float(self.total[is_known].sum() / self.size[is_known].sum())
+
+    def divided_by(self, denominator: Self, ratio: RatioMetric) -> Self:
+        """Return a ratio. Only a unit that has both parts has a value."""
+        total = np.where(denominator.is_known, self.total, np.nan)
+        latest = np.maximum(self.latest, denominator.latest)
+        return replace(self, metric=ratio, total=total, size=np.nan_to_num(denominator.total), latest=latest)
+
+
+@dataclass(frozen=True)
+class MetricReadings:
+    """The readings that a metric counts, in order of unit and time."""
+
+    metric: Metric
+    rows: EventArrays
+    unreadable: "MetricReadings | None" = None
+
+    @classmethod
+    def of(cls, metric: Metric, rows: EventArrays) -> Self:
+        """Create the readings, keeping rows with unreadable values separate."""
+        is_unreadable = rows.value == UNREADABLE_VALUE
+        unreadable = cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
+        return cls(metric, rows.at(~is_unreadable), unreadable)
+
+    def find(self, unit: Integers, time: Integers | int) -> Integers:
+        """Return the row of each unit's first reading at or after `time`."""
+        return np.searchsorted(self._sort_keys, unit_time_keys(unit, time))
+
+    def between(self, unit: Integers, since: Integers, until: Integers) -> UnitValues:
+        """Return the value of each unit from its readings in a span of time."""
+        metric = self.metric
+        start = self.find(unit, since)
+        stop = np.maximum(self.find(unit, until), start)
+
+        value = aggregate_ranges(metric, self._values, start, stop)
+        if metric.missing is not None:
+            value[stop == start] = metric.missing
+        if self.unreadable:
+            value[(stop == start) & (self.unreadable.find(unit, until) > self.unreadable.find(unit, since))] = np.nan
+        size = (stop - start).astype(float) if metric.per_call else np.ones(len(unit))
+
+        latest = np.zeros(len(unit), np.int64)
+        latest[stop > start] = self.rows.time[stop[stop > start] - 1]
+        return UnitValues(metric, value * size, size, latest, start, self._values)
+
+    def after_entry(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
+        """Return the value of each unit from the readings in its metric window that are before `until`."""
+        end = np.minimum(entered_at + self.metric.window_us, until)
+        return self.between(unit, entered_at + self.metric.min_event_age, end)
+
+    @cached_property
+    def _sort_keys(self) -> npt.NDArray[np.complex128]:
+        return unit_time_keys(self.rows.unit, self.rows.time)
+
+    @cached_property
+    def _values(self) -> Floats:
+        return as_counted(self.metric, self.rows.value) if self.metric.per_call else self.rows.value
+
+
+def deduplicate_readings(readings: EventArrays, within: int) -> EventArrays:
+    """Return the readings that count, without duplicates, in order of unit, time and checksum.
+
+    Among the copies of an event, the highest version counts. In a tie, the earliest copy counts, or the copy with the
+    lowest rank if the event has no flag. A versioned event without a flag replaces its copies at any distance in time.
+    """
+    has_key = readings.key != 0
+    events = readings.at(has_key)
+    has_flag = events.variation != ANY_VARIATION
+
+    def order(rows: Integers) -> list[Integers]:
+        return [-events.version[rows], events.time[rows] * has_flag[rows], events.rank[rows], -rows]
+
+    max_distance = np.where((events.version > 0) & ~has_flag, NEVER, within)
+    is_counted = readings.value != IGNORED
+    is_counted[has_key] &= ~find_duplicates(events.key, events.time, order, max_distance)
+    return _break_ties(readings.at(is_counted).by_unit())
+
+
+def follows_within(events: EventArrays, length: int) -> Booleans:
+    """Return which events follow another event of their unit within `length` µs.
+
+    The events must be in order of unit and time.
+    """
+    return ~is_run_start(events.unit) & (np.diff(events.time, prepend=0) < length)
+
+
+def _break_ties(readings: EventArrays) -> EventArrays:
+    """Order a unit's simultaneous readings without bias: by checksum, or by a hash if they have no flag."""
+    rows = np.flatnonzero(equals_neighbour(readings.unit, readings.time))
+    if not len(rows):
+        return readings
+    tied = readings.at(rows)
+    checksum = np.where(tied.variation == ANY_VARIATION, hash_rows(tied.unit, tied.key, tied.value), tied.rank)
+    order = np.arange(len(readings))
+    order[rows] = rows[np.lexsort((checksum, tied.time, tied.unit))]
+    return readings.at(order)

@@ -1,0 +1,141 @@
+"""Sets of units whose rows stay in the tasks that have read them. The caller gets only summaries of those rows."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from itertools import islice, product
+from threading import Lock
+from typing import Any, Final, NamedTuple, Self, TypeVar
+
+from contracts.durations import MINUTE
+from unit_metrics.entries.entries import EntryLayout, EntryTable, UnitGroup
+from unit_metrics.entries.entry_query import EntryQuery
+from unit_metrics.entries.entry_tasks import EntryPlan
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.tasks.engine import Engine
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.scratch import ScratchBlocks
+from unit_metrics.tasks.summaries import Extent, TimeCounts, merge_all
+
+_Result = TypeVar("_Result")
+
+_SUMMARISING: Final = Lock()
+"""Lets one thread of a process summarise at a time.
+
+A summary is many short NumPy calls. Two threads take as long as one and half as much CPU time again, because they hand
+the GIL to each other in each call.
+"""
+
+
+class _Arrivals(NamedTuple):
+    """When the units of a variation entered a scope."""
+
+    minutes: TimeCounts
+    times: Extent | None
+
+
+@dataclass(frozen=True)
+class EntrySet:
+    """The entries of a query, in all slices."""
+
+    engine: Engine
+    slices: Sequence[object]
+    """The engine's handle of each slice's blocks."""
+    layout: EntryLayout
+
+    @classmethod
+    def read(cls, reader: SnapshotReader, history: ExperimentHistory, query: EntryQuery) -> Self:
+        """Run a task for each slice of the units."""
+        reader = history.survey.reader_for(reader, query.unit)
+        call_counts = history.survey.calls_per_part(reader)
+        if query.only:  # a single unit fits into one task
+            reader, call_counts = reader.undivided, [0]
+
+        plan = EntryPlan(history, query)
+        parts = zip(reader.parts, call_counts, strict=True)
+        tasks = [(part, task) for part, call_count in parts for task in plan.tasks_for(call_count)]
+        return cls(reader.engine, reader.keep(tasks, "Reading events"), plan.layout)
+
+    def units(self, variation: str, scope: str) -> "UnitSet":
+        """Return the units that entered a scope in a variation."""
+        minutes, times = self._arrivals[variation, scope]
+        return UnitSet(
+            self, variation, scope, minutes, TimeSpan(int(times.low), int(times.high) + 1) if times else None
+        )
+
+    def summarise(self, function: Callable[[EntryTable], _Result]) -> _Result:
+        """Call a function with each block, and merge the summaries that it returns; see `summaries.merge`."""
+        return merge_all(self.engine.run(partial(_summarise_blocks, function), self.slices))
+
+    def summarise_groups(
+        self, variations: Iterable[str], scope: str, function: Callable[..., _Result], *arguments: object
+    ) -> list[_Result]:
+        """Return for each variation the merged results of `function(group, *arguments)`, over its `UnitGroup`s."""
+        return self.summarise(partial(_call_with_groups, [*variations], scope, function, arguments))
+
+    def map_blocks(self, function: Callable[[EntryTable], _Result]) -> Iterator[_Result]:
+        """Yield the result of a function for one block after the other. Use it for results with a row per unit."""
+        block_counts = [*self.engine.run(len, self.slices)]
+        for blocks, count in zip(self.slices, block_counts, strict=True):
+            for number in range(count):
+                yield from self.engine.run(partial(_call_with_block, function, number), [blocks])
+
+    @cached_property
+    def _arrivals(self) -> Mapping[tuple[str, str], _Arrivals]:
+        return self.summarise(_count_arrivals)
+
+
+@dataclass(frozen=True)
+class UnitSet:
+    """The units of one variation in one scope, in all slices."""
+
+    entries: EntrySet
+    variation: str
+    scope: str
+    minutes: TimeCounts
+    """How many units entered in each minute."""
+    span: TimeSpan | None
+    """From the first to the last entry; None without units."""
+
+    def __len__(self) -> int:
+        return self.minutes.total
+
+    def summarise(self, function: Callable[..., _Result], *arguments: object) -> _Result:
+        """Return the merged results of `function(group, *arguments)`, over the `UnitGroup`s of these units."""
+        [summary] = self.entries.summarise_groups([self.variation], self.scope, function, *arguments)
+        return summary
+
+
+def entry_span(unit_sets: Iterable[UnitSet]) -> TimeSpan | None:
+    """Return the span from the first to the last entry; None without units."""
+    spans = [units.span for units in unit_sets if units.span]
+    if not spans:
+        return None
+    return TimeSpan(min(span.since for span in spans), max(span.until for span in spans))
+
+
+def _summarise_blocks(function: Callable[[EntryTable], _Result], blocks: ScratchBlocks[EntryTable]) -> _Result:
+    with _SUMMARISING:
+        return merge_all(map(function, blocks))
+
+
+def _call_with_block(
+    function: Callable[[EntryTable], _Result], number: int, blocks: ScratchBlocks[EntryTable]
+) -> _Result:
+    [result] = map(function, islice(blocks, number, number + 1))
+    return result
+
+
+def _call_with_groups(
+    variations: Sequence[str], scope: str, function: Callable[..., _Result], arguments: Sequence[Any], block: EntryTable
+) -> list[_Result]:
+    return [function(block.group(variation, scope), *arguments) for variation in variations]
+
+
+def _count_arrivals(block: EntryTable) -> dict[tuple[str, str], _Arrivals]:
+    def arrivals_of(group: UnitGroup) -> _Arrivals:
+        return _Arrivals(TimeCounts.of(group.entered_at, MINUTE), Extent.of(group.entered_at))
+
+    names = product(block.layout.variations, block.layout.query.scopes)
+    return {(variation, scope): arrivals_of(block.group(variation, scope)) for variation, scope in names}

@@ -1,0 +1,49 @@
+"""Describes which entries to read."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import numpy.typing as npt
+
+from sinks.formats.arrays import Integers
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan, is_during
+from unit_metrics.lake.metrics import EventName
+
+
+@dataclass(frozen=True, slots=True)
+class EntryQuery:
+    """Which entries to read."""
+
+    scopes: Mapping[str, Sequence[TimeSpan]]
+    """The time spans of at most eight scopes, by name.
+
+    A scope is a part of the release, such as the A/B test or the last day. A unit has one entry in each scope in which
+    it was exposed.
+    """
+    variations: Sequence[str]
+    """The compared variations; control is first."""
+    unit: str | None = None
+    """The attribute that names the unit, such as `customer_id`; None for the assigned unit."""
+    attributes: Sequence[str] = ()
+    ids: Sequence[str] = ()
+    """Attributes with too many distinct values to keep as text. Entries store only their hashes."""
+    segments: Sequence[str] = ()
+    """Names in the `segments` of exposures; at most eight."""
+    flagless_events: Collection[EventName] = ()
+    """The events that may name no flag."""
+    unreadable_metrics: Collection[str] = ()
+    """The metrics whose table is known to be unreadable. A task fails if it cannot read any other table."""
+    with_ids: bool = False
+    """Whether entries have the ID of their unit, and the individual values of all per-call metrics."""
+    only: str | None = None
+    """If set, only the unit with this ID is read."""
+    grows_until: int = ALL_TIME.until
+    """From this time on, only events within a metric's `minimumWindow` count."""
+
+    def scopes_at(self, times: Integers) -> npt.NDArray[np.uint8]:
+        """Return for each time a bit for each scope that contains it."""
+        bits = np.zeros(len(times), np.uint8)
+        for number, spans in enumerate(self.scopes.values()):
+            bits |= is_during(spans, times).view(np.uint8) * np.uint8(1 << number)
+        return bits

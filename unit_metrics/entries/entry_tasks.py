@@ -1,0 +1,189 @@
+"""Plans the tasks that read entries. Each task reads one slice of the units.
+
+A slice is a part of the snapshot, which has whole partitions. A part with too many calls is divided further by the hash
+of the unit. Each of its slices then scans the whole part, so a large flag is read fastest from many partitions.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import product
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.errors import StorageUnavailable
+from contracts.flags import Metric
+from contracts.windows import MetricWindow
+from unit_metrics.entries.call_counts import describe_calls, has_mark
+from unit_metrics.entries.call_rows import CallConverter
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks, drop_duplicates
+from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
+from unit_metrics.entries.entry_query import EntryQuery
+from unit_metrics.entries.measuring import measure
+from unit_metrics.entries.reading_rows import ReadingConverter
+from unit_metrics.entries.routes import CallClassifier, CallMark
+from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.first_exposures import FirstExposures, count_members
+from unit_metrics.kernel.outages import OutageIntervals
+from unit_metrics.kernel.ranges import sort_by_unit
+from unit_metrics.lake.metrics import MetricGroup, group_by_source
+from unit_metrics.lake.records import LakeRecords
+from unit_metrics.lake.warehouse_views import errors_by_metric
+from unit_metrics.tasks.scratch import ScratchBlocks
+
+CALLS_PER_SLICE: Final = 8_000_000
+"""The events of this many calls take 1 GB in the scratch file of a running task."""
+
+_SPANS: Final = pa.list_(pa.list_(pa.int64()))
+
+
+@dataclass(frozen=True)
+class EntryTask:
+    """Reads the entries of one slice of the units, when it is called with the records of its part."""
+
+    layout: EntryLayout
+    units: UnitSlice
+    calls: CallConverter
+    readings: ReadingConverter
+    windows: Sequence[MetricWindow]
+    counted_routes: Sequence[tuple[int, MetricWindow]]
+    """The variation index and the metric window of each `ran_…` column, which says how often a route ran."""
+    chunk_count: int
+
+    def __call__(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
+        with (
+            closing(UnitChunks(self.calls.schema, self.chunk_count)) as calls,
+            closing(UnitChunks(self.readings.schema, self.chunk_count)) as readings,
+        ):
+            self._read_rows(records, calls, readings)
+            self._check_tables_were_read(records)
+            return ScratchBlocks(into_blocks(map(self._compute_entries, calls, readings), self.layout))
+
+    def _read_rows(self, records: LakeRecords, calls: UnitChunks, readings: UnitChunks) -> None:
+        """Add the calls and the readings of the slice to their chunks."""
+        convert_exposures = self.calls.for_slice(records, self.units)
+        for selection, rows in records.read(self.calls.selection, self.readings.selection):
+            if "exposure" in selection.kinds:
+                calls.add(convert_exposures(rows))
+            else:
+                readings.add(self.readings.convert_events(rows, self.units))
+
+        for exposures in self.calls.read_facts(records):
+            calls.add(convert_exposures(exposures))
+        for rows in self.readings.read_other_sources(records, self.units):
+            readings.add(rows)
+
+    def _check_tables_were_read(self, records: LakeRecords) -> None:
+        """Raise StorageUnavailable if a table failed only in this task. The slice would seem to have no rows in it."""
+        metrics = [column.metric for source in self.readings.sources if source.table for column in source.columns]
+        errors = errors_by_metric(records.connection, metrics) if metrics else {}
+        for metric, error in errors.items():
+            if metric not in self.layout.query.unreadable_metrics:
+                raise StorageUnavailable(f"the table of the metric {metric} was read only in part: {error}")
+
+    def _compute_entries(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
+        """Return the entries of some units, given all their rows."""
+        query = self.layout.query
+        longest_window = max(window.maximum for window in self.windows)
+        calls, readings = sort_by_unit(
+            drop_duplicates(all_calls, ["time", "variation"], longest_window),
+            drop_duplicates(all_readings, ["arrival", "checksum"], longest_window),
+        )
+        is_offline = has_mark(calls, CallMark.OFFLINE)
+        aftermaths = OutageIntervals.of(calls.unit, calls["time"], is_offline)
+        calls = calls.without(is_offline)
+        readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
+
+        entering = FirstExposures.among(calls)
+        columns = describe_calls(entering, self.windows, self.counted_routes, query.grows_until)
+        sources = self.readings.sources
+        columns |= measure(
+            entering, readings, sources, longest_window, grows_until=query.grows_until, with_calls=query.with_ids
+        )
+        if query.unit:
+            columns["members"] = count_members(entering)
+        if query.only:
+            spans = np.column_stack([aftermaths.since, aftermaths.until]).tolist()
+            columns["aftermaths"] = pa.array([spans] * len(entering.positions), _SPANS)
+        return pa.table(columns)
+
+
+@dataclass(frozen=True)
+class EntryPlan:
+    """Translates a query of entries into tasks, which then need neither the flag's history nor its traffic."""
+
+    history: ExperimentHistory
+    query: EntryQuery
+
+    @cached_property
+    def layout(self) -> EntryLayout:
+        variations = {*self.history.contract.variations, *filter(None, self.history.traffic.variation.values)}
+        metric_columns = {column.metric.name: column.name for source in self._sources for column in source.columns}
+        return EntryLayout(self.query, sorted(variations), metric_columns)
+
+    def tasks_for(self, call_count: int) -> Iterator[EntryTask]:
+        """Yield a task for each slice of a part of the snapshot that has this many calls."""
+        slice_count = call_count // CALLS_PER_SLICE + 1
+        control_route = (0, self.history.contract.window)  # it is counted only in the flag's overall metric window
+        candidate_routes = product(range(1, len(self.query.variations)), self._windows)
+        counted_routes = [control_route, *candidate_routes]
+
+        for remainder in range(slice_count):
+            yield EntryTask(
+                layout=self.layout,
+                units=UnitSlice(remainder, slice_count, self.query.only),
+                calls=self._call_converter,
+                readings=self._reading_converter,
+                windows=self._windows,
+                counted_routes=counted_routes,
+                chunk_count=call_count // slice_count // CALLS_PER_CHUNK + 1,
+            )
+
+    @cached_property
+    def _call_converter(self) -> CallConverter:
+        history = self.history
+        return CallConverter(
+            contract=history.contract,
+            query=self.query,
+            classifier=CallClassifier.of(history, self.query.variations, self.layout.variations),
+            named_settings=history.traffic.settings,
+            offline=history.spans_of_states(["offline"]),
+            events_since=history.traffic.events_since,
+            has_old_events=bool(history.traffic.unit.where(lambda name: name is None).any()),
+        )
+
+    @cached_property
+    def _reading_converter(self) -> ReadingConverter:
+        history = self.history
+        return ReadingConverter(
+            contract=history.contract,
+            sources=self._sources,
+            variations=self.layout.variations,
+            offline=history.spans_of_states(["offline"]),
+            events_since=history.traffic.events_since,
+        )
+
+    @cached_property
+    def _sources(self) -> list[MetricGroup]:
+        """The metrics of the query's kind of unit, grouped by source. The first group reads the lake's events."""
+        unit = self.query.unit
+        metrics = {
+            metric.name: metric
+            for metric in self.history.contract.all_metrics
+            if isinstance(metric, Metric) and metric.unit == unit
+        }
+        sources = group_by_source(metrics, self.history.contracts, self.query.flagless_events)
+        unit_sources = [source for source in sources if source.unit == unit]
+        events = next(
+            (source for source in unit_sources if source.table is None), MetricGroup("events_source", unit, None, ())
+        )
+        return [events, *(source for source in unit_sources if source.table)]
+
+    @cached_property
+    def _windows(self) -> list[MetricWindow]:
+        metric_windows = (column.metric.window for source in self._sources for column in source.columns)
+        return sorted({self.history.contract.window, *metric_windows})

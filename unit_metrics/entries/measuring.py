@@ -1,0 +1,138 @@
+"""Computes the metrics of entries from the readings in their metric windows."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.flags import ALLOWED_EARLINESS
+from contracts.windows import MetricWindow
+from sinks.formats.arrays import Integers, filter_array, is_run_start
+from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
+from unit_metrics.kernel.answers import count_faults
+from unit_metrics.kernel.arrays import list_ranges
+from unit_metrics.kernel.first_exposures import FirstExposures
+from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, min_by_group
+from unit_metrics.lake.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
+
+ONLY_UNREADABLE: Final = -np.inf
+"""The total of a unit whose values could not be read. The metric's `missing` does not apply to such a unit."""
+
+UNNAMED: Final = -1
+"""The variation of a reading without a flag."""
+
+
+def measure(  # noqa: PLR0913 - options of the query
+    entering: FirstExposures,
+    readings: UnitEvents,
+    sources: Sequence[MetricGroup],
+    longest_window: int,
+    *,
+    grows_until: int,
+    with_calls: bool,
+) -> dict[str, Any]:
+    """Return the entries' columns that are computed from readings. The readings must have no duplicates.
+
+    The first source has the lake's events. `with_calls` adds the individual values of all per-call metrics, even if no
+    quantile needs them.
+    """
+    windows = EntryWindows(readings, entering.unit, entering.time, grows_until)
+    matched = _without_mismatched(windows, _first_exposure_to_named(entering.calls, readings), longest_window)
+
+    of_events = MetricWindow.fixed(min(sources[0].longest_window, longest_window))
+    events = windows.ranges(of_events, -ALLOWED_EARLINESS)
+    measured: dict[str, Any] = {
+        "answered": events.count(readings["is_outcome"]) > 0,
+        "variation_mismatch": matched.ranges(of_events, -ALLOWED_EARLINESS).sizes < events.sizes,
+    }
+
+    of_all_sources = MetricWindow.fixed(longest_window)
+    measured |= count_faults(matched.ranges(of_all_sources, -ALLOWED_EARLINESS), matched.events["faults"])
+    for column in (column for source in sources for column in source.columns):
+        for part, values in _summarise(column, matched, with_calls=with_calls):
+            measured[column.name + part] = values
+    return measured
+
+
+def _first_exposure_to_named(calls: UnitEvents, readings: UnitEvents) -> Integers:
+    """Return for each reading when its unit was first exposed to the variation that the reading names.
+
+    The time is 0 if the reading names no variation, or the variation of the unit's first call.
+    """
+    first_calls = np.flatnonzero(is_run_start(calls.unit))
+    first_variation = np.full(calls.unit_count, UNNAMED, np.int16)
+    first_variation[calls.unit[first_calls]] = calls["variation"][first_calls]
+
+    named = readings["named"]
+    suspects = np.flatnonzero((named != UNNAMED) & (named != first_variation[readings.unit]))
+    exposed_at = np.zeros(len(named), np.int64)
+    for variation in np.flatnonzero(np.bincount(named[suspects])):
+        is_variation = calls["variation"] == variation
+        by_unit = min_by_group(calls["time"][is_variation], calls.unit[is_variation], calls.unit_count)
+        rows = suspects[named[suspects] == variation]
+        exposed_at[rows] = by_unit[readings.unit[rows]]
+    return exposed_at
+
+
+def _without_mismatched(windows: EntryWindows, exposed_at: Integers, longest_window: int) -> EntryWindows:
+    """Leave out the readings of a variation that their unit was not exposed to by the end of the entry's window.
+
+    A reading may match a later entry of its unit, but not an earlier one. So an affected entry gets a unit number of
+    its own, with a copy of the readings that match it.
+    """
+    readings = windows.events
+    ranges = windows.ranges(MetricWindow.fixed(longest_window), -ALLOWED_EARLINESS)
+    affected = np.flatnonzero(ranges.count(exposed_at > readings["time"]))
+    if not len(affected):
+        return windows
+
+    owner, positions = list_ranges(ranges.start[affected], ranges.stop[affected] - ranges.start[affected])
+    is_matched = exposed_at[positions] < windows.entered_at[affected][owner] + longest_window
+    with_copies = UnitEvents(
+        readings.table,
+        rows=np.append(readings.rows, readings.rows[positions[is_matched]]),
+        unit=np.append(readings.unit, readings.unit_count + owner[is_matched]),
+        unit_count=readings.unit_count + len(affected),
+    )
+    unit = windows.unit.copy()
+    unit[affected] = readings.unit_count + np.arange(len(affected))
+    return EntryWindows(with_copies, unit, windows.entered_at, windows.grows_until)
+
+
+def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool) -> Iterator[tuple[str, Any]]:
+    """Yield the suffix and the values of each column of a metric.
+
+    A reading is null if the metric does not read its event, and NaN if the event lacks the field.
+    """
+    metric = column.metric
+    readings = windows.events
+    in_window = windows.ranges(metric.window, metric.min_event_age)
+    read_counts = in_window.count(readings.has_value(column.name))
+
+    is_known = ~np.isnan(readings[column.name])
+    known = in_window.among(is_known)
+    values = filter_array(readings[column.name], is_known)
+
+    if metric.per_call:
+        values = as_counted(metric, values)
+        yield "", sum_ranges(values, known.start, known.stop)
+        yield "_size", known.sizes
+        if metric.window.counts_later_visits:
+            last_times = np.append(0, filter_array(readings["time"], is_known))[known.stop]
+            yield "_last_age", np.where(known.sizes > 0, last_times - windows.entered_at, np.nan)
+        if with_calls or metric.quantile:
+            starts = known.start.astype(np.int32)
+            yield "_calls", pa.ListViewArray.from_arrays(starts, known.sizes, values, mask=pa.array(known.sizes == 0))
+    else:
+        total = aggregate_ranges(metric, values, known.start, known.stop)
+        if column.unreadable_mark:
+            marks = readings.table[f"{column.name}_unreadable"].fill_null(fill_value=False).to_numpy()
+            has_unreadable = in_window.count(marks[readings.rows] & readings.has_value(column.name)) > 0
+            total = np.where(has_unreadable & (known.sizes == 0), ONLY_UNREADABLE, total)
+        yield "", total
+
+    if needs_every_value(metric):
+        yield "_lacking", np.divide(read_counts - known.sizes, np.maximum(read_counts, 1), dtype=np.float32)
+    if column.may_report_calls:
+        yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)

@@ -1,0 +1,133 @@
+"""Converts outcomes, guardrails and the rows of tables to readings: rows with what they add to each metric."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
+from contracts.flags import Contract
+from contracts.relay_markers import VERSION_MARKER
+from sinks.formats.arrays import DictionaryColumn, Integers, map_lookup, to_microseconds
+from unit_metrics.entries.measuring import UNNAMED
+from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.history.traffic import TimeSpan, is_during
+from unit_metrics.kernel.answers import UNREPORTED, faults_without_metric, read_faults
+from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
+from unit_metrics.lake.batches import filter_batch
+from unit_metrics.lake.hashing import hash_ids
+from unit_metrics.lake.metrics import MetricGroup
+from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
+from unit_metrics.lake.records import LakeRecords
+from unit_metrics.lake.templates import render
+
+_EVENT_COLUMNS: Final = ("unit_id", "variation", "event_time", "copy", "checksum", "values", *NAME_COLUMNS)
+_CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
+
+
+@dataclass(frozen=True)
+class ReadingConverter:
+    """Converts rows to the readings of some metrics."""
+
+    contract: Contract
+    sources: Sequence[MetricGroup]
+    """The first source has the lake's events."""
+    variations: Sequence[str]
+    """The column `named` holds indexes into this list; its length for any other variation."""
+    offline: Sequence[TimeSpan]
+    events_since: int
+    """Earlier events were deleted because of their age; their facts stand in for them."""
+
+    @cached_property
+    def schema(self) -> pa.Schema:
+        """The columns of readings. `metrics.sql` explains most of them."""
+        metrics = [column for source in self.sources for column in source.columns]
+        return pa.schema(
+            {
+                "unit": pa.uint64(),
+                "time": pa.int64(),
+                "copy": pa.uint64(),
+                "arrival": pa.int64(),
+                "checksum": pa.int32(),
+                "named": pa.int16(),
+                "is_outcome": pa.bool_(),
+                "faults": pa.int8(),
+                **{column.name: pa.float64() for column in metrics},
+                **{f"{column.name}_unreadable": pa.bool_() for column in metrics if column.unreadable_mark},
+            }
+        )
+
+    @property
+    def selection(self) -> RecordSelection:
+        """The events to pass to `convert_events`. An event with a flag counts only for its assigned unit."""
+        events = self.sources[0]
+        has_conditions = any(column.metric.where for column in events.columns)
+        columns = _EVENT_COLUMNS + _CONDITION_COLUMNS if has_conditions else _EVENT_COLUMNS
+        kinds = () if events.unit else OUTCOME_KINDS
+        return RecordSelection(self.contract.flag_key, kinds, columns, self.events_since)
+
+    def read_other_sources(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
+        """Yield the readings of some units from events without a flag, from warehouse tables, and from facts."""
+        has_tables = len(self.sources) > 1
+        if not (records.has_files("unit_events") or has_tables or self.events_since):
+            return
+        variables = {"flag_key": self.contract.flag_key, "events_since": self.events_since, "slice": units}
+        for rows in records.query(render("entries/readings.sql", sources=self.sources, **variables)):
+            columns = dict(zip(rows.column_names, rows.columns, strict=True))
+            yield self._convert(columns | {"faults": np.full(len(rows), UNREPORTED, np.int8)}, units)
+
+    def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
+        """Return the readings of some units among events with a flag."""
+        events = NamedEvents(rows)
+        columns = {name: rows[name] for name in ("unit_id", "event_time", "copy")} | {
+            "arrival": _order_of_copies(rows),
+            "checksum": _checksums(rows),
+            "named": rows["variation"],
+            "is_outcome": events.is_outcome,
+            "faults": read_faults(events, faults_without_metric(self.contract)),
+        }
+        for column in self.sources[0].columns:
+            columns[column.name] = events.readings(column.metric)
+            if column.unreadable_mark:
+                has_mark = ~np.isnan(events.numbers(column.unreadable_mark))
+                columns[f"{column.name}_unreadable"] = events.is_read_by(column.metric) & has_mark
+        return self._convert(columns, units)
+
+    def _convert(self, columns: dict[str, Any], units: UnitSlice) -> pa.RecordBatch:
+        """Convert the columns of `readings` in `metrics.sql` to numbers, and keep the readings that can count.
+
+        The columns of other sources' metrics are null. Duplicates stay.
+        """
+        hashes = hash_ids(columns["unit_id"])
+        time = to_microseconds(columns["event_time"])
+        numbers = {name: number for number, name in enumerate(self.variations)} | {None: UNNAMED}
+        named = DictionaryColumn.encode(columns["named"])
+        columns |= {
+            "unit": hashes,
+            "time": time,
+            "copy": hash_rows(hashes, columns["copy"].to_numpy()).view(np.uint64),
+            "named": named.map_to_integers(lambda name: numbers.get(name, len(self.variations)), np.int16),
+        }
+        absent = {field.name: pa.nulls(len(time), field.type) for field in self.schema if field.name not in columns}
+        readings = pa.RecordBatch.from_pydict(columns | absent, self.schema)
+        return filter_batch(readings, units.contains(hashes) & ~is_during(self.offline, time))
+
+
+def _order_of_copies(events: pa.RecordBatch) -> Integers:
+    """Return a number that is lowest for the copy that counts: the highest version, or else the earliest copy."""
+    time = to_microseconds(events["event_time"])
+    versions = map_lookup(events["values"], VERSION_MARKER)
+    if versions.null_count == len(versions):
+        return time
+    return np.asarray(np.fmin(-versions.to_numpy(zero_copy_only=False), time), np.int64)
+
+
+def _checksums(events: pa.RecordBatch) -> pa.Array:
+    """Return the checksum of each event. The lake formats 1 and 2 had none, so bits of `copy` take its place."""
+    if not events["checksum"].null_count:
+        return events["checksum"]
+    return events["checksum"].fill_null(pa.array((events["copy"].to_numpy() >> 33).astype(np.int32)))

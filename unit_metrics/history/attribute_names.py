@@ -1,0 +1,87 @@
+"""Finds the attributes of a flag's exposures, and tells attributes such as `plan` from IDs such as `customer_id`."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from unit_metrics.lake.records import LakeRecords
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.summaries import merge_all
+
+_MIN_REPEATS: Final = 20
+"""An attribute is an ID if it has more than 20 values, and a value occurs fewer than 20 times on average."""
+
+_BUCKETS: Final = 1_024  # the estimate of distinct values then has a standard error of 3%
+
+_LOWEST_HASHES: Final = f"""
+    WITH named AS (
+        SELECT unnest(map_entries(attributes)) AS entry FROM source.facts WHERE flag_key = $flag_key
+        UNION ALL
+        SELECT unnest(attributes) FROM source.records
+        WHERE flag_key = $flag_key AND kind = 'exposure' AND window_start IS NULL
+    ),
+    buckets AS (
+        SELECT entry.key, hash(entry.value) % {_BUCKETS} AS bucket, count(*) AS uses, min(hash(entry.value)) AS lowest
+        FROM named
+        GROUP BY ALL
+    )
+    SELECT key, sum(uses), list(bucket ORDER BY bucket), list(lowest / 2 ** 64 ORDER BY bucket)
+    FROM buckets
+    GROUP BY key
+"""  # noqa: S608 - a number
+
+
+@dataclass(frozen=True, slots=True)
+class ValueSketch:
+    """How often an attribute occurs, and a sketch of its distinct values that merges across parts (MinCount).
+
+    Each value is hashed into a bucket, and to a number from 0 to 1. The more distinct values there are, the lower is
+    the lowest number in each bucket.
+    """
+
+    uses: int
+    lowest: npt.NDArray[np.float64]
+    """The lowest number in each bucket; 1 for an empty bucket."""
+
+    @property
+    def distinct_values(self) -> int:
+        """The maximum likelihood estimate."""
+        used_buckets = np.count_nonzero(self.lowest < 1)
+        return round(float(used_buckets / self.lowest.mean()))
+
+    def __add__(self, other: "ValueSketch") -> "ValueSketch":
+        return ValueSketch(self.uses + other.uses, np.minimum(self.lowest, other.lowest))
+
+
+AttributeSketches = dict[str, ValueSketch]
+
+
+def read_attribute_names(reader: SnapshotReader, flag_key: str) -> list[str]:
+    """Return the attributes of a flag's exposures, the most frequent first."""
+    return [*classify_attributes(reader.map(partial(sketch_attributes, flag_key)))]
+
+
+def sketch_attributes(flag_key: str, records: LakeRecords) -> AttributeSketches:
+    """Return a sketch of each attribute in one part of the snapshot."""
+    sketches = {}
+    rows = records.connection.execute(_LOWEST_HASHES, {"flag_key": flag_key}).fetchall()
+    for name, uses, buckets, numbers in rows:
+        lowest = np.ones(_BUCKETS)
+        lowest[buckets] = numbers
+        sketches[name] = ValueSketch(uses, lowest)
+    return sketches
+
+
+def classify_attributes(parts: Iterable[AttributeSketches]) -> dict[str, bool]:
+    """Return for each attribute whether it can form segments, unlike an ID. The most frequent attribute is first."""
+    sketches = merge_all(parts)
+    names = sorted(sketches, key=lambda name: (-sketches[name].uses, name))
+    return {name: _has_repeated_values(sketches[name]) for name in names}
+
+
+def _has_repeated_values(sketch: ValueSketch) -> bool:
+    return sketch.distinct_values <= max(sketch.uses / _MIN_REPEATS, _MIN_REPEATS)

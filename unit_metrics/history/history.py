@@ -1,0 +1,371 @@
+"""The history of one experiment, from its current flag file, the file's earlier versions, and the traffic.
+
+The worker records what happened, and the current flag file interprets it. Earlier versions only show when a different
+route ran, and which split was declared at the time.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from itertools import pairwise
+from typing import Final, Literal, NamedTuple, Self
+
+import duckdb
+import numpy as np
+
+from contracts.changes import is_shared_change
+from contracts.errors import UnknownExperiment, UnknownFlag
+from contracts.flag_files import State
+from contracts.flags import Contract, Route, unit_kind
+from sinks.committing.contract_store import contract_name, stored_contract
+from sinks.formats.arrays import Booleans
+from unit_metrics.history.survey import FlagSurvey
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan, TrafficCounts
+from unit_metrics.tasks.reader import SnapshotReader
+
+Phase = Literal["internal", "canary", "ab"]
+"""The states whose units are compared. `decision` and `cleanup` keep the result of `ab`."""
+
+_PHASES: Final[Mapping[State, Phase]] = {"internal": "internal", "canary": "canary", "ab": "ab"}
+
+
+class FlagVersion(NamedTuple):
+    """A version of a flag file."""
+
+    contract: Contract
+    epoch: int
+    used: TimeSpan | None
+    """The span of the exposures that were read under this version; None if there were no exposures."""
+
+
+class DeclaredSplit(NamedTuple):
+    """A declared split, and when it was in force."""
+
+    shares: Mapping[str, float]
+    used: TimeSpan | None
+    """None if the A/B test never ran with this split, for example because it was a canary's split."""
+
+
+@dataclass(frozen=True)
+class ExperimentHistory:
+    """One experiment of a flag."""
+
+    versions: Sequence[FlagVersion]
+    """All versions of the flag file, of any experiment, oldest first."""
+    contract: Contract
+    """The newest version of this experiment, with its `tested_routes`."""
+    survey: FlagSurvey
+
+    @classmethod
+    def read(
+        cls, reader: SnapshotReader, flag_key: str, experiment: str | None = None, newer: Contract | None = None
+    ) -> Self:
+        """Read the experiment with this key, or the newest one. `newer` is a flag file that no worker has read yet.
+
+        Raises UnknownFlag or UnknownExperiment.
+        """
+        epochs = _read_contracts(reader.metadata, flag_key)
+        if newer is not None:
+            _, newest_epoch = epochs[-1]
+            epochs.append((newer, newest_epoch))
+        contracts = [contract for contract, _ in epochs]
+        current = _newest_contract(contracts, experiment)
+
+        routes = [route for contract in contracts for route in contract.variations.values()]
+        survey = FlagSurvey.read(reader, current, (name for route in routes for name in route.settings))
+        traffic = survey.traffic
+        versions = [
+            FlagVersion(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in epochs
+        ]
+        history = cls(versions, current, survey)
+        return replace(history, contract=replace(current, variations=history.tested_routes()))
+
+    @property
+    def traffic(self) -> TrafficCounts:
+        return self.survey.traffic
+
+    @property
+    def contracts(self) -> list[Contract]:
+        """All versions of the flag file, oldest first."""
+        return [version.contract for version in self.versions]
+
+    def as_of(self, version: str) -> Self:
+        """Return the history as a version of the flag file interprets it."""
+        contract = self._by_version.get(version, self.contract)
+        return replace(self, contract=contract)
+
+    @cached_property
+    def experiment_versions(self) -> list[FlagVersion]:
+        """The versions of this experiment, oldest first."""
+        return [version for version in self.versions if version.contract.experiment_key == self.contract.experiment_key]
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the experiment's latest exposure."""
+        return max(self.experiment_versions[::-1], key=lambda version: version.used.until if version.used else 0).epoch
+
+    @cached_property
+    def span(self) -> TimeSpan:
+        """The time between the flag's previous experiment and its next one."""
+        later = [version.contract for version in self.versions[self._position(self.contract) :]]
+        following = next((contract for contract in later if _is_other_experiment(contract, self.contract)), None)
+        return TimeSpan(self._start_of(self.contract), self._start_of(following) if following else ALL_TIME.until)
+
+    def comparison_start(self, candidate: str) -> int:
+        """Return when a candidate's comparison began: after the last call with a replaced route or assignment unit."""
+        traffic = self.traffic
+        is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
+        is_other_unit = traffic.version.zip_with(traffic.unit).where(self._is_replaced_unit)
+        is_outdated = (
+            self._ran_route_replaced_in(self._contracts_of_same_test(candidate)) & is_compared
+        ) | is_other_unit
+        before = traffic.extent(is_outdated & self._test_span.contains(traffic.last))
+        return before.until if before else self.span.since
+
+    def shared_changes(self, candidate: str) -> list[int]:
+        """Return the times at which the routes of control and a candidate changed in the same way."""
+        steps = pairwise(self._contracts_of_same_test(candidate))
+        times = (self._switched_at(before, after) for before, after in steps if before.variations != after.variations)
+        return [time for time in times if time is not None]
+
+    def planned_routes(self, variation: str) -> list[Route]:
+        """Return all routes that a variation has had in this test, ending with its current route.
+
+        There are several routes if control and the candidate were changed in the same way, which continues the test.
+        """
+        candidates = [*self.candidates()] if variation == self.contract.control else [variation]
+        contracts = [contract for candidate in candidates for contract in self._contracts_of_same_test(candidate)]
+        return [contract.variations[variation] for contract in (*contracts, self.contract)]
+
+    def tested_routes(self) -> dict[str, Route]:
+        """Return the routes of the current flag file, restoring tested routes that a cleanup removed or replaced."""
+        routes = dict(self.contract.variations)
+        tested = [
+            version.contract
+            for version in self.experiment_versions
+            if version.used and version.used.since < self._test_span.until
+        ]
+        has_ended = self.traffic.last.max(initial=0) >= self._test_span.until
+        is_of_test = self._test_span.contains(self.traffic.last)
+
+        for contract in reversed(tested):
+            for name, route in contract.variations.items():
+                calls = self.traffic.is_variation(name) & is_of_test
+                was_replaced = has_ended and contract is tested[-1] and (calls & self._ran_replaced_route).any()
+                if was_replaced or (name not in routes and calls.any()):
+                    routes[name] = route
+        return routes
+
+    def untested_candidates(self) -> Iterator[str]:
+        """Yield the candidates whose route in the flag file is not the route that was tested."""
+        declared = self._by_version[self.contract.version]
+        for name in declared.candidates:
+            has_changed = self.contract.variations[name].conflicts(declared.variations[name])
+            if has_changed and not is_shared_change(self.contract, declared, name):
+                yield name
+
+    def route_since(self, variation: str) -> int:
+        """Return when a variation first ran its current route; 0 if it never ran another route."""
+        traffic = self.traffic
+        before = traffic.extent(self._ran_replaced_route & traffic.is_variation(variation))
+        if before is None:
+            return ALL_TIME.since
+        after = traffic.extent(traffic.is_variation(variation) & (traffic.first >= before.until))
+        return after.since if after else ALL_TIME.until
+
+    def phase_at(self, now: int) -> Phase:
+        """Return the phase whose units a readout compares at a time."""
+        states = [(_PHASES[state], since) for state, since in self.contract.states if state in _PHASES]
+        begun = [phase for phase, since in states if since <= now]
+        return begun[-1] if begun else "ab"
+
+    def spans_of_states(self, states: Collection[State], since: int = 0) -> list[TimeSpan]:
+        """Return the spans of these states from a time on. A flag without states is always in `ab`."""
+        ladder = [*(self.contract.states or [("ab", ALL_TIME.since)]), ("offline", ALL_TIME.until)]
+        limits = TimeSpan(since, ALL_TIME.until).intersection(self.span)
+        spans = (
+            TimeSpan(start, end).intersection(limits)
+            for (state, start), (_, end) in pairwise(ladder)
+            if state in states
+        )
+        return [span for span in spans if span.length]
+
+    @cached_property
+    def allocations(self) -> list[DeclaredSplit]:
+        """The splits that the experiment has declared, oldest first; empty if the current flag file has no split."""
+        allocations: list[DeclaredSplit] = []
+        for version in self.experiment_versions if self.contract.allocation else ():
+            shares = version.contract.allocation
+            used = version.used
+            if version.contract != self.contract and not _was_in_test(version):
+                used = None
+            if allocations and allocations[-1].shares == shares:
+                used = _enclosing_span(allocations.pop().used, used)
+            if shares:
+                allocations.append(DeclaredSplit(shares, used))
+        return allocations
+
+    def candidates(self) -> Iterator[str]:
+        """Yield the variations to compare with control, which have either an allocation or actual traffic."""
+        rollback = self.contract.flag.rollback
+        is_live = self.span.contains(self.traffic.last)
+        for name in self.contract.variations:
+            has_calls = (self.traffic.is_variation(name) & is_live).any()
+            if self.allocations:
+                was_allotted = any(allocation.shares.get(name) for allocation in self.allocations)
+                takes_part = name in self.contract.allocation or (was_allotted and has_calls)
+            else:
+                is_for_rollbacks = rollback is not None and name == rollback.default_variation
+                takes_part = has_calls and not is_for_rollbacks
+            if takes_part and name != self.contract.control:
+                yield name
+
+    @cached_property
+    def _test_span(self) -> TimeSpan:
+        """The time of the experiment, up to the end of its A/B test."""
+        tests = self.spans_of_states(["ab"])
+        is_over = bool(tests) and self.contract.state_at(tests[-1].until) in {"decision", "cleanup"}
+        return TimeSpan(self.span.since, tests[-1].until) if is_over else self.span
+
+    def _contracts_of_same_test(self, candidate: str) -> list[Contract]:
+        """Return a contract for each earlier set of routes in the same test, followed by the current contract.
+
+        The test stays the same if the routes of control and the candidate change in the same way.
+        """
+        today = self.contract
+        contracts = []
+        for version in self.experiment_versions:
+            if is_shared_change(version.contract, today, candidate):
+                routes = dict(today.variations)
+                for name in filter(None, (candidate, today.control)):
+                    routes[name] = routes[name].with_values_of(version.contract.variations[name])
+                contracts.append(replace(today, variations=routes))
+        return [*contracts, today]
+
+    def _switched_at(self, before: Contract, after: Contract) -> int | None:
+        """Return the time that best separates calls on the old routes from calls on the new routes."""
+        traffic = self.traffic
+        ran = traffic.variation.zip_with(traffic.route)
+        answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
+        old = answers * ran.where(partial(_is_planned_route, before))
+        new = answers * ran.where(partial(_is_planned_route, after))
+
+        lead_of_old = np.cumsum(old - new)
+        return int(traffic.last[lead_of_old.argmax()]) + 1 if lead_of_old.max(initial=0) else None
+
+    def _position(self, contract: Contract) -> int:
+        return max(number for number, version in enumerate(self.versions) if version.contract == contract)
+
+    def _start_of(self, contract: Contract) -> int:
+        """Return when an experiment replaced the previous experiment; 0 for a flag's first experiment."""
+        earlier = [version.contract for version in self.versions[: self._position(contract)]]
+        others = [previous for previous in earlier if _is_other_experiment(previous, contract)]
+        used = self.traffic.extent(_read_under(self.traffic, others))
+        if used is None:
+            return ALL_TIME.since
+        # If the file was edited late, its own states say when the experiment began.
+        inherited = {since for other in others for _, since in other.states}
+        declared = [since for _, since in contract.states if since > used.since and since not in inherited]
+        return min([used.until, *declared])
+
+    @cached_property
+    def _ran_replaced_route(self) -> Booleans:
+        return self._ran_route_replaced_in([self.contract])
+
+    def _ran_route_replaced_in(self, current: Sequence[Contract]) -> Booleans:
+        """Return which calls ran a route that only an earlier flag file planned.
+
+        Correcting a misspelled name does not count as replacing a route.
+        """
+        traffic = self.traffic
+        ran = traffic.variation.zip_with(traffic.route)
+        is_current = np.logical_or.reduce([ran.where(partial(_is_planned_route, contract)) for contract in current])
+        is_replaced = np.zeros(len(is_current), bool)
+        was_ever_planned = np.zeros(len(is_current), bool)
+        for version in self.versions[: self._position(self.contract)]:
+            was_planned = ran.where(partial(_is_planned_route, version.contract)) & ~is_current & ~traffic.is_incident
+            is_replaced |= was_planned & _read_under(traffic, [version.contract])
+            was_ever_planned |= was_planned
+
+        # If the file was edited before the deployment, the old route continues until the new route first runs.
+        shows_route = ~traffic.is_incident & ~traffic.is_evaluation
+        for name in self.contract.variations:
+            is_variation = traffic.is_variation(name)
+            if old := traffic.extent(is_replaced & is_variation):
+                new = traffic.extent(is_current & is_variation & shows_route & (traffic.first >= old.until))
+                is_replaced |= was_ever_planned & is_variation & (traffic.last < (new.since if new else ALL_TIME.until))
+        return is_replaced & traffic.variation.where(self.contract.variations.__contains__)
+
+    def _is_replaced_unit(self, version: str, reported_unit: str | None) -> bool:
+        previous_unit = self._by_version[version].unit
+        current_unit = self.contract.unit
+        return (
+            None not in {previous_unit, current_unit}
+            and previous_unit != current_unit
+            and (reported_unit is None or unit_kind(reported_unit) == previous_unit)
+        )
+
+    @cached_property
+    def _by_version(self) -> dict[str, Contract]:
+        return {version.contract.version: version.contract for version in self.versions}
+
+
+def flag_keys(connection: duckdb.DuckDBPyConnection) -> list[str]:
+    """Return the keys of all flags that the lake has a contract of."""
+    return [key for (key,) in connection.sql("SELECT DISTINCT flag_key FROM source.contracts ORDER BY ALL").fetchall()]
+
+
+def _read_contracts(connection: duckdb.DuckDBPyConnection, flag_key: str) -> list[tuple[Contract, int]]:
+    """Return the versions of a flag file with their epochs, oldest first. Raises UnknownFlag."""
+    stored = connection.execute(
+        "SELECT contract_version, text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
+    ).fetchall()
+    if not stored:
+        raise UnknownFlag(f"the lake has no flag {flag_key}; it has: {', '.join(flag_keys(connection)) or 'none'}")
+    return [(stored_contract(contract_name(version), text.encode()), epoch) for version, text, epoch in stored]
+
+
+def _newest_contract(versions: Sequence[Contract], experiment: str | None) -> Contract:
+    """Return the newest version of the named experiment, or of the newest experiment. Raises UnknownExperiment."""
+    experiments = [contract for contract in versions if contract.experiment_key]
+    if experiment is None:
+        return experiments[-1] if experiments else versions[-1]
+
+    by_key = {str(contract.experiment_key): contract for contract in experiments}
+    if experiment not in by_key:
+        flag_key = versions[-1].flag_key
+        raise UnknownExperiment(f"{flag_key} has no experiment {experiment}; it has: {', '.join(by_key) or 'none'}")
+    return by_key[experiment]
+
+
+def _is_other_experiment(contract: Contract, other: Contract) -> bool:
+    return contract.experiment_key not in {None, other.experiment_key}
+
+
+def _is_planned_route(contract: Contract, variation: str, report: tuple[str, str, str, str]) -> bool:
+    route = contract.variations.get(variation)
+    return route is not None and not route.drift(*report)
+
+
+def _was_in_test(version: FlagVersion) -> bool:
+    """Return whether a version of the flag file was in use during the A/B test, according to that version's states.
+
+    If it was not, its allocation may have been meant for the canary.
+    """
+    contract = version.contract
+    used = version.used
+    if used is None or not contract.states:
+        return True
+    changes = [since for _, since in contract.states if used.since < since < used.until]
+    return any(contract.state_at(time) == "ab" for time in (used.since, *changes))
+
+
+def _read_under(traffic: TrafficCounts, contracts: Collection[Contract]) -> Booleans:
+    versions = {contract.version for contract in contracts}
+    return traffic.version.where(versions.__contains__)
+
+
+def _enclosing_span(first: TimeSpan | None, second: TimeSpan | None) -> TimeSpan | None:
+    if first is None or second is None:
+        return first or second
+    return TimeSpan(min(first.since, second.since), max(first.until, second.until))

@@ -1,0 +1,69 @@
+"""Decides which exposures a flag file leaves out of its test, for arrays and in SQL."""
+
+from collections.abc import Iterable
+from functools import partial
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.exclusions import AttributeValue, Exclusion
+from contracts.flags import Contract, unit_kind
+from sinks.formats.arrays import Booleans, DictionaryColumn, as_array, map_lookup
+from sinks.sql_text import literal
+
+
+def exclusion_columns(contract: Contract) -> set[str]:
+    """Return the columns that `find_excluded` needs in addition to `segments`."""
+    return {"attributes"} if contract.excluded_values else set()
+
+
+def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBatch) -> Booleans:
+    """Return which exposures match an exclusion, or name segments but not the eligible segment."""
+    segments = as_array(exposures["segments"])
+    row = pc.list_parent_indices(segments).to_numpy()
+    named = contract.take(row).zip_with(DictionaryColumn.encode(segments.flatten()))
+    is_excluded = np.zeros(len(segments), bool)
+    is_excluded[row[named.where(lambda contract, _: contract.eligible_segment is not None)]] = True
+    is_excluded[row[named.where(lambda contract, segment: segment == contract.eligible_segment)]] = False
+    is_excluded[row[named.where(lambda contract, segment: segment in contract.exclusions)]] = True
+
+    for attribute in {excluded.attribute for version in contract.values for excluded in version.excluded_values}:
+        values = DictionaryColumn.encode(map_lookup(exposures["attributes"], attribute))
+        is_excluded |= contract.zip_with(values).where(partial(_excludes_value, attribute))
+    return is_excluded
+
+
+def is_excluded_sql(contract: Contract) -> str:
+    """Return `find_excluded` as a condition on a row of `source.records`."""
+    is_excluded = matches_sql(contract.exclusions)
+    if contract.eligible_segment is not None:
+        is_excluded += f" OR len(segments) > 0 AND NOT list_contains(segments, {literal(contract.eligible_segment)})"
+    return f"({is_excluded}) IS TRUE"
+
+
+def matches_sql(exclusions: Iterable[Exclusion], attributes: str = "attributes") -> str:
+    """Return the condition that a row matches any of the exclusions. `attributes` is a list of entries, in SQL."""
+    tests = []
+    for exclusion in exclusions:
+        if isinstance(exclusion, str):
+            tests.append(f"list_contains(segments, {literal(exclusion)})")
+        else:
+            wanted = "IS NULL" if exclusion.value is None else f"= {literal(exclusion.value)}"
+            tests.append(f"source.value_of({attributes}, {literal(exclusion.attribute)}) {wanted}")
+    return " OR ".join(tests) or "false"
+
+
+def is_other_unit(contract: Contract, assignment_unit: str | None) -> bool:
+    """Return whether an exposure's assignment unit differs from the unit in the flag file."""
+    return assignment_unit is not None and contract.unit not in {None, unit_kind(assignment_unit)}
+
+
+def _excludes_value(attribute: str, contract: Contract, value: str | None) -> bool:
+    return AttributeValue(attribute, value) in contract.exclusions
+
+
+def is_excluded(contract: Contract, events: pa.Table | pa.RecordBatch) -> Booleans:
+    if not contract.exclusions and contract.eligible_segment is None:
+        return np.zeros(len(events), bool)
+    return find_excluded(DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events)

@@ -1,0 +1,77 @@
+"""Computes what outcomes and guardrails add to a metric in a readout. `metrics.sql` has the equivalent in SQL."""
+
+from functools import partial
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.aggregates import aggregate_traits
+from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
+from contracts.flags import Metric
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup
+from unit_metrics.kernel.arrays import Floats
+
+NAME_COLUMNS: Final = ("kind", "event", "guardrail")
+
+
+class NamedEvents:
+    """A batch of outcomes and guardrails, which are told apart by kind and name."""
+
+    def __init__(self, rows: pa.RecordBatch) -> None:
+        self._rows = rows
+        kind, event, guardrail = (DictionaryColumn.encode(rows[name]) for name in NAME_COLUMNS)
+        self.is_outcome = kind.where(lambda text: text == "outcome")
+        self._names = {"outcome": event, "guardrail": guardrail}
+
+    def is_named(self, kind: str, name: str) -> Booleans:
+        """Return which events are outcomes with this `event`, or guardrails with this `guardrail`."""
+        is_of_kind = self.is_outcome if kind == "outcome" else ~self.is_outcome
+        return is_of_kind & self._names[kind].where(lambda text: text == name)
+
+    def is_read_by(self, metric: Metric) -> Booleans:
+        return self.is_named(metric.reads, metric.event)
+
+    def numbers(self, field: str) -> Floats:
+        """Return a field of the events; NaN where it is missing."""
+        numbers: Floats = map_lookup(self._rows["values"], field).to_numpy(zero_copy_only=False)
+        return numbers
+
+    def readings(self, metric: Metric) -> pa.Array:
+        """Return what each event adds to a metric.
+
+        A reading is null if the metric does not read the event. It is NaN, for unknown, if the event lacks the metric's
+        field or a condition's field. An event that fails a condition adds 0 to a count, because it shows that its
+        source is delivering.
+        """
+        traits = aggregate_traits(metric.aggregate)
+        is_read = self.is_read_by(metric)
+        if not is_read.any():
+            return pa.nulls(len(is_read), pa.float64())
+
+        values = np.ones(len(is_read)) if metric.field is None else self.numbers(metric.field)
+        if traits.counts_events:
+            values = np.where(np.isnan(values), np.nan, 1.0)
+
+        if metric.where:
+            results = [self._check(metric, condition) for condition in metric.where]
+            has_failed = np.logical_or.reduce([result == 0 for result in results])
+            values = np.where(has_failed, 0.0, values * np.prod(results, axis=0))
+            if traits.reads_values:
+                is_read &= ~has_failed
+        return pa.array(values, mask=None if is_read.all() else ~is_read)
+
+    def _check(self, metric: Metric, condition: Condition) -> Floats:
+        """Return 1 for each event that meets a condition, 0 for each that fails it, and NaN if that is unknown."""
+        if metric.reads == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
+            stored = DictionaryColumn.encode(self._rows[condition.field])
+            is_met = stored.where(condition.matches)
+        else:
+            texts = DictionaryColumn.encode(map_lookup(self._rows["attributes"], condition.field))
+            stored = texts.zip_with(DictionaryColumn.encode(map_lookup(self._rows["values"], condition.field)))
+            is_met = stored.where(condition.matches_stored)
+        return np.where(stored.where(partial(_is_unknown, condition)), np.nan, is_met)
+
+
+def _is_unknown(condition: Condition, *stored: object) -> bool:
+    return condition.needs_field and all(value in {None, ""} for value in stored)

@@ -1,0 +1,319 @@
+"""Opens a snapshot of the lake in DuckDB, with the views that `views.sql` and `flag_views.py` define.
+
+Views are created `WITH (defer_binding)`, so DuckDB resolves a view only when a query uses it. Otherwise it would list
+the files below each view at once: with 3,000 files and 100 flags that takes 20 s.
+"""
+# ruff: noqa: S608 - SQL is composed of our own names, and of texts that `quote_identifier` or `literal` escaped
+
+import glob
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from string import Template
+from typing import Final, TypeVar
+
+import duckdb
+import pyarrow as pa
+
+from contracts.changes import epochs, versions_of_multi_epoch_flags
+from contracts.dead_letters import REASONS
+from contracts.fates import MARKS, UNJOINED_REASONS
+from contracts.flags import ROUTE_DIMENSIONS, Metric
+from contracts.times import to_datetime
+from sinks.formats import version_1
+from sinks.formats.tables import TABLES, day_of
+from sinks.snapshot import LakeSnapshot
+from sinks.sql_text import empty_select, literal, parquet_rows, select_list
+from sinks.storage import Storage, is_bucket, open_storage
+from unit_metrics.files.session import open_database
+from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
+from unit_metrics.lake.failures import translate_query_error
+from unit_metrics.lake.flag_views import flag_views
+from unit_metrics.lake.open_events import OpenEvents
+from unit_metrics.lake.templates import render
+from unit_metrics.lake.view_tables import contract_tables, manifest_tables, range_table
+from unit_metrics.lake.warehouse_views import add_tables
+
+_T = TypeVar("_T")
+
+_TABLE_VIEWS: Final = {table: table for table in TABLES} | {"facts": "source.facts"}
+
+_FLAGLESS_EVENT_NAMES: Final = """
+    SELECT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM unit_events
+    UNION
+    FROM source.deleted_names
+"""
+
+
+def _count_columns(condition: str, names: Iterable[str]) -> str:
+    """Return a column for each name, with the number of rows that meet the condition; `{}` in it is the name."""
+    return ",\n    ".join(f"count(*) FILTER ({condition.format(literal(name))}) AS {name}" for name in names)
+
+
+def _template(name: str) -> Template:
+    return Template((Path(__file__).parent / name).read_text(encoding="utf-8"))
+
+
+_VIEWS: Final = _template("views.sql").substitute(
+    marked=_count_columns("list_contains(flags, {})", MARKS),
+    open_units=render("lake/open_units.sql"),
+)
+
+_ACCOUNT: Final = _template("account.sql").substitute(
+    unjoined=_count_columns("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
+    refused=_count_columns(
+        "fate = 'refused' AND reason = {}",
+        [*(reason for reason in REASONS if reason not in UNJOINED_REASONS), "rerouted"],
+    ),
+)
+
+
+def connect_to_snapshot(
+    location: str,
+    snapshot: LakeSnapshot,
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag_views: bool = False,
+) -> duckdb.DuckDBPyConnection:
+    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
+    connection = connect_to_tables(location, snapshot, checkpoints)
+    with closed_on_error(connection, location):
+        for view in _TABLE_VIEWS.values():  # report an unreadable table now: users' queries raise DuckDB's errors
+            connection.table(view)
+        open_events = OpenEvents(open_storage(location), snapshot, _decided_reader(connection, location, snapshot), {})
+        create_views(connection, location, snapshot, open_events, checkpoints, with_flag_views=flag_views)
+    return connection
+
+
+def connect_to_tables(
+    location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None = None
+) -> duckdb.DuckDBPyConnection:
+    """Return a connection that has only the tables, such as `events` and `source.facts`; close it after use.
+
+    `create_views` adds the rest.
+    """
+    connection = _open_database(location, snapshot)
+    with closed_on_error(connection, location):
+        connection.execute("CREATE SCHEMA source")
+        for table, query in _table_queries(location, snapshot, checkpoints).items():
+            connection.execute(f"CREATE VIEW {_TABLE_VIEWS[table]} WITH (defer_binding) AS {query}")
+    return connection
+
+
+def create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
+    connection: duckdb.DuckDBPyConnection,
+    location: str,
+    snapshot: LakeSnapshot,
+    open_events: OpenEvents,
+    checkpoints: Mapping[int, int] | None,
+    *,
+    new_metrics: Sequence[Metric] = (),
+    with_flag_views: bool = False,
+) -> None:
+    """Add the views to a connection from `connect_to_tables`.
+
+    `new_metrics` are those of a flag file that the lake does not have yet. Their tables are added too.
+    """
+    storage = open_storage(location)
+
+    _create_segments(connection, open_events, snapshot.flag)
+    connection.execute(_VIEWS)
+    _fill_tables(connection, storage, snapshot)
+    if snapshot.flag is None:  # otherwise the records of other flags would seem lost
+        _create_account(connection, storage, snapshot)
+
+    add_tables(connection, location, table_metrics(snapshot, new_metrics))
+    if with_flag_views:
+        _create_flag_views(connection, snapshot, with_unit_events=checkpoints is None)
+
+
+def table_metrics(snapshot: LakeSnapshot, new_metrics: Iterable[Metric]) -> list[Metric]:
+    """Return the metrics that read a warehouse table, among the stored and the new metrics."""
+    metrics = [*(metric for contract in snapshot.contracts for metric in contract.all_metrics), *new_metrics]
+    return [metric for metric in metrics if isinstance(metric, Metric) and metric.table]
+
+
+def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
+    """Return the query that reads the snapshot's rows of a table."""
+    missing = set(snapshot.missing)
+    files = [file for file in snapshot.files if file.table == table]
+    files.sort(key=lambda file: (file.name in missing, file.name))  # each query opens its first file
+    if not files:
+        return _no_rows_of(table)
+
+    root = glob.escape(location)
+    paths = ", ".join(literal(f"{root}/{file.staged or file.name}") for file in files)
+    day = r"regexp_extract(filename, '/dt=([\d-]+)/[^/]+$', 1)"  # DuckDB opens no files of other days
+    if staged := {f"{location}/{file.staged}": to_datetime(day_of(file)).date() for file in files if file.staged}:
+        cases = " ".join(f"WHEN {literal(path)} THEN '{date}'" for path, date in staged.items())
+        day = f"CASE filename {cases} ELSE {day} END"
+
+    schema = TABLES[table]
+    columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
+    query = f"SELECT {columns}, ({day})::DATE AS dt FROM {parquet_rows(f'[{paths}]', schema)}"
+    if snapshot.end_offsets:
+        query = f"SELECT * FROM (FROM ({query}) WHERE {_is_in_snapshot(table, snapshot)})"
+    if snapshot.flag is None or "flag_key" not in schema.names:
+        return query
+    without_flag = " OR flag_key IS NULL" if schema.field("flag_key").nullable else ""
+    return f"{query} WHERE flag_key = {literal(snapshot.flag)}{without_flag}"
+
+
+def query_snapshot_tables(
+    location: str, snapshot: LakeSnapshot, tables: Iterable[str], read: Callable[[duckdb.DuckDBPyConnection], _T]
+) -> _T:
+    """Return the result of `read` on a connection of its own, which has only these tables."""
+    with closing(_open_database(location, snapshot)) as connection, closed_on_error(connection, location):
+        for table in tables:
+            connection.execute(f"CREATE VIEW {table} WITH (defer_binding) AS {table_query(location, table, snapshot)}")
+        return read(connection)
+
+
+@contextmanager
+def translated_errors(lake: str | Path) -> Iterator[None]:
+    """Translate DuckDB's errors in a block to our own errors."""
+    try:
+        yield
+    except duckdb.Error as error:
+        raise translate_query_error(lake, error) from None
+
+
+@contextmanager
+def closed_on_error(connection: duckdb.DuckDBPyConnection, lake: str | Path) -> Iterator[None]:
+    """Like `translated_errors`, and also close the connection if the block raises."""
+    with translated_errors(lake):
+        try:
+            yield
+        except BaseException:
+            connection.close()
+            raise
+
+
+def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConnection:
+    connection = open_database()
+    connection.execute("SET parquet_metadata_cache = true")  # table files never change
+    if is_bucket(location):
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+
+        files = BucketFiles(location, snapshot.files)
+        # Queries of a single flag read nearly all files of its snapshot, so download the small files in advance.
+        if snapshot.flag is not None:
+            files.fetch_small()
+        connection.register_filesystem(files)
+    else:
+        connection.execute("SET async_threads = 0")  # reading local files ahead in other threads only adds CPU time
+    return connection
+
+
+def _table_queries(location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None) -> dict[str, str]:
+    """Return the query of each table's view."""
+    queries = {table: table_query(location, table, snapshot) for table in TABLES}
+
+    # The files store an unreported part of a route as empty text, because their columns cannot be null.
+    route = ", ".join(f"nullif({name}, '') AS {name}" for name in ROUTE_DIMENSIONS)
+    queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
+    return queries
+
+
+def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:
+    """Fill the tables that describe manifests and contracts."""
+    contracts = snapshot.contracts
+    numbers = epochs(contracts, _first_used(connection, versions_of_multi_epoch_flags(contracts)))
+    for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():
+        if rows:
+            schema = connection.table(name).to_arrow_table().schema
+            _insert(connection, name, pa.Table.from_pylist(rows, schema))
+
+    connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
+    connection.execute(f"SET VARIABLE generation = {snapshot.generation}")
+
+
+def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:
+    connection.execute(_ACCOUNT)
+    if snapshot.manifests:
+        for name in ("undelivered", "removed", "lost"):
+            _insert(connection, f"source.{name}", range_table(storage, snapshot.manifests, name))
+
+
+def _insert(connection: duckdb.DuckDBPyConnection, table: str, new_rows: pa.Table) -> None:
+    if len(new_rows):
+        connection.execute(f"INSERT INTO {table} FROM new_rows")  # DuckDB finds the variable; `insert_into` is slower
+
+
+def _create_flag_views(
+    connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot, *, with_unit_events: bool
+) -> None:
+    """Create the views of each flag. Without `with_unit_events`, they leave out the rows of that table."""
+    manifests = snapshot.manifests
+    flagless: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
+    if with_unit_events and any(file.table == "unit_events" for file in snapshot.files):
+        # Looking up which event names occur without a flag is worthwhile only if retention has deleted events.
+        has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
+        flagless = {*connection.sql(_FLAGLESS_EVENT_NAMES).fetchall()} if has_lost else None
+    for statement in flag_views(snapshot.versions_by_flag, flagless):
+        connection.execute(statement)
+
+
+def _published_by(checkpoints: Mapping[int, int] | None) -> str:
+    """Return the condition for facts that were published by these checkpoints."""
+    if checkpoints is None:
+        return "true"
+    newest = "".join(f" WHEN {partition} THEN {checkpoint}" for partition, checkpoint in checkpoints.items())
+    return f"checkpoint <= CASE partition{newest} ELSE -1 END" if newest else "false"
+
+
+def _is_in_snapshot(table: str, snapshot: LakeSnapshot) -> str:
+    """Return the condition for the rows of a table that a snapshot has, if it is read from newer files."""
+    if table == "facts":
+        return _published_by({manifest.partition: manifest.seq for manifest in snapshot.manifests})
+    is_later = (
+        f'topic = {literal(log.topic)} AND partition = {log.partition} AND "offset" >= {end}'
+        for log, end in snapshot.end_offsets.items()
+    )
+    return f"generation < {snapshot.generation} OR NOT ({' OR '.join(is_later)})"
+
+
+def _no_rows_of(table: str) -> str:
+    return empty_select([*TABLES[table], pa.field("dt", pa.date32())])
+
+
+def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEvents, flag: str | None) -> None:
+    """Create the views over the files of open events, which are read when they are queried."""
+    connection.execute("USE source")
+    connection.from_arrow(open_events.rows.all()).create_view("segment_rows")
+    connection.from_arrow(open_events.with_is_open()).create_view("marked_segment_rows")
+    connection.execute("USE memory.main")
+
+    is_of_flag = "true" if flag is None else f"flag_key = {literal(flag)}"
+    connection.execute(f"""
+        CREATE VIEW source.segments WITH (defer_binding) AS FROM source.segment_rows WHERE {is_of_flag};
+        CREATE VIEW source.open_events WITH (defer_binding) AS
+        SELECT * EXCLUDE (is_open) FROM source.marked_segment_rows WHERE is_open AND {is_of_flag};
+    """)
+
+
+def _decided_reader(
+    connection: duckdb.DuckDBPyConnection, location: str, snapshot: LakeSnapshot
+) -> Callable[[], DecidedOffsets]:
+    """Return a function that returns the decided offsets, also while the connection runs a query.
+
+    Nearly all queries of a flag need these offsets. So they are read now, which takes half as long as during a query.
+    """
+    if snapshot.flag is not None and snapshot.segments:
+        decided = DecidedOffsets.query(connection, snapshot)
+        return lambda: decided
+    read = partial(DecidedOffsets.query, snapshot=snapshot)
+    return partial(query_snapshot_tables, location, snapshot, DECIDED_TABLES, read)
+
+
+def _first_used(connection: duckdb.DuckDBPyConnection, versions: Sequence[str]) -> dict[str, int]:
+    """Return when the first window of each of these versions began, in µs; versions without facts are left out."""
+    if not versions:
+        return {}  # each flag has one epoch: no need to read files
+    used = connection.execute(
+        "SELECT contract_version, epoch_us(min(window_start)) FROM source.facts "
+        "WHERE contract_version IN ? GROUP BY contract_version",
+        [list(versions)],
+    )
+    return dict(used.fetchall())

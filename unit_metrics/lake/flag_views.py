@@ -1,0 +1,85 @@
+"""The views of each flag: `metrics_<flag key>` has its facts, and `units_<flag key>` the units of its A/B test.
+
+A view's name depends only on its flag key, so a new flag never renames another flag's view. DuckDB ignores case, but
+flag keys do not, so only a key in lower case is used unchanged.
+"""
+
+# ruff: noqa: S608 - SQL is composed of names and texts that `quote_identifier` or `literal` escaped
+
+import hashlib
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from contracts.flags import Contract, Metric
+from sinks.formats.tables import FACTS
+from sinks.sql_text import literal, quote_identifier
+from unit_metrics.lake.metrics import EventName
+from unit_metrics.lake.unit_views import units_query
+
+_RESERVED_COLUMNS: Final = frozenset(
+    {*FACTS.names, "dt", "epoch"}
+    | {"known_until", "answered", "fallback", "failed", "route_drift", "crossover", "variation_mismatch"}  # of units
+)
+"""The other columns of the views. A metric with such a name gets a prefix."""
+
+_SUFFIX: Final = re.compile(r"_x[0-9a-f]{8}$")
+
+
+def view_name(kind: str, flag_key: str) -> str:
+    """Return the name of a flag's view: `units_checkout` of the flag `checkout`.
+
+    A key with capital letters gets a hash suffix, as in `units_Checkout_x99e71f48`, because DuckDB ignores case. A key
+    that already ends in such a suffix gets another suffix.
+    """
+    plain = flag_key == _fold_case(flag_key) and not _SUFFIX.search(flag_key)
+    return f"{kind}_{flag_key if plain else _add_hash_suffix(flag_key)}"
+
+
+def flag_views(flags: Mapping[str, Sequence[Contract]], flagless_events: Collection[EventName] | None) -> Iterator[str]:
+    """Yield the statements that create the views of each flag, given all versions of its contract, the newest last.
+
+    A metric is defined by the newest version that has it. `flagless_events` are the events that may name no flag; None
+    if any event may.
+    """
+    for flag_key, versions in sorted(flags.items()):
+        in_facts = {metric.name: metric for contract in versions for metric in contract.fact_metrics}
+        measured = {
+            metric.name: metric
+            for contract in versions
+            for metric in contract.all_metrics
+            if isinstance(metric, Metric)
+        }
+        columns = metric_columns(measured)
+        values = "".join(f", metrics[{literal(name)}] AS {quote_identifier(columns[name])}" for name in in_facts)
+        yield (
+            f"CREATE VIEW {quote_identifier(view_name('metrics', flag_key))} WITH (defer_binding) AS "
+            f"SELECT *{values} FROM facts WHERE flag_key = {literal(flag_key)}"
+        )
+        metrics = {columns[name]: metric for name, metric in measured.items()}
+        query = units_query(flag_key, versions, metrics, flagless_events)
+        yield f"CREATE VIEW {quote_identifier(view_name('units', flag_key))} WITH (defer_binding) AS {query}"
+
+
+def metric_columns(metrics: Collection[str], taken: Collection[str] = _RESERVED_COLUMNS) -> dict[str, str]:
+    """Return the column of each metric of a flag: its own name, unless that is taken.
+
+    A metric `clean` becomes `metric_clean`, so `metric_clean` becomes `metric_metric_clean`. Metrics that differ only
+    in capital letters all get a suffix, so a query with the plain name fails instead of reading the wrong metric.
+    """
+    spellings = Counter(map(_fold_case, metrics))
+    columns = {}
+    for name in metrics:
+        column = f"metric_{name}" if re.sub("^(metric_)+", "", _fold_case(name)) in taken else name
+        columns[name] = column if spellings[_fold_case(name)] == 1 else _add_hash_suffix(column)
+    return columns
+
+
+def _add_hash_suffix(name: str) -> str:
+    return f"{name}_x{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+
+
+def _fold_case(name: str) -> str:
+    """Return the name as DuckDB compares it: only ASCII letters are case-insensitive."""
+    return "".join(char.lower() if char.isascii() else char for char in name)

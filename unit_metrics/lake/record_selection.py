@@ -1,0 +1,82 @@
+"""Selects rows and columns of the view `source.records`, from stored rows or with SQL."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.columns import KINDS, Kind
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask, to_microseconds
+from sinks.sql_text import literal, quote_identifier, string_list
+from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.lake.batches import filter_batch
+from unit_metrics.lake.hashing import Hashes, hash_ids
+
+OUTCOME_KINDS: Final[tuple[Kind, ...]] = ("outcome", "guardrail")
+"""The kinds of event that say what came of a call."""
+
+_COPY_INPUTS: Final = frozenset({"kind", "event_id", "event_time", "checksum"})
+
+
+@dataclass(frozen=True, slots=True)
+class RecordSelection:
+    """Some columns of a flag's events of some kinds."""
+
+    flag_key: str
+    kinds: Collection[Kind]
+    columns: Collection[str]
+    since: int = 0
+    """The earliest `dated_at`, in µs."""
+
+    def stored_columns(self, dated_at: str) -> set[str]:
+        """Return the columns that `select` needs. `dated_at` is the stored column by which retention deletes rows."""
+        return {*self._kept_columns, "flag_key", "kind", *([dated_at] if self.since else [])}
+
+    def select(self, rows: pa.RecordBatch, dated_at: str) -> pa.RecordBatch | None:
+        """Return the selected events among stored rows; None if there are none."""
+        is_selected = _is_any_of(rows["flag_key"], [self.flag_key]) & _is_any_of(rows["kind"], self.kinds)
+        if "is_open" in rows.column_names:
+            is_selected &= to_mask(rows["is_open"])
+        if self.since and is_selected.any():
+            is_selected &= to_microseconds(rows[dated_at]) >= self.since
+        if not is_selected.any():
+            return None
+
+        events = filter_batch(rows.select(self._kept_columns), is_selected)
+        return events.append_column("copy", pa.array(_copy_keys(events))) if "copy" in self.columns else events
+
+    def sql(self) -> str:
+        """Return the selection as a query of the view."""
+        return f"""
+            SELECT {", ".join(map(quote_identifier, self.columns))}
+            FROM source.records
+            WHERE flag_key = {literal(self.flag_key)} AND kind IN {string_list(self.kinds)}
+                AND dated_at >= make_timestamptz({self.since})
+        """  # noqa: S608 - names and texts are escaped
+
+    @property
+    def _kept_columns(self) -> list[str]:
+        """The stored columns that the result has. The column `copy` is not stored, but computed."""
+        return sorted({*self.columns, *(_COPY_INPUTS if "copy" in self.columns else ())} - {"copy"})
+
+
+def _is_any_of(column: pa.Array, texts: Collection[str]) -> Booleans:
+    """Return which rows have one of a few texts. The column must have no nulls."""
+    coded = column.dictionary_encode()
+    codes = coded.indices.to_numpy()
+    is_listed = np.zeros(len(column), bool)
+    for code, text in enumerate(coded.dictionary.to_pylist()):
+        if text in texts:
+            is_listed |= codes == code
+    return is_listed
+
+
+def _copy_keys(events: pa.RecordBatch) -> Hashes:
+    """Return a hash that all copies of an event share: of its kind and ID, or else of its kind, time and checksum."""
+    kind = DictionaryColumn.encode(events["kind"]).map_to_integers(KINDS.index)
+    keys = hash_rows(kind, to_microseconds(events["event_time"]), events["checksum"].to_numpy().astype(np.int64))
+    if events["event_id"].null_count < len(events):
+        keys = np.where(events["event_id"].is_valid(), hash_rows(kind, hash_ids(events["event_id"])), keys)
+    return keys.view(np.uint64)

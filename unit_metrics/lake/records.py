@@ -1,0 +1,180 @@
+"""Reads a flag's rows of the view `source.records` as Arrow batches, for readouts.
+
+DuckDB evaluates an expression once per row. With dictionary codes, a readout evaluates it once per distinct value.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Final
+
+import duckdb
+import pyarrow as pa
+
+from contracts.flags import Metric
+from contracts.relay_markers import VERSION_MARKER
+from sinks.formats.arrays import DictionaryColumn, map_lookup, to_mask
+from sinks.formats.positions import POSITION_COLUMNS
+from sinks.query_streams import stream_batches
+from sinks.snapshot import LakeSnapshot
+from sinks.sql_text import quote_identifier
+from sinks.storage import open_storage
+from unit_metrics.files.session import configure_for_entries
+from unit_metrics.lake.batches import BATCH_ROWS, combine_batches, filter_batch
+from unit_metrics.lake.connection import connect_to_tables, create_views, table_query
+from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
+from unit_metrics.lake.failures import translated_file_errors
+from unit_metrics.lake.open_events import OpenEvents
+from unit_metrics.lake.record_selection import RecordSelection
+from unit_metrics.lake.table_files import ColumnsByKind, TableFileReader
+
+SMALL_FILE_ROWS: Final = 10_000
+MAX_SMALL_FILES: Final = 30
+"""If a table has more small files, DuckDB reads them. It takes 100 ms to connect, but saves 3 ms on each small file."""
+
+
+@dataclass
+class RecordIndex:
+    """What a reader has found out about a snapshot, so that another reader need not. It has a bit per open event."""
+
+    is_open: dict[str, pa.BooleanArray] = field(default_factory=dict)
+    """For each segment, which of its events are still open."""
+    may_lack_keys: bool | None = None
+    """Whether any event was stored in the lake formats 1 and 2, which had no checksums; None until that is known."""
+
+
+@dataclass(frozen=True)
+class LakeRecords:
+    """A reader of the records of a snapshot. It connects to DuckDB only if that is needed. Close it after use."""
+
+    location: str
+    snapshot: LakeSnapshot
+    checkpoints: Mapping[int, int] | None = None
+    new_metrics: Sequence[Metric] = ()
+    """`checkpoints` and `new_metrics` are passed to `create_views`."""
+    index: RecordIndex = field(default_factory=RecordIndex)
+    concurrent_readers: int = 1
+    """How many readers share the machine's cores."""
+    _opened: ExitStack = field(default_factory=ExitStack)
+
+    def close(self) -> None:
+        self._opened.close()
+
+    @cached_property
+    def tables(self) -> duckdb.DuckDBPyConnection:
+        """A connection from `connect_to_tables`."""
+        connection = self._opened.enter_context(connect_to_tables(self.location, self.snapshot, self.checkpoints))
+        configure_for_entries(connection, self.concurrent_readers)
+        return connection
+
+    @cached_property
+    def metadata(self) -> duckdb.DuckDBPyConnection:
+        """The connection `tables`, with all views added."""
+        with translated_file_errors(self.location):
+            self._open_events.mark_all()  # that may need the connection, which is busy when a view reads open events
+        arguments = (self.location, self.snapshot, self._open_events, self.checkpoints)
+        create_views(self.tables, *arguments, new_metrics=self.new_metrics)
+        return self.tables
+
+    @cached_property
+    def connection(self) -> duckdb.DuckDBPyConnection:
+        """The connection `metadata`, prepared for queries of `source.records`."""
+        self.metadata.execute(f"CREATE OR REPLACE MACRO source.may_lack_keys() AS {self._may_lack_keys()}")
+        return self.metadata
+
+    def read(self, *selections: RecordSelection) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
+        """Yield batches of events of one flag, each with its selection. Run no other query until the last batch.
+
+        All selections share one pass over the files. A column's type may differ between batches: texts may be
+        dictionary-encoded, and maps may be lists of entries.
+        """
+        if self._may_lack_keys():  # only the view can find the duplicates among such events
+            for selection in selections:
+                yield from ((selection, events) for events in self.query(selection.sql()))
+            return
+
+        for rows, dated_at in self._read_stored(selections):
+            for selection in selections:
+                if (events := selection.select(rows, dated_at)) is not None:
+                    yield selection, events
+
+    def query(self, sql: str) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a query of the views. It starts when the first batch is requested."""
+        yield from stream_batches(self.connection.sql(sql), BATCH_ROWS)
+
+    def read_facts(self, flag_key: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
+        """Yield some columns of a flag's rows in the view `source.facts`."""
+        names = [*columns, "flag_key"]
+        if self.checkpoints is not None or self.snapshot.end_offsets:
+            batches = self._select("FROM source.facts", names)  # only the view leaves out later facts
+        else:
+            batches = self._read_table("facts", {None: names})
+        for rows in batches:
+            yield filter_batch(rows, DictionaryColumn.encode(rows["flag_key"]).where(lambda key: key == flag_key))
+
+    def has_files(self, table: str) -> bool:
+        return any(file.table == table for file in self.snapshot.files)
+
+    @cached_property
+    def _open_events(self) -> OpenEvents:
+        return OpenEvents(open_storage(self.location), self.snapshot, self._read_decided, self.index.is_open)
+
+    def _read_decided(self) -> DecidedOffsets:
+        positions = (rows for table in DECIDED_TABLES for rows in self._read_table(table, {None: POSITION_COLUMNS}))
+        return DecidedOffsets(positions, self.snapshot)
+
+    def _may_lack_keys(self) -> bool:
+        if self.index.may_lack_keys is None:
+            self.index.may_lack_keys = any(batch["checksum"].null_count for batch in self._read_checksums())
+        return self.index.may_lack_keys
+
+    def _read_checksums(self) -> Iterator[pa.RecordBatch]:
+        with translated_file_errors(self.location):
+            for segment in self._open_events.rows.segments():
+                yield from segment.read(["checksum"])
+        for table in DECIDED_TABLES:
+            yield from self._read_table(table, {None: ["checksum"]})
+
+    def _read_stored(self, selections: Sequence[RecordSelection]) -> Iterator[tuple[pa.RecordBatch, str]]:
+        """Yield batches of the open, the joined and the unjoined events, each with the name of its `dated_at`."""
+        columns = sorted({name for selection in selections for name in selection.stored_columns("event_time")})
+        by_kind: ColumnsByKind = {
+            kind: selection.stored_columns("window_start") for selection in selections for kind in selection.kinds
+        }
+
+        # Segments come first, because workers replace them soonest. A read of missing files then fails early.
+        with translated_file_errors(self.location):
+            for rows in combine_batches(self._open_events.read([*columns, "is_open"])):
+                yield rows, "event_time"
+        for rows in combine_batches(self._read_table("events", by_kind)):
+            yield rows, "window_start"
+        for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
+            yield _without_duplicates(rows), "event_time"
+
+    def _read_table(self, table: str, by_kind: ColumnsByKind) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a table. They may include other flags and kinds of event."""
+        files = [file for file in self.snapshot.files if file.table == table]
+        small = [file for file in files if file.rows < SMALL_FILE_ROWS]
+        if len(small) > MAX_SMALL_FILES:
+            query = table_query(self.location, table, replace(self.snapshot, files=small))
+            yield from self._select(query, {name for names in by_kind.values() for name in names})
+            files = [file for file in files if file.rows >= SMALL_FILE_ROWS]
+
+        for file in files:
+            yield from self._files.read(file, by_kind)
+
+    @cached_property
+    def _files(self) -> TableFileReader:
+        return TableFileReader(self.location, self.snapshot)
+
+    def _select(self, query: str, columns: Collection[str]) -> Iterator[pa.RecordBatch]:
+        """Yield some columns of a query of the tables."""
+        yield from stream_batches(self.tables.sql(query).select(*map(quote_identifier, columns)), BATCH_ROWS)
+
+
+def _without_duplicates(unjoined: pa.RecordBatch) -> pa.RecordBatch:
+    """Leave out duplicates, as `source.unjoined_records` does. A later version of a relayed row is no duplicate."""
+    is_first_copy = DictionaryColumn.encode(unjoined["reason"]).where(lambda reason: reason != "duplicate")
+    is_version = to_mask(map_lookup(unjoined["values"], VERSION_MARKER).is_valid())
+    return filter_batch(unjoined, is_first_copy | is_version)

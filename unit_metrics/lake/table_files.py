@@ -1,0 +1,108 @@
+"""Reads the files of the lake's tables with Arrow, which keeps repeated texts as dictionary codes."""
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from functools import cache, cached_property
+from typing import TYPE_CHECKING, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from contracts.columns import EVENT, Kind
+from sinks.committing.manifest import FileRef
+from sinks.formats.parquet import leaf_paths
+from sinks.formats.positions import POSITION_COLUMNS, is_before_ends
+from sinks.formats.tables import TABLES, absent_column
+from sinks.snapshot import LakeSnapshot
+from sinks.storage import is_bucket
+from unit_metrics.lake.failures import translated_file_errors
+
+if TYPE_CHECKING:
+    from sinks.storage.bucket_files import BucketFiles
+
+ColumnsByKind = Mapping[Kind | None, Collection[str]]
+"""The columns to read for each kind of event. The key None stands for all rows."""
+
+_DICTIONARY_LEAVES: Final = frozenset(
+    {
+        *(field.name for field in EVENT if pa.types.is_dictionary(field.type)),
+        *("unit_id", "reason"),
+        *("values.key_value.key", "attributes.key_value.key", "attributes.key_value.value", "segments.list.element"),
+    }
+)
+
+
+@dataclass(frozen=True)
+class TableFileReader:
+    """Reads the table files of a snapshot. Events from the snapshot's `end_offsets` on are left out."""
+
+    location: str
+    snapshot: LakeSnapshot
+
+    def read(self, file: FileRef, by_kind: ColumnsByKind) -> Iterator[pa.RecordBatch]:
+        """Yield the row groups that may have rows of the snapshot's flag.
+
+        A row group has the columns of the kinds that it may contain.
+        """
+        name = file.staged or file.name
+        with translated_file_errors(self.location, name), self._open(name, file.table) as source:
+            for number in range(source.num_row_groups):
+                group = _RowGroup(source, number, TABLES[file.table])
+                kinds = [kind for kind in by_kind if group.may_have("kind", kind)]
+                if kinds and group.may_have("flag_key", self.snapshot.flag):
+                    columns = sorted({column for kind in kinds for column in by_kind[kind]})
+                    yield from self._read_within_snapshot(group, columns).to_batches()
+
+    def _read_within_snapshot(self, group: "_RowGroup", columns: list[str]) -> pa.Table:
+        rows = group.read(columns)
+        if not self.snapshot.end_offsets:
+            return rows
+        is_before = is_before_ends(group.read(POSITION_COLUMNS), self.snapshot.end_offsets)
+        return rows if is_before.all() else rows.filter(is_before)
+
+    def _open(self, name: str, table: str) -> pq.ParquetFile:
+        path = f"{self.location}/{name}"
+        return pq.ParquetFile(
+            self._bucket.open(path) if is_bucket(self.location) else pa.OSFile(path),
+            read_dictionary=_dictionary_positions(table),
+            pre_buffer=is_bucket(self.location),  # downloads neighbouring columns in one request
+        )
+
+    @cached_property
+    def _bucket(self) -> "BucketFiles":
+        """Downloads only the ranges that are read, and shares its cache with DuckDB's queries."""
+        from sinks.storage.bucket_files import BucketFiles  # noqa: PLC0415 - an extra
+
+        files = BucketFiles(self.location, self.snapshot.files)
+        files.fetch_small()  # in parallel
+        return files
+
+
+@dataclass(frozen=True)
+class _RowGroup:
+    """A row group of a file. `schema` is that of its table today; an older file lacks some columns."""
+
+    source: pq.ParquetFile
+    number: int
+    schema: pa.Schema
+
+    def may_have(self, column: str, text: str | None) -> bool:
+        """Return whether a text is between the lowest and the highest text of a column. None matches any text."""
+        if text is None:
+            return True
+        position = self.source.reader.column_name_idx(column)
+        statistics = self.source.metadata.row_group(self.number).column(position).statistics
+        return not (statistics and statistics.has_min_max) or statistics.min <= text <= statistics.max
+
+    def read(self, columns: list[str]) -> pa.Table:
+        rows = self.source.read_row_group(self.number, columns, use_threads=False)
+        for name in {*columns}.difference(rows.column_names):
+            rows = rows.append_column(name, absent_column(self.schema.field(name), len(rows)))
+        return rows.select(columns)
+
+
+@cache
+def _dictionary_positions(table: str) -> list[int]:
+    """Return the positions of a table's `_DICTIONARY_LEAVES`. Arrow would refuse a name that an older file lacks."""
+    paths = [path for field in TABLES[table] for path in leaf_paths(field)]
+    return [position for position, path in enumerate(paths) if path in _DICTIONARY_LEAVES]

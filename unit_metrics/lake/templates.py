@@ -1,0 +1,27 @@
+"""Renders the SQL templates of this package, which use Jinja as dbt models do."""
+
+from pathlib import Path
+from typing import Final
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+
+from contracts.flags import ALLOWED_EARLINESS
+from sinks.sql_text import literal, quote_identifier, string_list
+from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
+
+_ENVIRONMENT: Final = Environment(
+    loader=FileSystemLoader(Path(__file__).parents[1]),
+    autoescape=False,  # noqa: S701 - SQL; templates escape users' text with `literal` and `quoted`
+    auto_reload=False,
+    optimized=False,  # a template is rendered once or twice, and optimising it takes longer
+    undefined=StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_ENVIRONMENT.filters |= {"literal": literal, "quoted": quote_identifier, "texts": string_list}
+_ENVIRONMENT.globals |= {"EARLINESS": ALLOWED_EARLINESS, "UNIT_EVENT_KEY": UNIT_EVENT_KEY}
+
+
+def render(template: str, **values: object) -> str:
+    """Return the SQL of a template, such as `lake/units.sql`."""
+    return _ENVIRONMENT.get_template(template).render(**values)

@@ -1,0 +1,184 @@
+"""The lake in DuckDB: a connection with the views that `views.sql` and `flag_views.py` define.
+
+A connection reads the files that the manifests named when it was made; connect again for newer data. Workers may write
+meanwhile. When a compaction replaces files that a query reads, the query fails and never returns a wrong result: run it
+again on a new connection, as `read_with_retries` does.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TypeVar
+
+import duckdb
+
+from contracts.flags import Contract, Metric
+from sinks.committing.lineage import read_lake_id
+from sinks.snapshot import (
+    LakeSnapshot,
+    TableSelection,
+    longest_window_of,
+    missing_error,
+    select_tables,
+    snapshot_of_unit,
+    take_snapshot,
+)
+from sinks.storage import Storage, location_of, open_storage
+from unit_metrics.lake.connection import closed_on_error, connect_to_snapshot, query_snapshot_tables
+from unit_metrics.lake.retries import retry_on_compaction
+from unit_metrics.tasks.engine import LocalEngine, OpenEngine
+from unit_metrics.tasks.progress import Progress, no_progress
+from unit_metrics.tasks.reader import LakePart, SnapshotReader
+from unit_metrics.views.comparison import create_comparison_views
+
+_T = TypeVar("_T")
+
+AddViews = Callable[[duckdb.DuckDBPyConnection, LakePart], None]
+"""Creates views that need code of a higher package, on the connection's snapshot."""
+
+
+def connect(  # noqa: PLR0913 - options that narrow what is read
+    lake: str | Path,
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag: str | None = None,
+    flag_views: bool = True,
+    longest_window: int = 0,
+    since: int = 0,
+    add_views: AddViews | None = None,
+) -> duckdb.DuckDBPyConnection:
+    """Return an in-memory DuckDB connection with the views of the lake, a directory or a URL; close it after use.
+
+    `checkpoints` maps partitions to checkpoint numbers. Facts that were published later are left out.
+
+    With `flag`, the views have only that flag's rows, and only its files are read. `unit_events` and `refused` also
+    have the records without a flag, from a day before the flag's first metric window to a day after its last. Pass
+    `longest_window` (µs) for a longer window than the lake's contracts have, and `since` (µs) to leave out the flag's
+    earlier days. There is no view `account` then; use `count_unaccounted`.
+
+    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views, which take 20 ms per flag to
+    create.
+
+    The connection never writes to the lake. Raises `UnknownFlag` if the lake does not know the flag, `LakeError` if
+    there is no lake at the path, `DamagedFile` if a file has changed, and `StorageUnavailable` if the lake cannot be
+    read.
+    """
+    location = location_of(lake)
+    storage = open_storage(location)
+    read_lake_id(storage)
+
+    def attempt() -> duckdb.DuckDBPyConnection:
+        snapshot = _take_snapshot(storage, flag, longest_window, since)
+        connection = connect_to_snapshot(location, snapshot, checkpoints, flag_views=flag_views)
+        whole = LakePart(location, snapshot, checkpoints)
+        with closed_on_error(connection, location):
+            if flag_views:
+                create_comparison_views(connection, whole)
+            if add_views:
+                add_views(connection, whole)
+        return connection
+
+    return retry_on_compaction(attempt)
+
+
+def count_unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
+    """Return how many records of all flags have no fate. Unlike the view `account`, this reads only manifests."""
+    return int(connection.sql("SELECT getvariable('unaccounted')").fetchall()[0][0])
+
+
+@contextmanager
+def read_with_retries(  # noqa: PLR0913 - the options of `connect`
+    lake: str | Path,
+    read: Callable[[duckdb.DuckDBPyConnection], _T],
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag: str | None = None,
+    flag_views: bool = True,
+    longest_window: int = 0,
+    since: int = 0,
+    add_views: AddViews | None = None,
+) -> Iterator[_T]:
+    """Yield the result of `read` on a connection to the lake, which is closed after the block.
+
+    Reads again if a compaction replaces files meanwhile. Raises the errors of `connect` and `translate_query_error`.
+    """
+
+    def attempt() -> tuple[duckdb.DuckDBPyConnection, _T]:
+        connection = connect(
+            lake,
+            checkpoints,
+            flag=flag,
+            flag_views=flag_views,
+            longest_window=longest_window,
+            since=since,
+            add_views=add_views,
+        )
+        with closed_on_error(connection, lake):
+            return connection, read(connection)
+
+    connection, result = retry_on_compaction(attempt)
+    with closing(connection):
+        yield result
+
+
+def read_in_tasks(  # noqa: PLR0913 - options
+    lake: str | Path,
+    flag: str,
+    read: Callable[[SnapshotReader], _T],
+    *,
+    checkpoints: Mapping[int, int] | None = None,
+    newer: Contract | None = None,
+    open_engine: OpenEngine = LocalEngine,
+    progress: Progress = no_progress,
+) -> _T:
+    """Return the result of `read` on a reader of the flag's current snapshot. Retries after a compaction.
+
+    `newer` is a flag file that no worker has read yet. Raises the errors of `read_with_retries`.
+    """
+    location = location_of(lake)
+    storage = open_storage(location)
+    read_lake_id(storage)
+    new_metrics = [metric for metric in newer.all_metrics if isinstance(metric, Metric)] if newer else []
+
+    def attempt() -> _T:
+        snapshot = _take_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
+        whole = LakePart(location, snapshot, checkpoints, new_metrics)
+        with SnapshotReader.open(whole, open_engine, progress) as reader:
+            return read(reader)
+
+    return retry_on_compaction(attempt)
+
+
+def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: TableSelection) -> _T:
+    """Return the result of `read` on a connection that has only the selected tables. Retries after a compaction."""
+    location = location_of(lake)
+    storage = open_storage(location)
+    read_lake_id(storage)
+
+    return retry_on_compaction(
+        lambda: query_snapshot_tables(location, select_tables(storage, selection), selection.tables, read)
+    )
+
+
+def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str) -> _T:
+    """Return the result of `read` on a connection that has all records of a unit, but few other records.
+
+    Retries after a compaction.
+    """
+    location = location_of(lake)
+    storage = open_storage(location)
+    read_lake_id(storage)
+
+    def attempt() -> _T:
+        connection = connect_to_snapshot(location, snapshot_of_unit(storage, unit))
+        with closing(connection), closed_on_error(connection, location):
+            return read(connection)
+
+    return retry_on_compaction(attempt)
+
+
+def _take_snapshot(storage: Storage, flag: str | None, longest_window: int, since: int = 0) -> LakeSnapshot:
+    snapshot = take_snapshot(storage, flag, longest_window, since)
+    if flag is not None and snapshot.missing:  # without a flag, only queries that need a missing file fail
+        raise missing_error(storage, snapshot.missing)
+    return snapshot

@@ -1,0 +1,186 @@
+"""The calls of a flag: each exposure, with the model that ran and the values of its outcomes."""
+# ruff: noqa: S608 - `quote_identifier` and `literal` escape users' text
+
+import glob
+import hashlib
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import closing
+from datetime import date, timedelta
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+import duckdb
+import pyarrow.parquet as pq
+
+from contracts.durations import DAY
+from contracts.flags import Contract, Metric
+from contracts.relay_markers import MARKER_PREFIX
+from sinks.sql_text import literal, quote_identifier
+from sinks.storage.temporary import process_directory, translate_temporary_file_errors
+from unit_metrics.files.session import limit_memory, open_database
+from unit_metrics.lake.flag_views import metric_columns
+from unit_metrics.lake.records import LakeRecords
+from unit_metrics.lake.templates import render
+from unit_metrics.tasks.reader import SnapshotReader
+
+_Value = tuple[str, str]
+"""The name of an outcome, and one of its fields."""
+
+_SORT_MB: Final = 500
+_EPOCH: Final = date(1970, 1, 1)
+_DAY: Final = f"epoch_us(called_at) // {DAY}"
+
+_COLUMNS: Final = {
+    "experiment_key": "experiment_key",
+    "unit_id": "unit_id",
+    "variation": "variation",
+    "called_at": "event_time",
+    "model_route": "model_route",
+    "prompt_version": "prompt_version",
+    "retrieval_profile": "retrieval_profile",
+    "fallback_used": "fallback_used IS TRUE",
+    "failed": "failed IS TRUE",
+    "cancelled": "cancelled IS TRUE",
+    "trace_id": "trace_id",
+    "attributes": "map_from_entries(attributes)",
+    "outcomes": "coalesce(outcomes, 0)",
+    "settings": "settings",
+}
+
+
+class PartCalls(NamedTuple):
+    """The calls in one part of a snapshot, as the contents of Parquet files. `CallFiles` names their columns."""
+
+    values: Sequence[_Value]
+    no_rows: bytes
+    """A file that has only the columns."""
+    days: Mapping[date, bytes]
+    digests: Mapping[date, int]
+    """For each day, the sum of the hashes of its calls and their outcomes."""
+
+
+class CallFiles:
+    """The calls of a flag, in temporary files by UTC day. A task computes the calls of each part of the snapshot."""
+
+    def __init__(self, reader: SnapshotReader, contract: Contract, directory: Path) -> None:
+        """Compute the calls, and keep them in an empty directory. Each part must have all rows of its units."""
+        self._schemas: list[str] = []
+        self._files = defaultdict[date, list[str]](list)
+        self._sums = Counter[date]()
+        values = set[_Value]()
+        for number, part in enumerate(reader.stream(partial(_read_part, contract))):
+            values.update(part.values)
+            self._sums.update(part.digests)
+            self._schemas.append(_store(part.no_rows, directory / f"{number}.parquet"))
+            for day, content in part.days.items():
+                self._files[day].append(_store(content, directory / f"{number}-{day}.parquet"))
+
+        of_metrics = {(metric.event, metric.field or "") for metric in _outcome_metrics(contract)}
+        self._columns = _value_columns(sorted(values, key=lambda value: value[::-1]), of_metrics)
+
+    @property
+    def days(self) -> list[date]:
+        return sorted(self._files)
+
+    def count(self) -> int:
+        return sum(pq.read_metadata(file).num_rows for files in self._files.values() for file in files)
+
+    def digest(self, days: Iterable[date]) -> object:
+        """Return a value that changes with the rows of these days, and with the columns."""
+        return self._columns, [(day, self._sums[day]) for day in days]
+
+    def write(self, days: Iterable[date], file: Path) -> None:
+        """Write the calls of some days as one Parquet file, oldest first. All such files have the same columns."""
+        files = [*self._schemas, *(name for day in days for name in self._files[day])]
+        values = [f"{_part_column(value)} AS {quote_identifier(name)}" for value, name in self._columns.items()]
+        with closing(open_database()) as connection:
+            limit_memory(connection, _SORT_MB)
+            rows = connection.read_parquet([*map(glob.escape, files)], union_by_name=True, hive_partitioning=False)
+            rows = rows.project(", ".join([*_COLUMNS, *values])).order("called_at, unit_id")
+            rows.write_parquet(str(file), compression="zstd")
+
+
+def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
+    """Return a row for each call of the contract's flag. Creates temporary tables in the connection."""
+    connection = records.connection
+    events = sorted({metric.event for metric in _outcome_metrics(contract) if metric.unit is None})
+    connection.execute(
+        render("views/calls.sql", flag_key=contract.flag_key, window_us=contract.window_us, metric_events=events)
+    )
+    values = connection.sql('SELECT DISTINCT event, unnest("values").key FROM call_outcomes').fetchall()
+    values = [(event, field) for event, field in values if not field.startswith(MARKER_PREFIX)]
+
+    totals = ["count(*) AS outcomes", 'sum(hash(event, "values")) AS outcomes_hash']
+    for event, field in values:
+        total = f'sum(source.value_of("values", {literal(field)})) FILTER (event = {literal(event)})'
+        totals.append(f"{total} AS {_part_column((event, field))}")
+    selected = [*(f"{expression} AS {name}" for name, expression in _COLUMNS.items()), *map(_part_column, values)]
+
+    # The hash is of the outcomes, since the last digit of their sum depends on the order in which they are added.
+    connection.execute(f"""
+        CREATE OR REPLACE TEMP TABLE calls AS
+        SELECT {", ".join(selected)}, hash({", ".join(_COLUMNS.values())}, outcomes_hash) AS call_hash
+        FROM flag_exposures
+        LEFT JOIN (SELECT call, {", ".join(totals)} FROM call_outcomes GROUP BY call) ON call = flag_exposures.rowid
+        LEFT JOIN (SELECT contract_version, experiment_key FROM source.contracts) USING (contract_version);
+
+        DROP TABLE flag_exposures;
+        DROP TABLE flag_outcomes;
+    """)
+    sums = connection.sql(f"SELECT {_DAY}, sum(call_hash) FROM calls GROUP BY ALL").fetchall()
+    return PartCalls(
+        values,
+        no_rows=_encode_calls(connection, "false"),
+        days={_EPOCH + timedelta(day): _encode_calls(connection, f"{_DAY} = {day}") for day, _ in sums},
+        digests={_EPOCH + timedelta(day): digest for day, digest in sums},
+    )
+
+
+def _encode_calls(connection: duckdb.DuckDBPyConnection, condition: str) -> bytes:
+    """Return the calls that meet a condition, as the content of a Parquet file."""
+    with translate_temporary_file_errors(), TemporaryDirectory(dir=process_directory()) as directory:
+        file = Path(directory, "calls.parquet")
+        calls = connection.sql(f"SELECT * EXCLUDE (call_hash) FROM calls WHERE {condition}")
+        calls.write_parquet(str(file), compression="zstd")
+        return file.read_bytes()
+
+
+def _store(content: bytes, file: Path) -> str:
+    with translate_temporary_file_errors():
+        file.write_bytes(content)
+    return str(file)
+
+
+def _outcome_metrics(contract: Contract) -> list[Metric]:
+    return [metric for metric in contract.all_metrics if isinstance(metric, Metric) and metric.reads == "outcome"]
+
+
+def _part_column(value: _Value) -> str:
+    """Return the name that a value's column has in all parts. Its final name depends on the values of other parts."""
+    return f"value_{hashlib.sha256(repr(value).encode()).hexdigest()[:16]}"
+
+
+def _value_columns(values: Iterable[_Value], of_metrics: Collection[_Value]) -> dict[_Value, str]:
+    """Name each column after its field.
+
+    If several outcomes have the field, the outcome that a metric reads gets the plain name, and the rest get
+    `event.field`.
+    """
+    by_field = defaultdict[str, list[_Value]](list)
+    for event, field in values:
+        by_field[field].append((event, field))
+
+    names: dict[_Value, str] = {}
+    for field, with_field in by_field.items():
+        preferred = [value for value in with_field if value in of_metrics] or with_field
+        for value in with_field:
+            name = field if preferred == [value] else ".".join(value)
+            while name in names.values():  # a field may contain a dot
+                name += "_"
+            names[value] = name
+
+    columns = metric_columns([*names.values()], taken=_COLUMNS)
+    return {value: columns[name] for value, name in names.items()}

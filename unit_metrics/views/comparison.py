@@ -1,0 +1,171 @@
+"""The view `comparison_<flag key>`: the units that readouts compare, each with its entry, period and weight.
+
+The readout's own code computes the rows, so the view and the readout give the same figures.
+"""
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import product
+from typing import Final
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+
+from contracts.columns import TIMESTAMP
+from contracts.flags import Contract, Metric
+from sinks.formats.arrays import Booleans
+from unit_metrics.cohorts.cohort import UnitWeights
+from unit_metrics.cohorts.measurement import measure
+from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
+from unit_metrics.cohorts.values import GroupValues, ReadValues
+from unit_metrics.entries.entries import EntryTable, UnitGroup
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.lake.flag_views import metric_columns, view_name
+from unit_metrics.lake.lazy import LazyTable
+from unit_metrics.tasks.distribution import WeightedDistribution
+from unit_metrics.tasks.engine import LocalEngine
+from unit_metrics.tasks.reader import LakePart, SnapshotReader
+
+_FIELDS: Final = pa.schema(
+    [
+        *((name, pa.string()) for name in ("experiment_key", "state", "candidate", "unit", "unit_id", "variation")),
+        ("entered_at", TIMESTAMP),
+        ("period", pa.int32()),
+        ("weight", pa.float64()),
+    ]
+)
+
+CALLS: Final = "calls"
+"""The column with the individual values of per-call metrics: a struct with one list per metric."""
+
+
+def comparison_columns(versions: Sequence[Contract]) -> dict[str, str]:
+    """Return the column of each metric that any version of a flag file has."""
+    names = {metric.name: None for metric in _metrics(versions)}
+    return metric_columns(names, taken={*_FIELDS.names, CALLS})
+
+
+def comparison_schema(versions: Sequence[Contract]) -> pa.Schema:
+    """Return the columns of the view, given all versions of the flag file."""
+    columns = comparison_columns(versions)
+    fields = [*_FIELDS, *(pa.field(column, pa.float64()) for column in columns.values())]
+    lists = {columns[metric.name]: pa.list_(pa.float64()) for metric in _metrics(versions) if metric.per_call}
+    return pa.schema([*fields, pa.field(CALLS, pa.struct(lists))] if lists else fields)
+
+
+def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
+    """Create the view of each flag. A query of a view reads the connection's snapshot again, in tasks."""
+    numbers = duckdb.list_type("DOUBLE")
+    connection.create_function("weighted_quantile", _quantile_of_lists, [numbers, numbers, "DOUBLE"], "DOUBLE")
+    for flag_key, versions in lake.snapshot.versions_by_flag.items():
+        rows = LazyTable(comparison_schema(versions), partial(_read_rows, lake, versions))
+        connection.from_arrow(rows).create_view(view_name("comparison", flag_key))
+
+
+def read_comparison_rows(reader: SnapshotReader, history: ExperimentHistory) -> Iterator[pa.RecordBatch]:
+    """Yield the view's rows of one experiment; none if the flag file has no experiment, or no control."""
+    if history.contract.experiment_key and (control := history.contract.control):
+        phase = history.phase_at(time.time_ns() // 1_000)
+        yield from comparison_rows(ExperimentPopulation(reader, history, phase, control, with_ids=True))
+
+
+def comparison_rows(population: ExperimentPopulation) -> Iterator[pa.RecordBatch]:
+    """Yield the view's rows for a population that was made `with_ids`, a block at a time."""
+    contract = population.history.contract
+    versions = population.history.contracts
+    columns = comparison_columns(versions)
+    units = dict.fromkeys([None, *(metric.unit for metric in contract.all_metrics)])
+
+    for candidate, unit in product(population.candidates, units):
+        cohort = population.cohort(candidate, PHASE_SCOPE, unit)
+        values = {
+            columns[metric.name]: measure(cohort, metric, so_far=population.is_provisional).values
+            for metric in _metrics([contract])
+            if metric.unit == unit
+        }
+        texts = {
+            "experiment_key": contract.experiment_key,
+            "state": population.phase,
+            "candidate": candidate,
+            "unit": unit,
+        }
+        period_starts = [period.since for period in cohort.periods]
+        builder = _RowBuilder(comparison_schema(versions), cohort.names, texts, period_starts, cohort.weights, values)
+        for batches in cohort.units.control.entries.map_blocks(builder.rows_of_block):
+            yield from batches
+
+
+@dataclass(frozen=True)
+class _RowBuilder:
+    """Converts the entries of a cohort to rows of the view."""
+
+    schema: pa.Schema
+    variations: Sequence[str]
+    texts: Mapping[str, str | None]
+    """The columns that are the same in all rows."""
+    period_starts: Sequence[int]
+    weights: UnitWeights
+    values: Mapping[str, ReadValues]
+    """The metrics, by column."""
+
+    def rows_of_block(self, block: EntryTable) -> list[pa.RecordBatch]:
+        return [self._rows_of(block.group(variation, PHASE_SCOPE)) for variation in self.variations]
+
+    def _rows_of(self, group: UnitGroup) -> pa.RecordBatch:
+        texts = {**self.texts, "variation": group.variation}
+        rows = {name: pa.repeat(pa.scalar(text, pa.string()), len(group)) for name, text in texts.items()}
+        rows["unit_id"] = group["unit_id"]
+        rows["entered_at"] = pa.array(group.entered_at, TIMESTAMP)
+        rows["period"] = pa.array(np.searchsorted(self.period_starts, group.entered_at, "right"))
+        rows["weight"] = pa.array(self.weights.of_units(group))
+
+        metrics = {column: read_values(group) for column, read_values in self.values.items()}
+        rows |= {column: _numbers(values) for column, values in metrics.items()}
+        if CALLS in self.schema.names:
+            lists = {
+                column: _lists(values.calls, values.is_due) for column, values in metrics.items() if values.is_per_call
+            }
+            fields = [*self.schema.field(CALLS).type]
+            rows[CALLS] = pa.StructArray.from_arrays(_align_to_fields(lists, fields, len(group)), fields=fields)
+        return pa.RecordBatch.from_arrays(_align_to_fields(rows, [*self.schema], len(group)), schema=self.schema)
+
+
+def _quantile_of_lists(values: list[float | None], weights: list[float], quantile: float) -> float:
+    known = [(value, weight) for value, weight in zip(values, weights, strict=True) if value is not None]
+    if not known:
+        return float("nan")
+    columns = np.array(known)
+    return float(WeightedDistribution.of(columns[:, 0], columns[:, 1]).quantiles(np.array(quantile)))
+
+
+def _metrics(versions: Sequence[Contract]) -> list[Metric]:
+    return [metric for contract in versions for metric in contract.all_metrics if isinstance(metric, Metric)]
+
+
+def _read_rows(lake: LakePart, versions: Sequence[Contract]) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of all experiments of a flag."""
+    with SnapshotReader.open(lake, LocalEngine) as reader:
+        for key in dict.fromkeys(version.experiment_key for version in versions if version.experiment_key):
+            history = ExperimentHistory.read(reader, versions[0].flag_key, key)
+            yield from read_comparison_rows(reader, history)
+
+
+def _numbers(values: GroupValues) -> pa.Array:
+    return pa.array(values.means, mask=~values.is_due | np.isnan(values.total))
+
+
+def _lists(calls: pa.ListViewArray, is_due: Booleans) -> pa.Array:
+    """Return the values of each unit's calls; null for a unit without a due value."""
+    offsets = np.append(0, np.cumsum(np.asarray(calls.sizes) * is_due))
+    is_null = np.asarray(calls.is_null()) | ~is_due
+    return pa.ListArray.from_arrays(offsets, calls.filter(is_due).flatten(), mask=pa.array(is_null))
+
+
+def _align_to_fields(arrays: Mapping[str, pa.Array], fields: Sequence[pa.Field], count: int) -> list[pa.Array]:
+    """Return an array for each field. A field that is missing from `arrays` is filled with nulls."""
+    return [
+        arrays[field.name].cast(field.type) if field.name in arrays else pa.nulls(count, field.type) for field in fields
+    ]
