@@ -227,7 +227,7 @@ class History(World):
         self.events, self.violations, self.known_steps = [], [], set()
         self.approved = Counter()  # the share of each route
         self.needs_person = set()  # the routes that were stopped, until a person approves them again
-        self.is_stopped = self.is_edited_by_hand = self.excludes_enterprise = False
+        self.is_stopped = self.is_edited_by_hand = self.excludes_enterprise = self.is_someone_asked = False
         self.ticks_of = Counter()
 
     # People
@@ -404,7 +404,7 @@ class History(World):
         self.expect(self.file.route not in self.needs_person, "5: a stopped route has come back by itself")
 
     def tick(self):
-        told = len(self.inbox)
+        told, processes = len(self.inbox), [*self.processes]
         self.track("excess", self.has_excess)
         super().tick()
         self.read_log()
@@ -412,8 +412,11 @@ class History(World):
         messages = [(notification.title, *notification.lines) for notification in self.inbox[told:]]
         self.expect(len(messages) == len({*messages}), "7: a notification was sent twice")
 
+        # A restore deletes the status, and a responder that crashes in its next pass cannot write it again.
+        has_crashed = processes != self.processes
+        self.is_someone_asked = self.is_alarm_raised or (self.is_someone_asked and has_crashed)
         is_excess_old = self.track("excess", self.has_excess, 1)
-        self.expect(not is_excess_old or self.is_alarm_raised, "1: unapproved users, and nobody was asked")
+        self.expect(not is_excess_old or self.is_someone_asked, "1: unapproved users, and nobody was asked")
         can_write = self.writes == "accepted" and not self.is_edited_by_hand
         self.expect(not self.track("stop", can_write and self.is_stopped and self.share, 1), "2: a stop has no effect")
 

@@ -29,13 +29,14 @@ class HostedFlag(Double):
     """A flag that serves control to everyone at first. `before_change` runs just before a change takes effect."""
 
     name = ""
+    key = "answer-route"  # SDKs hash it, so a random key would give each run other users
     project = "default"
     token = "token"
     admin = None
 
     def __init__(self, folder, clock):
         super().__init__(self.token, {}, ())
-        self.key, self.folder, self.clock = f"flag-{uuid4().hex[:8]}", folder, clock
+        self.folder, self.clock = folder, clock
         self.changed_at, self.revision = 0, 1
         self.before_change = lambda: None
         self.cleanup = ExitStack()
@@ -323,6 +324,7 @@ class RealUnleashFlag(UnleashFlag):
     """The SDK gets it from the client API of the server."""
 
     def __enter__(self):
+        self.key = f"flag-{uuid4().hex[:8]}"  # the server outlives the test
         self.url, self.token = os.environ["TEST_UNLEASH_URL"], os.environ["TEST_UNLEASH_TOKEN"]
         admin = ApiClient(self.url, {"Authorization": self.token})
         admin.send("POST", "/api/admin/projects/default/features", {"name": self.key})
