@@ -1,5 +1,6 @@
 """Detects a metric beyond a threshold: `{metric: latency, above: 4000, window: 15m}`. Pure."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -10,8 +11,9 @@ from contracts.durations import DAY, HOUR
 from contracts.flag_files import MetricRule
 from contracts.flags import Metric
 from contracts.formatting import percent
-from signals.rules.detector import WAITED_MINUTES, ChartScale, wait_of
+from signals.rules.detector import WAITED_MINUTES, ChartScale, RuleSeries, TimeRange, wait_of
 from signals.rules.queries import by_variation_sql
+from signals.rules.threshold_watch import watch_variations
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal
 from signals.statistics.threshold_significance import LONGEST_SPAN, span_lengths
@@ -72,6 +74,9 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
 
     def observe(self, events: pa.Table) -> EventArrays:
         return observe_metric(self.contract, self.metric, events)
+
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        return (watch.series() for watch in watch_variations(self, observations, time_range))
 
     def units(self, observations: EventArrays, since: int) -> SlidingUnits:
         """Return the units to test.

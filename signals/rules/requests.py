@@ -1,7 +1,7 @@
 """Detects too many failed requests or fallbacks: `{failed: true, above: 0.05, window: 15m}`. Pure."""
 
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import ClassVar, Final, TypeVar
 
 import numpy as np
@@ -9,10 +9,9 @@ import pyarrow as pa
 
 from contracts.flag_files import FailureRule, FallbackRule
 from contracts.formatting import percent
-from signals.rules.detector import ChartScale, OutageDetector, SignalNumbers, TimeRange
+from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange
 from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
-from signals.rules.threshold_watch import ThresholdWatch
-from signals.rules.threshold_windows import ThresholdWindows
+from signals.rules.threshold_watch import watch_variations
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal, SignalScope
 from signals.statistics.incidents import RequestLog, TimeSpan
@@ -51,9 +50,11 @@ class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
         rows = (requests.variation == variation) & (ends >= span.since) & (requests.time < span.until)
         return RequestLog.of(requests.time[rows], ends[rows], requests.unit[rows], requests.value[rows])
 
+    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+        return (watch.series() for watch in watch_variations(self, observations, time_range))
+
     def find_suspects(self, sample: EventArrays, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
-        windows = ThresholdWindows(self, sample, TimeRange.before(now, signals))
-        watches = [ThresholdWatch(windows, variation) for variation in range(len(self.contract.variations))]
+        watches = watch_variations(self, sample, TimeRange.before(now, signals))
         return [watch.scope for watch in watches if watch.is_suspect(signals.get(watch.scope))]
 
     def scale(self) -> ChartScale:

@@ -90,20 +90,25 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
         return relevant.at(relevant.time >= now - _SHORT_HISTORY - self.wait)
 
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
-        times = time_range.window_ends(LOOK_INTERVAL)
-        if self.contract.control is None or not len(times):
+        """Yield a series for each candidate in each of the rule's segments that has traffic."""
+        if self.contract.control is None or not len(time_range.window_ends(LOOK_INTERVAL)):
             return
         timeline = MetricTimeline(self.contract, self.metric, observations.at(self._is_watched(observations)))
-        entries_since = lru_cache(maxsize=2)(timeline.first_entries)
+        exposures = timeline.tested_exposures
         candidates = [name for name in self.contract.variations if name != self.contract.control]
+        # Each look needs the entries since two times: the start of the test, and the previous day.
+        entries_since = lru_cache(maxsize=2)(timeline.first_entries)
 
-        for index in range(len(self.rule.segments)):
-            traffic = timeline.tested_exposures.at(timeline.tested_exposures.label == index)
-            for name in candidates if len(traffic) else ():
-                test = _Test(self, entries_since, index, self.variation_number(name), time_range)
-                yield self._watch_segment(test, name, traffic, int(timeline.tested_exposures.time.min()))
+        for segment in range(len(self.rule.segments)):
+            traffic = exposures.at(exposures.label == segment)
+            if not len(traffic):
+                continue
+            for name in candidates:
+                test = _Test(self, entries_since, segment, self.variation_number(name), time_range)
+                yield self._watch_segment(test, name, traffic, first_exposure=int(exposures.time.min()))
 
     def _watch_segment(self, test: "_Test", variation: str, traffic: EventArrays, first_exposure: int) -> RuleSeries:
+        """Take the hourly looks of one test. It counts the units since the first exposure, or its last restart."""
         segment = f"{self.rule.attribute}={self.rule.segments[test.segment]}"
         begin = max(test.time_range.restarts.get(self.scope(variation, segment), 0), first_exposure)
         times = test.time_range.window_ends(LOOK_INTERVAL)

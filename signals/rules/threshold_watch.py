@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import numpy as np
 
@@ -11,19 +11,19 @@ from signals.rules.detector import (
     OutageDetector,
     RuleSeries,
     SignalNumbers,
+    TimeRange,
     first_confirmed,
     wait_as_numbers,
 )
 from signals.rules.threshold_windows import ThresholdWindows
+from signals.rules.thresholds import ThresholdDetector
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
 from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
 from signals.statistics.rollbacks import is_rolled_back, last_pause
 from signals.statistics.target import TargetComparison, target_of
 from signals.statistics.threshold_significance import is_outage
+from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Booleans, Integers
-
-if TYPE_CHECKING:
-    from signals.rules.thresholds import ThresholdDetector
 
 _LONGEST_RECENT_SPAN: Final = int(RECENT_SPANS[-1])
 
@@ -108,22 +108,32 @@ class ThresholdWatch:
         return self._describe_harm(window, incident) | self._compare_with_target(now, spans, is_repeated=False)
 
     def _describe_harm(self, window: int, incident: Incident | None) -> SignalNumbers:
-        """Return the numbers of the rule's window, and the shares of the variation and of control in the incident."""
+        """Return the numbers of a signal: the test of the rule's window, the causes, and the incident's shares."""
         windows = self.windows
         now = self._end(window)
-        control = self._number(self._detector.contract.control)
-        numbers = windows.test.describe(self.variation, window) | wait_as_numbers(windows.units.delay)
+        numbers = windows.test.describe(self.variation, window)
+        numbers |= wait_as_numbers(windows.units.delay)
         numbers |= self._detector.count_causes(windows.observations, self.variation, self._since[window], now)
-
         if not windows.is_mean:
-            span = incident.span if incident else self._counted_span(window)
-            shares = windows.measure(now, span)
-            units, observed = shares.units.ravel(), shares.observed.ravel()
-            numbers["incident_minutes"] = (span.until - span.since) / MINUTE
-            numbers |= {"incident_units": units[self.variation], "incident_share": observed[self.variation]}
-            if control is not None and units[control]:
-                numbers |= {"incident_control_units": units[control], "incident_control": observed[control]}
-        return windows.time_range.scale_up(numbers, self.variation, control or 0)
+            numbers |= self._describe_incident(now, incident.span if incident else self._counted_span(window))
+        return windows.time_range.scale_up(numbers, self.variation, self._control or 0)
+
+    def _describe_incident(self, now: int, span: TimeSpan) -> SignalNumbers:
+        """Return the harmed shares of the variation and of control while the harm lasted.
+
+        A total outage of one minute is only 7% of a 15-minute window, but people need to read 100%.
+        """
+        measured = self.windows.measure(now, span)
+        units = measured.units.ravel()  # by variation
+        shares = measured.observed.ravel()
+        numbers = {
+            "incident_minutes": (span.until - span.since) / MINUTE,
+            "incident_units": units[self.variation],
+            "incident_share": shares[self.variation],
+        }
+        if self._control is not None and units[self._control]:
+            numbers |= {"incident_control_units": units[self._control], "incident_control": shares[self._control]}
+        return numbers
 
     def _compare_with_target(self, now: int, spans: list[TimeSpan], *, is_repeated: bool) -> SignalNumbers:
         target = self._target_comparison(now)
@@ -218,12 +228,16 @@ class ThresholdWatch:
         return int(self.windows.ends[window])
 
     @property
-    def _detector(self) -> "ThresholdDetector[Any]":
+    def _detector(self) -> ThresholdDetector[Any]:
         return self.windows.detector
 
     @property
     def _name(self) -> str:
         return sorted(self._detector.contract.variations)[self.variation]
+
+    @property
+    def _control(self) -> int | None:
+        return self._number(self._detector.contract.control)
 
     @property
     def _target(self) -> int | None:
@@ -232,3 +246,12 @@ class ThresholdWatch:
     def _number(self, other: str | None) -> int | None:
         """Return the number of another variation; None if there is none, or if it is this variation."""
         return None if other in {None, self._name} else self._detector.variation_number(other)
+
+
+def watch_variations(
+    detector: ThresholdDetector[Any], observations: EventArrays, time_range: TimeRange
+) -> list[ThresholdWatch]:
+    """Return a watch for each variation; none if no sliding window ends in the range."""
+    windows = ThresholdWindows(detector, observations, time_range)
+    variations = range(len(detector.contract.variations)) if len(windows.ends) else ()
+    return [ThresholdWatch(windows, variation) for variation in variations]

@@ -2,13 +2,14 @@
 
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from signals.rules.detector import (
     TimeRange,
 )
+from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.incidents import TimeSpan
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK
 from signals.statistics.spans import SpanMeans, SpanShares
@@ -19,15 +20,12 @@ from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.arrays import Floats
 
-if TYPE_CHECKING:
-    from signals.rules.thresholds import ThresholdDetector
-
 
 @dataclass(frozen=True)
 class ThresholdWindows:
     """A rule's share or mean, for all variations in all sliding windows."""
 
-    detector: "ThresholdDetector[Any]"
+    detector: ThresholdDetector[Any]
     observations: EventArrays
     time_range: TimeRange
 

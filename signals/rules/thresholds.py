@@ -8,7 +8,6 @@ This module has what a rule means and says. `threshold_watch` evaluates it.
 
 import math
 from abc import abstractmethod
-from collections.abc import Iterator
 from typing import Literal, TypeVar
 
 import numpy as np
@@ -17,9 +16,7 @@ from contracts.durations import MINUTE
 from contracts.flag_files import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
 from contracts.formatting import amount, duration, percent
-from signals.rules.detector import Detector, RuleSeries, SignalNumbers, TimeRange
-from signals.rules.threshold_watch import ThresholdWatch
-from signals.rules.threshold_windows import ThresholdWindows
+from signals.rules.detector import Detector, SignalNumbers
 from signals.signal import Signal
 from signals.statistics.incidents import RequestLog, TimeSpan
 from signals.statistics.target import target_of
@@ -84,12 +81,6 @@ class ThresholdDetector(Detector[_Rule]):
             return 0.5
         upper = self.bound if self.metric.quantile is None else 1 - self.metric.quantile
         return upper if self.is_upper else 1 - upper
-
-    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
-        if len(time_range.window_ends()):
-            windows = ThresholdWindows(self, observations, time_range)
-            for variation in range(len(self.contract.variations)):
-                yield ThresholdWatch(windows, variation).series()
 
     def request_log(self, units: SlidingUnits, variation: int, span: TimeSpan) -> RequestLog:
         """Return a variation's events in a span of time. An event is harmed if its value is beyond the threshold."""
