@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from benchmarks.chat import NO_EVENTS, SPELLINGS, fortnight
 from benchmarks.testbed import Testbed, Usage, start_testbed
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 
 
 class Backlog(NamedTuple):

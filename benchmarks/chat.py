@@ -12,7 +12,7 @@ import numpy as np
 from benchmarks.stream import HOUR, PLAIN, START, VARIATIONS, Stream
 from contracts.columns import Kind
 from contracts.times import format_time
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 
 FLAG: Final = """\
 flag:

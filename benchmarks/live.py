@@ -21,7 +21,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from benchmarks.chat import NO_EVENTS, SPELLINGS, call, guardrail
 from benchmarks.testbed import Run, Testbed, child_of, cpu_seconds, start_testbed
 from contracts.columns import KINDS
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from signals.signal import SIGNALS_TOPIC
 from tests.support.commands import run
 

@@ -25,7 +25,7 @@ from benchmarks.batch import different_facts
 from benchmarks.stream import PLAIN, Stream
 from benchmarks.testbed import ROOT, Run, Testbed, child_of, resident_bytes, start_testbed
 from benchmarks.watched import readings
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from sinks.committing.archives import MAX_INLINE_ENTRIES
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest

@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from contracts.columns import KINDS
 from contracts.flags import load_contract
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 
 _FLAG: Final = Path(__file__).parents[1] / "examples" / "support_answer_model_route.yaml"
 EXAMPLE: Final = {_FLAG.name: _FLAG.read_text(encoding="utf-8")}

@@ -16,8 +16,7 @@ from typing import Final
 from benchmarks.stream import Stream
 from benchmarks.watched import BLOCKED, readings
 from contracts.columns import KINDS
-from operations.demo.publish import publish
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.settings import PREFIX
 from tests.support.commands import run
 from tests.support.kafka.brokers import ApacheKafka, kafka_jars

@@ -28,9 +28,9 @@ from contracts.times import to_datetime
 from operations.child_processes import child_process
 from operations.demo.broker import broker_program, embedded_broker
 from operations.demo.planted import PlantedCounts, PlantedTraffic, generate_traffic
-from operations.demo.publish import publish
 from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
-from operations.demo.traffic import RESOLVED, SyntheticMessage
+from operations.demo.traffic import RESOLVED
+from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore

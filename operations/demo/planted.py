@@ -20,7 +20,8 @@ from contracts.flags import Contract
 from contracts.partitioners import crc32_partition, murmur2_partition
 from contracts.times import format_time
 from operations.demo.ramp import CANARY, INTERNAL, share_at
-from operations.demo.traffic import ANY_PARTITION, WORSE, EventFactory, SyntheticMessage, encode
+from operations.demo.traffic import WORSE, EventFactory, encode
+from operations.publishing import ANY_PARTITION, SyntheticMessage
 
 ARTICLE_UNIT: Final = "conv_98271"
 

@@ -1,65 +1,19 @@
-"""Publishes messages to Kafka: a sequence as fast as possible, or live traffic at a rate."""
+"""Publishes live sample traffic at a rate."""
 
 import itertools
 import math
 import random
 import signal
 import threading
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
-
-from confluent_kafka import KafkaError, KafkaException, Producer
+from collections.abc import Iterable, Iterator
 
 from contracts.columns import KINDS
-from contracts.errors import KafkaUnavailable
 from contracts.flags import Contract
-from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm, SyntheticMessage
+from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm
+from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.topics import topic_offsets
 from pipeline.runtime.settings import Settings
-
-_ACK_TIMEOUT_S: Final = 30
-"""How long a message may wait for its acknowledgement."""
-
-
-def publish(kafka: Mapping[str, Any], topics: Mapping[str, str], messages: Iterable[SyntheticMessage]) -> int:
-    """Publish the messages in their order and return their number, once a broker has acknowledged all.
-
-    `kafka` is the connection part of a librdkafka configuration, `topics` names the topic of each kind. Raises
-    KafkaUnavailable.
-    """
-    settings = {**kafka, **RELIABLE_PRODUCER_OPTIONS, "compression.type": "lz4", "linger.ms": 20, "log_level": 0}
-    producer = Producer({**settings, "message.timeout.ms": _ACK_TIMEOUT_S * 1_000})
-    sent = 0
-    problems: list[str] = []
-
-    def on_delivery(error: KafkaError | None, _record: object) -> None:
-        if error is not None:
-            problems.append(error.str())
-
-    for message in messages:
-        topic = topics[message.kind]
-        is_queued = False
-        metadata = {"partition": message.partition, "timestamp": message.timestamp_ms, "headers": [*message.headers]}
-        while not is_queued and not problems:
-            try:
-                producer.produce(topic, message.value, message.key, on_delivery=on_delivery, **metadata)
-                is_queued = True
-            except BufferError:  # the queue is full
-                producer.poll(0.1)
-            except KafkaException as error:
-                problems.append(f"{topic}: {error}")
-        if problems:
-            break
-        producer.poll(0)
-        sent += 1
-    unacknowledged = producer.flush(0 if problems else _ACK_TIMEOUT_S)
-    if unacknowledged and not problems:
-        problems.append(f"{unacknowledged} messages were not acknowledged in {_ACK_TIMEOUT_S} s")
-    if problems:
-        raise KafkaUnavailable(f"cannot publish: {problems[0]}; check the brokers and their addresses")
-    return sent
 
 
 def run_traffic(  # noqa: PLR0913  # the options of one command

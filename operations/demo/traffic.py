@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, NamedTuple
 from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract, Metric, Route
 from contracts.times import format_time
+from operations.publishing import SyntheticMessage
 
 _HARD_SHARE: Final = 0.25
 """Share of hard units."""
@@ -68,21 +69,6 @@ _GUARDRAIL_SHARE: Final = 0.04  # of these events that are guardrail events
 _FAULT_SHARE: Final = 0.01  # of live events that have a fault
 _DUPLICATE_SHARE: Final = 0.002  # of live events that are published twice
 _POORLY_RESOLVED: Final = 0.3
-
-ANY_PARTITION: Final = -1
-"""Let the producer place the record, by its key."""
-
-
-@dataclass(frozen=True, slots=True)
-class SyntheticMessage:
-    """One record to publish."""
-
-    kind: str  # exposure, outcome or guardrail
-    key: bytes
-    value: bytes | None
-    timestamp_ms: int
-    partition: int = ANY_PARTITION
-    headers: tuple[tuple[str, bytes], ...] = ()
 
 
 class EventFactory:

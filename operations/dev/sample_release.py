@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from contracts.flags import Contract
 from contracts.release_plan import SHARE_DIGITS
-from operations.demo.traffic import AnswerQuality, EventFactory, SyntheticMessage, encode
+from operations.demo.traffic import AnswerQuality, EventFactory, encode
+from operations.publishing import SyntheticMessage
 
 HEALTHY_S: Final = 45
 HEALTHY_TEST_S: Final = 15

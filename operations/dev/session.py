@@ -24,10 +24,10 @@ from contracts.flags import ContractBook
 from contracts.records import Record
 from operations.child_processes import child_process
 from operations.demo.broker import embedded_broker, hold_port
-from operations.demo.publish import publish
 from operations.dev.event_log import EventLog
 from operations.dev.sample_release import SampleRelease
 from operations.dev.starter import StarterFlag
+from operations.publishing import publish
 from pipeline.flag_directory import read_flag_files
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock

@@ -13,10 +13,9 @@ from contracts.dead_letters import DeadLetter
 from contracts.errors import WrongLake
 from contracts.flags import ContractBook
 from contracts.records import Record
-from operations.demo.publish import publish
-from operations.demo.traffic import SyntheticMessage
 from operations.importing.spool import EventSpool, ImportOverlap
 from operations.local_worker import NO_TOPIC, LocalWorker
+from operations.publishing import SyntheticMessage, publish
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.clock import Clock

@@ -9,7 +9,7 @@ from string import ascii_lowercase
 import pytest
 
 from cli.main import main
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from tests.support.commands import environment
 from tests.support.deployment.deployment import Deployment
 

@@ -9,9 +9,10 @@ from typing import Final
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from operations.demo.traffic import SyntheticMessage, encode
+from operations.demo.traffic import encode
 from operations.doctor.diagnosis import diagnose
 from operations.doctor.findings import DoctorReport
+from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, pair
 from tests.support.doctor_traffic import CONTRACT, healthy
 from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka

@@ -14,7 +14,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER
 from contracts.partitioners import crc32_partition, murmur2_partition
 from contracts.times import format_time
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, Letter, exposure, guardrail, outcome, pair
 from tests.support.kafka.brokers import ApacheKafka
 from unit_metrics.views import connect

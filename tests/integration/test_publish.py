@@ -16,7 +16,8 @@ from contracts.flags import load_contract
 from contracts.partitioners import murmur2_partition
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import PlantedTraffic, generate_traffic
-from operations.demo.publish import publish, run_traffic
+from operations.demo.publish import run_traffic
+from operations.publishing import publish
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import Settings
 

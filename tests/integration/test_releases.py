@@ -14,7 +14,7 @@ from benchmarks.releases.scenario import Scenario, microseconds_of
 from benchmarks.releases.services import Event
 from contracts.durations import MINUTE
 from contracts.flags import Contract
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 from tests.support.deployment.deployment import Deployment, RunningWorker

@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 
 from contracts.partitioners import murmur2_partition
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, insight
 

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, RunningWorker, pair
 from tests.support.kafka.brokers import ApacheKafka
 

@@ -21,7 +21,8 @@ from contracts.records import Record
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import ARTICLE_UNIT, PlantedCounts, PlantedTraffic, generate_traffic
 from operations.demo.ramp import STAGES, RampStage
-from operations.demo.traffic import ANY_PARTITION, RESOLVED, SyntheticMessage
+from operations.demo.traffic import RESOLVED
+from operations.publishing import ANY_PARTITION, SyntheticMessage
 from pipeline.decode.decoder import BatchDecoder
 
 NOW: Final = 1_780_000_000_000_000

@@ -12,7 +12,8 @@ import pytest
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
 from operations.demo.demo import EXAMPLE
-from operations.demo.traffic import EventFactory, HarmName, LiveTraffic, PlantedHarm, SyntheticMessage, encode
+from operations.demo.traffic import EventFactory, HarmName, LiveTraffic, PlantedHarm, encode
+from operations.publishing import SyntheticMessage
 from pipeline.decode.decoder import BatchDecoder
 
 NOW: Final = 1_780_000_000_000_000

@@ -19,7 +19,7 @@ from confluent_kafka import Producer
 
 from contracts.partitioners import murmur2_partition
 from contracts.times import format_time
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from tests.support.deployment.deployment import Deployment
 

@@ -18,8 +18,7 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.flags import read_contracts
-from operations.demo.publish import publish
-from operations.demo.traffic import SyntheticMessage
+from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.settings import Settings
