@@ -139,7 +139,8 @@ class StarterFlag:
                 "gross_harm": YAML().load(GROSS_HARM_RULE),
                 "unanswered_requests": YAML().load(UNANSWERED_RULE),
                 "fallbacks": {"above": 0.05, "window": "15m", "minimumUnits": 200},
-                "missing_telemetry": {"for": "10m"},
+                # The rule needs 20 units in that time; 3,000 users a day give 40.
+                "missing_telemetry": {"for": "20m"},
                 **quality_rule("solved_at_first"),
                 # The mean cost per request misses a candidate that makes users send more requests.
                 "spending": {"metric": "total_cost", "worseBy": "50%"},
