@@ -119,7 +119,8 @@ def stop(
     desk = open_desk(flag)
     step = desk.stop(session.now(), _user(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
-        print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {words.instruction(step)}"))
+        instruction = words.instruction(step, is_control_retired=desk.read().history.is_control_retired)
+        print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {instruction}"))
         return
 
     is_running = any(responder.mode == "rolls_back" for responder in desk.responders(session.now()))

@@ -161,7 +161,8 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
 def describe_next(progress: ReleaseProgress) -> str:
     """Say what happens next, and what it waits for."""
     if pending := progress.pending:
-        waits_for = "A responder applies it within minutes." if progress.has_responder else instruction(pending)
+        manual = instruction(pending, is_control_retired=progress.is_finished and progress.split.serves_candidate)
+        waits_for = "A responder applies it within minutes." if progress.has_responder else manual
         if not progress.has_responder and progress.pending_traffic and progress.pending_traffic.status == "shown":
             waits_for = "The traffic shows it. A responder, or the next command, records that."
         return f"{ACTIONS[pending.kind]}: approved. {pending.detail or waits_for}"
@@ -202,12 +203,13 @@ def by_hand(step: Step, flag: PlannedFlag) -> str:
     return f"To do it by hand, set {describe_split(step.split, step.candidate)} in your flag service."
 
 
-def instruction(step: Step) -> str:
+def instruction(step: Step, *, is_control_retired: bool = False) -> str:
     """Say what a person must set, if no responder can."""
     split = describe_split(step.split, step.candidate)
+    others = "the emergency fallback" if is_control_retired else step.control
     return (
         "No responder that sets splits is running. Start one, or set this in your flag service: "
-        f"{split}, and {step.control} for all other users. Keep the order of the variations. "
+        f"{split}, and {others} for all other users. Keep the order of the variations. "
         "The step counts once the traffic shows it."
     )
 

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 ASK_SERVICE = ReleaseWitnesses._ask_service  # noqa: SLF001 - a fault replaces it
 
-RARE_SEEDS = [1827, 1966, 2117, 2242]
+RARE_SEEDS = [1827, 1966, 2117, 2242, 4011]
 """A retried write arrives after a stop, a restore loses a stop, or a rule fires again during a rollback."""
 
 FAULTS = {

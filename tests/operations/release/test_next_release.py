@@ -4,6 +4,7 @@ import json
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.durations import DAY, HOUR
 from contracts.exclusions import AttributeValue
@@ -11,6 +12,7 @@ from contracts.times import format_time
 from operations.release.approvals import StepNotPossible
 from operations.release.next_file import NextRelease, next_flag_file
 from readout.decide.explain import explanation
+from readout.show.release_words import describe_next
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import SECOND, ScriptedRehearsal
 
@@ -248,3 +250,12 @@ def test_the_cleanup_keeps_the_routes_of_the_fallback_and_of_excluded_segments(r
             "rollbacks still go there. Keep control while the flag's rule serves it to plan enterprise."
         )
     )
+
+
+def test_a_stop_by_hand_sends_nobody_to_the_retired_route(release):
+    declare_fallback(release, "spare")
+    win(release)
+    finish(release)
+    release.stop()
+    progress = replace(release.readout().release, has_responder=False)
+    assert "and the emergency fallback for all other users" in describe_next(progress)
