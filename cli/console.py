@@ -6,12 +6,15 @@ Results go to stdout, everything else to stderr.
 import codecs
 import json
 import os
+import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from enum import IntEnum
 from io import TextIOWrapper
 from pathlib import Path
+from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -45,6 +48,8 @@ _ASCII_SUBSTITUTES: Final = str.maketrans("…–−→─━┄│├└▁▂�
 
 _MAX_LINE_WIDTH: Final = 10_000  # characters of a line that goes to a file or a pipe
 
+_PRINT_LOCK: Final = threading.Lock()
+
 
 class ExitCode(IntEnum):
     """The exit codes of all commands."""
@@ -59,6 +64,24 @@ class ExitCode(IntEnum):
 def print_result(text: str) -> None:
     """Print a result."""
     print(text)  # noqa: T201 - the result
+
+
+def output_width() -> int:
+    """Return the columns for a report that wraps its text: those of the terminal, or 120 for a file or a pipe."""
+    return get_terminal_size().columns if sys.stdout.isatty() else 120
+
+
+def stop_on_signals(stop: threading.Event, *more: signal.Signals) -> None:
+    """Set `stop` on Ctrl-C, SIGTERM or any further signal, instead of ending the process."""
+    for number in (signal.SIGINT, signal.SIGTERM, *more):
+        signal.signal(number, lambda *_: stop.set())
+
+
+def print_live(line: str) -> None:
+    """Print a line of a command that keeps running, at once. Any thread may call it."""
+    with _PRINT_LOCK:
+        print_result(line)
+        sys.stdout.flush()
 
 
 def confirm(question: str, alternative: str) -> None:

@@ -1,14 +1,13 @@
 """The command `evidence dev`."""
 
 import signal
-import sys
 import threading
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from cli.console import print_result
+from cli.console import print_live, stop_on_signals
 from contracts.errors import SettingsError
 from contracts.text import safe_text
 from operations.dev.session import DevOptions, DevSession
@@ -46,13 +45,9 @@ def dev(  # noqa: PLR0913 - the options of the command
         responder_options.append("--apply")
 
     stop = threading.Event()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: stop.set())
-    print_lock = threading.Lock()
+    stop_on_signals(stop, signal.SIGHUP)
 
     def show(line: str) -> None:
-        with print_lock:
-            print_result(safe_text(line))
-            sys.stdout.flush()
+        print_live(safe_text(line))
 
     DevSession(DevOptions(flags, broker_port, port, traffic, responder_options), show, stop).run()

@@ -1,7 +1,6 @@
 """`evidence export`: publishes results and tables for other tools."""
 
 import json
-import signal
 import threading
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
@@ -11,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import msgspec
 import typer
 
-from cli.console import ExitCode, JsonOption, print_result
+from cli.console import ExitCode, JsonOption, print_result, stop_on_signals
 from contracts.durations import parse_duration
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
 from contracts.text import safe_text
@@ -62,8 +61,7 @@ def results(
         raise typer.Exit(ExitCode.FINE if is_complete else ExitCode.PARTLY)
 
     stopped = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stopped.set())
+    stop_on_signals(stopped)
     export_flags()  # an error in the first export ends the command
     while not stopped.wait(pause_s):
         try:

@@ -1,6 +1,5 @@
 """The command `evidence gate`."""
 
-import sys
 from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,7 +10,7 @@ import msgspec
 import typer
 from rich.console import Console
 
-from cli.console import ExitCode, JsonOption, print_result
+from cli.console import ExitCode, JsonOption, output_width, print_result
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract
 from contracts.formatting import count_of
@@ -100,7 +99,7 @@ def gate(  # noqa: PLR0913 - the options of the command
             msgspec.json.encode({"flag_key": contract.flag_key, "passed": has_passed, "results": results}).decode()
         )
     else:
-        console = Console(width=None if sys.stdout.isatty() else 120)
+        console = Console(width=output_width())
         for result in results:
             console.print(render_gate(result, console.width), crop=False)
     if record:

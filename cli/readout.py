@@ -1,6 +1,5 @@
 """The command `evidence readout`."""
 
-import sys
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -9,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
-from cli.console import JsonOption, print_result, write_output_file
+from cli.console import JsonOption, output_width, print_result, write_output_file
 from cli.progress import delayed_progress
 from contracts.errors import SettingsError
 from pipeline.runtime.settings import load
@@ -53,7 +52,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
 
         from readout.show.terminal import render_readout  # noqa: PLC0415
 
-        console = Console(width=None if sys.stdout.isatty() else 120)
+        console = Console(width=output_width())
         console.print(render_readout(result, console.width, trace_url), crop=False)
 
 

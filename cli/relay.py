@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 import threading
 import time
 from collections import Counter
@@ -12,7 +11,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cli.console import ExitCode, JsonOption, print_result, progress_bar
+from cli.console import ExitCode, JsonOption, print_result, progress_bar, stop_on_signals
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe_text
@@ -81,8 +80,7 @@ def relay(  # noqa: PLR0913 - the options of the command
 def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
     stop = threading.Event()
     instance = Relay(settings, stop, stop_at_end=stop_at_end)
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stop.set())
+    stop_on_signals(stop)
     threading.Thread(target=_enforce_stop_timeout, args=(stop,), daemon=True).start()
     with serving_metrics(settings, instance), progress_bar("records") as progress:
         instance.run(progress)

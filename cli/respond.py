@@ -2,15 +2,13 @@
 
 import json
 import os
-import signal
-import sys
 import threading
 from functools import partial
 from typing import Annotated
 
 import typer
 
-from cli.console import JsonOption, print_result
+from cli.console import JsonOption, print_live, stop_on_signals
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe_text
@@ -89,16 +87,11 @@ def respond(  # noqa: PLR0913 - the options of the command
     interval = _parse_duration_option("--check-every", check_every) if check_every else None
     notifier = Notifier(notify or ())
 
-    print_lock = threading.Lock()
-
     def show(update: Update) -> None:
-        with print_lock:
-            print_result(_as_json(update) if as_json else _as_text(update))
-            sys.stdout.flush()
+        print_live(_as_json(update) if as_json else _as_text(update))
 
     stop = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stop.set())
+    stop_on_signals(stop)
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 

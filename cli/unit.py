@@ -1,9 +1,7 @@
 """The command `evidence unit`: prints whether a unit counts, a timeline of its records, and its metrics."""
 
-import sys
 import textwrap
 from collections.abc import Iterator
-from shutil import get_terminal_size
 from typing import Annotated, Final
 
 import msgspec
@@ -13,7 +11,13 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import JsonOption, decode_argument, print_result, print_table
+from cli.console import (
+    JsonOption,
+    decode_argument,
+    output_width,
+    print_result,
+    print_table,
+)
 from cli.progress import delayed_progress
 from contracts.text import safe_text
 from pipeline.runtime.settings import load
@@ -21,7 +25,6 @@ from readout.format import label, trace_address
 from readout.show.unit_words import headline, metric_value, numbers, timeline
 from readout.unit_result import PathOfUnit, UnitUnderFlag
 
-_WIDTH: Final = 120  # columns of a line that goes to a file or a pipe
 _FIXED_COLUMNS_WIDTH: Final = 48  # the width of a timeline without its details column
 _MIN_DETAILS_WIDTH: Final = 30
 _STYLES: Final = {"joined": "green", "by unit": "green", "open": "cyan", "unjoined": "yellow", "refused": "red"}
@@ -43,8 +46,7 @@ def unit(
     if as_json:
         print_result(msgspec.json.encode(path).decode())
         return
-    width = get_terminal_size().columns if sys.stdout.isatty() else _WIDTH
-    print_table(render_unit(path, width, settings.trace_url))
+    print_table(render_unit(path, output_width(), settings.trace_url))
 
 
 def render_unit(path: PathOfUnit, width: int, trace_url: str | None = None) -> RenderableType:

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from pydantic.alias_generators import to_snake
 
-from contracts.durations import format_duration
+from contracts.durations import DAY, HOUR, MINUTE, format_duration
 from contracts.flag_files import (
     FREE_TEXT_FIELDS,
     ComparisonRule,
@@ -83,23 +83,21 @@ UNANSWERED_RULE: Final = "{failed: true, cancelled: true, above: 0.05, window: 1
 GROSS_HARM_RULE: Final = "{unusable: true, latencyFactor: 3, costFactor: 3}"
 """The recommended rollback rule for a flag with a control variation."""
 
-_HOUR: Final = 3_600_000_000  # µs
-_DAY: Final = 24 * _HOUR
 _MAX_WINDOW_BY_UNIT: Final = {
-    "request": _HOUR,
-    "message": _HOUR,
-    "session": _DAY,
-    "conversation": 7 * _DAY,
-    "thread": 7 * _DAY,
-    "ticket": 30 * _DAY,
-    "workflow": 30 * _DAY,
-    "task": 30 * _DAY,
+    "request": HOUR,
+    "message": HOUR,
+    "session": DAY,
+    "conversation": 7 * DAY,
+    "thread": 7 * DAY,
+    "ticket": 30 * DAY,
+    "workflow": 30 * DAY,
+    "task": 30 * DAY,
 }
 """The longest sensible metric window for each kind of unit, in µs. Later outcomes hardly relate to the unit."""
-_MIN_WINDOW_BY_UNIT: Final = {"user": _HOUR, "account": _DAY, "organization": _DAY, "tenant": _DAY}
+_MIN_WINDOW_BY_UNIT: Final = {"user": HOUR, "account": DAY, "organization": DAY, "tenant": DAY}
 """The shortest sensible metric window, in µs. With a shorter window, a returning unit has several facts per day."""
 
-_MIN_RULE_WINDOW: Final = _HOUR // 60
+_MIN_RULE_WINDOW: Final = MINUTE
 _TELEMETRY_LOOKBACK_FACTOR: Final = 4
 """A rule for missing telemetry looks back this many times its `for`: the silence, and the usual traffic before it."""
 
@@ -242,14 +240,21 @@ def _is_named(route: Route) -> bool:
     return route != Route()
 
 
+def _name_window(contract: Contract) -> str:
+    """Name the setting that decides how long the join keeps a unit's events."""
+    is_capped = contract.experiment and contract.experiment.fact_window == contract.window_us
+    return "factWindow" if is_capped else "the longest metric window"
+
+
 def _check_window(contract: Contract) -> Iterator[RuleViolation]:
     unit = contract.unit or ""
     window = contract.window_us
+    subject = f"{_name_window(contract)} ({format_duration(window)})"
     problem = ""
     if window > _MAX_WINDOW_BY_UNIT.get(unit, window):
-        problem = f"is much shorter than the longest metric window ({format_duration(window)}); use shorter windows"
+        problem = f"is much shorter than {subject}; use shorter windows"
     if window < _MIN_WINDOW_BY_UNIT.get(unit, window):
-        problem = f"counts again if it returns after the longest metric window ({format_duration(window)}); lengthen it"
+        problem = f"counts again if it returns after {subject}; lengthen it"
     if problem and contract.fact_metrics:
         yield "unit-window", ("flag", "assignment", "unit"), f"{with_article(unit)} {problem}"
 
@@ -347,9 +352,9 @@ def _check_length(contract: Contract, field: str, length: int, spans: int) -> It
     """Check the duration in a rule's field. The rule needs the events of `spans` times that duration."""
     if length < _MIN_RULE_WINDOW:
         yield "covers less than a minute, so its events may not have arrived; use 10m"
-    max_length = (contract.window_us + _HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
+    max_length = (contract.window_us + HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
     if length > max_length:
-        problem = "looks back further than workers keep events, which is the longest metric window plus an hour"
+        problem = f"looks back further than workers keep events, which is {_name_window(contract)} plus an hour"
         yield f"{problem}; set {field} to {format_duration(max_length)} or less"
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, SECOND
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import Contract
 from contracts.partitioners import crc32_partition, murmur2_partition
@@ -25,13 +25,12 @@ from operations.publishing import ANY_PARTITION, SyntheticMessage
 
 ARTICLE_UNIT: Final = "conv_98271"
 
-_SECOND: Final = 1_000_000
 _SECOND_PART: Final = 6 * HOUR  # the traffic is published in two parts; the second part covers these last hours
 _MAX_DURATION: Final = 5 * HOUR  # the maximum time from a conversation's start to its outcome
 _FOLLOW_UP_SHARE: Final = 0.35  # of questions that are followed by another question
 _OUTCOME_SHARE: Final = 0.9  # of conversations that have an outcome
 _GUARDRAIL_SHARE: Final = 0.04  # of conversations that have a guardrail event
-_JITTER: Final = 30 * _SECOND
+_JITTER: Final = 30 * SECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +163,7 @@ class _Script:
             changes = {}  # they apply only to the first exposure
             if self.rng.random() > _FOLLOW_UP_SHARE:
                 break
-            next_at = at + self.time_between(30 * _SECOND, 10 * MINUTE)
+            next_at = at + self.time_between(30 * SECOND, 10 * MINUTE)
         self.expect_fact(conversation.variation, *marks, *(["fallback_contaminated"] if fallback else []))
         self.conversations.setdefault(conversation.unit, conversation)
         return _Conversation(conversation.unit, conversation.variation, at)
@@ -244,7 +243,7 @@ class _Script:
 
 def _manual_example(script: _Script) -> None:
     """Send the manual's example conversation. Its outcome has no timestamp, so the Kafka record's time is used."""
-    at = (script.end - 40 * HOUR) // _SECOND * _SECOND
+    at = (script.end - 40 * HOUR) // SECOND * SECOND
     script.send("exposure", ARTICLE_UNIT, script.factory.exposure(ARTICLE_UNIT, "candidate", at), at)
     values = {"resolvedWithoutEscalation": True, "humanCorrection": False, "latencyMs": 1840, "estimatedCost": 0.014}
     outcome = script.factory.outcome(ARTICLE_UNIT, "candidate", at) | values

@@ -80,13 +80,9 @@ def _with_first_step(outline: BaseReadout, first: FirstStep) -> BaseReadout:
         return outline
     next_step = most_urgent([outline.next_step, *first.steps.values()])
     return msgspec.structs.replace(
-        outline,
+        _with_steps(outline, next_step, first.steps),
         question="Is the candidate good enough for production traffic?",
         why_no_comparison=first.reason,
-        next_step=next_step,
-        next_steps=first.steps,
-        proposal=PROPOSALS.get(next_step),
-        proposals={name: PROPOSALS.get(step) for name, step in first.steps.items()},
     )
 
 
@@ -101,13 +97,20 @@ def _without_metrics(outline: BaseReadout, contract: Contract, observed: Observe
     }
     step = outline.next_step or steps.get(outline.state)
     unmeasured = f"The plan has no A/B test and no metrics, so only the rollback rules judge {candidate}."
+    outline = _with_steps(outline, step, {candidate: step})
+    return msgspec.structs.replace(outline, why_no_comparison=" ".join([*shortfalls, unmeasured]))
+
+
+def _with_steps(
+    outline: BaseReadout, next_step: NextStep | None, by_candidate: Mapping[str, NextStep | None]
+) -> BaseReadout:
+    """Set the next step of the flag and of each candidate, with the coarser `proposal` that older programs read."""
     return msgspec.structs.replace(
         outline,
-        why_no_comparison=" ".join([*shortfalls, unmeasured]),
-        next_step=step,
-        next_steps={candidate: step},
-        proposal=PROPOSALS.get(step),
-        proposals={candidate: PROPOSALS.get(step)},
+        next_step=next_step,
+        next_steps=by_candidate,
+        proposal=PROPOSALS.get(next_step),
+        proposals={name: PROPOSALS.get(step) for name, step in by_candidate.items()},
     )
 
 
@@ -145,14 +148,8 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     checks = [*check_rows(observed, is_split_as_declared=not has_ratio_mismatch)]
     trends_by_metric = zip(*(assessment.trends() for assessment in assessments), strict=True)
 
-    outline = msgspec.structs.replace(
-        outline,
-        notes=[*outline.notes, *dict.fromkeys(notes)],
-        next_step=next_step,
-        next_steps=next_steps,
-        proposal=PROPOSALS.get(next_step),
-        proposals={name: PROPOSALS.get(step) for name, step in next_steps.items()},
-    )
+    outline = _with_steps(outline, next_step, next_steps)
+    outline = msgspec.structs.replace(outline, notes=[*outline.notes, *dict.fromkeys(notes)])
     return FullReadout(
         **msgspec.structs.asdict(outline),
         reasons=[reason for name in advice for reason in advice[name].reasons],

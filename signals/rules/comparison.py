@@ -98,7 +98,8 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
         times = time_range.window_ends(self.interval)
         if not len(times):
             return
-        times = times[:: -math.ceil(len(times) / time_range.max_looks)][::-1]
+        stride = math.ceil(len(times) / time_range.max_looks)
+        times = times[(len(times) - 1) % stride :: stride]  # the newest look is always taken
         timeline = MetricTimeline(self.contract, self.metric, observations)
         entries = timeline.repeated_entries()
 

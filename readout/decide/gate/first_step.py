@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from contracts.flags import Contract
+from contracts.formatting import count_of
 from contracts.times import to_microseconds
 from readout.decide.explain.gate_words import ask_for_result, headline, summary
 from readout.format import moment
@@ -59,6 +60,6 @@ def describe_skipped_steps(contract: Contract, observed: ObservedRelease) -> Ite
 
 
 def _describe_early_traffic(traffic: EarlyTraffic) -> str:
-    exposures = f"{traffic.exposures:,} {'exposures' if traffic.exposures > 1 else 'exposure'}"
+    exposures = count_of(traffic.exposures, "exposure")
     last_time = moment(traffic.last)
     return f"{traffic.variation} has had {exposures} before the first live state, the last on {last_time} UTC."
