@@ -18,13 +18,22 @@ from contracts.columns import KINDS
 from contracts.fates import UNJOINED_REASONS
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, pieces_at, rows_at
 from pipeline.join.windows import JoinWindows, find_openers
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, equals_neighbour, is_run_start, to_microseconds
+from sinks.formats.arrays import (
+    Booleans,
+    DictionaryColumn,
+    Integers,
+    equals_neighbour,
+    is_run_start,
+    to_mask,
+    to_microseconds,
+)
 from sinks.formats.segments import SegmentReader
 
 FATES: Final = ("undecided", "decided_before", "joined", *UNJOINED_REASONS)
 UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, _DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))
 
 _ASSIGNMENT_COLUMNS: Final = ["flag_key", "unit_id", "variation"]
+_JOIN_COLUMNS: Final = [*_ASSIGNMENT_COLUMNS, "event_time", "kind", "contract_version", "event_id"]
 _MIN_BLOCK_BYTES: Final = 256
 """To order simultaneous events, their raw bytes are compared in blocks of at least this size.
 
@@ -177,40 +186,52 @@ def _is_copy(window: Integers, copy: Integers, rank: Integers) -> Booleans:
 def read_events(
     inputs: CloseInput, row_ids: RowIds, closed: pa.Table, piece_bytes: int
 ) -> tuple[JoinEvents, JoinWindows]:
-    """Read the events with these row IDs. Return them and the closed windows, with units numbered consistently."""
-    # Large columns are read later, in pieces, and only for the events that need them.
-    rows = rows_at(
-        inputs.sources, row_ids, [*_ASSIGNMENT_COLUMNS, "event_time", "kind", "contract_version", "event_id"]
-    )
-    # Events and closed windows are numbered together, so that a unit has the same number in both.
-    unit, assignment = _number_units(
-        pa.concat_tables([rows.select(_ASSIGNMENT_COLUMNS), closed.select(_ASSIGNMENT_COLUMNS)])
-    )
-    count = len(rows)
+    """Read the events with these row IDs as arrays, and convert their units' closed windows, rows of `RESIDUE`.
+
+    Only small columns are read. Large columns are read later, in pieces, and only for the events that need them.
+    """
+    rows = rows_at(inputs.sources, row_ids, _JOIN_COLUMNS)
     time = to_microseconds(rows["event_time"])
     kind = DictionaryColumn.encode(rows["kind"])
     version = DictionaryColumn.encode(rows["contract_version"])
-    rank, copy = rank_events(time, unit[:count] * len(KINDS) + kind.codes, inputs.sources, row_ids, piece_bytes)
-    if rows["event_id"].null_count < count:
-        ids = rows["event_id"].combine_chunks().dictionary_encode().indices.fill_null(-1).to_numpy().astype(np.int64)
-        # Events with the same kind and ID are duplicates. Adding `count` avoids the numbers that `rank_events`
-        # assigned.
-        copy = np.where(ids < 0, copy, count + ids * len(KINDS) + kind.codes)
+
+    # Events and closed windows are numbered together, so that a unit has the same number in both.
+    names = pa.concat_tables([rows.select(_ASSIGNMENT_COLUMNS), closed.select(_ASSIGNMENT_COLUMNS)])
+    all_units, all_assignments = _number_units(names)
+    unit, closed_unit = np.split(all_units, [len(rows)])
+    assignment, closed_assignment = np.split(all_assignments, [len(rows)])
+
+    unit_and_kind = unit * len(KINDS) + kind.codes
+    rank, same_bytes = rank_events(time, unit_and_kind, inputs.sources, row_ids, piece_bytes)
     events = JoinEvents(
         row_ids=row_ids,
-        unit=unit[:count],
-        assignment=assignment[:count],
+        unit=unit,
+        assignment=assignment,
         time=time,
         rank=rank,
-        copy=copy,
+        copy=_number_copies(rows["event_id"], kind, same_bytes),
         kind=kind,
         flag=DictionaryColumn.encode(rows["flag_key"]),
         variation=DictionaryColumn.encode(rows["variation"]),
         contract=DictionaryColumn(version.codes, [inputs.contracts[name] for name in version.values]),
     )
+
     start = to_microseconds(closed["window_start"])
     end = to_microseconds(closed["window_end"])
-    return events, JoinWindows.sorted(unit[count:], assignment[count:], start, end, np.full(len(start), -1))
+    return events, JoinWindows.sorted(closed_unit, closed_assignment, start, end, opener=np.full(len(closed), -1))
+
+
+def _number_copies(event_ids: pa.ChunkedArray, kind: DictionaryColumn, same_bytes: Integers) -> Integers:
+    """Return `JoinEvents.copy`. Events with an ID are compared by kind and ID; other events keep `same_bytes`."""
+    ids = event_ids.combine_chunks().dictionary_encode().indices.fill_null(-1).to_numpy().astype(np.int64)
+    with_id = np.flatnonzero(ids >= 0)
+    ids = ids[with_id]
+    is_repeated = np.bincount(ids)[ids] > 1
+
+    copy = same_bytes.copy()
+    first_unused = len(same_bytes)
+    copy[with_id] = np.where(is_repeated, first_unused + ids * len(KINDS) + kind.codes[with_id], -1)
+    return copy
 
 
 def _number_units(rows: pa.Table) -> tuple[Integers, Integers]:
@@ -234,50 +255,53 @@ def rank_events(
 ) -> tuple[Integers, Integers]:
     """Return each event's position in time order, and a group number that its duplicates share.
 
-    Most events without a duplicate have the group number -1. Row IDs must ascend. Raw values and offsets are read only
-    to order events with the same time, unit and kind, about `piece_bytes` at a time.
+    Events of the same time start with the same rank. Ties are then broken by unit and kind, by bytes, and by offset.
+    Events that only their offsets tell apart are duplicates; all other events have the group number -1.
+
+    Row IDs must ascend. Raw values are read only for tied events, because reading all values would dominate the close.
     """
     order = np.argsort(time, kind="stable")
     rank = np.empty_like(order)
-    copy = np.full(len(order), -1)
-    rank[order] = np.arange(len(order))
-    places = np.flatnonzero(equals_neighbour(time[order]))
-    rows = order[places]
-    rank[rows] = places[_run_starts(time[rows])]
-    # Read raw values only for the few events with the same time and unit. Reading all values would dominate the close.
-    tied = rows = _break_ties(rank, rows, unit_and_kind[rows])
+    rank[order] = _run_starts(time[order])
+    tied = order[equals_neighbour(time[order])]
+    tied = _break_ties(rank, tied, pa.array(unit_and_kind[tied]))
+
     # One block of each value is compared at a time, so that no value is held whole.
-    block = max(4 * piece_bytes // max(len(rows), 1), _MIN_BLOCK_BYTES)
+    block_bytes = max(4 * piece_bytes // max(len(tied), 1), _MIN_BLOCK_BYTES)
     start = 0
-    while len(rows):
+    while len(tied):
         blocks = pa.chunked_array(
             chunk
-            for _, piece in pieces_at(sources, row_ids[rows], ["value"], piece_bytes)
-            for chunk in pc.binary_slice(piece["value"], start, start + block).cast(pa.large_binary()).chunks
+            for _, piece in pieces_at(sources, row_ids[tied], ["value"], piece_bytes)
+            for chunk in pc.binary_slice(piece["value"], start, start + block_bytes).cast(pa.large_binary()).chunks
         ).combine_chunks()
-        longer = rows[pc.binary_length(blocks).to_numpy() == block]
-        rows = np.intersect1d(_break_ties(rank, rows, _dense_rank(blocks)), longer)
-        start += block
-    copy[tied] = rank[tied]
-    _break_ties(rank, tied, _dense_rank(rows_at(sources, row_ids[tied], ["offset"])["offset"]))
+        longer = tied[pc.binary_length(blocks).to_numpy() == block_bytes]
+        tied = np.intersect1d(_break_ties(rank, tied, blocks), longer, assume_unique=True)
+        start += block_bytes
+
+    is_duplicate = np.bincount(rank)[rank] > 1
+    copy = np.where(is_duplicate, rank, -1)
+    offsets = rows_at(sources, row_ids[is_duplicate], ["offset"])["offset"]
+    _break_ties(rank, np.flatnonzero(is_duplicate), offsets.combine_chunks())
     return rank, copy
 
 
-def _break_ties(rank: Integers, rows: Integers, key: Integers) -> Integers:
-    """Order rows of equal rank by a further key, updating `rank`. Return the rows that are still tied, ascending."""
-    # Combining both keys into one number halves the sorting time. Each key is at most a few times the number of events,
-    # so the result cannot overflow.
-    key = rank[rows] * (key.max(initial=0) + 1) + key
-    order = np.argsort(key)
-    rows = rows[order]
-    key = key[order]
-    before = rank[rows]
-    rank[rows] = before + _run_starts(key) - _run_starts(before)
-    return np.sort(rows[equals_neighbour(key)])
+def _break_ties(rank: Integers, rows: Integers, key: pa.Array) -> Integers:
+    """Order rows of equal rank by a further key, updating `rank`. Return the rows that are still tied, ascending.
 
+    For example, the ranks 4, 4, 4 with the keys b, a, a become 6, 4, 4.
+    """
+    columns = pa.record_batch({"rank": rank[rows], "key": key})
+    order = pc.sort_indices(columns, [("rank", "ascending"), ("key", "ascending")])
+    rows = rows[order.to_numpy()]
+    key = key.take(order)
 
-def _dense_rank(column: pa.Array | pa.ChunkedArray) -> Integers:
-    return pc.rank(column, tiebreaker="dense").cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
+    old_rank = rank[rows]
+    starts_group = is_run_start(old_rank)
+    starts_group[1:] |= to_mask(pc.not_equal(key[1:], key[:-1]))
+    group = np.cumsum(starts_group)
+    rank[rows] = old_rank + _run_starts(group) - _run_starts(old_rank)
+    return np.sort(rows[equals_neighbour(group)])
 
 
 def _run_starts(key: Integers) -> Integers:

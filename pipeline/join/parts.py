@@ -115,7 +115,7 @@ def _assign_parts(
 
 
 def _select_units(inputs: CloseInput) -> _Selection:
-    """Select the units that have a due event, or that have both a new event and a closed window.
+    """Select the units that have a due event, or a new event that may fall into one of their closed windows.
 
     All events of these units are selected, because any event can affect the fate of another.
     """
@@ -124,9 +124,8 @@ def _select_units(inputs: CloseInput) -> _Selection:
         return _Selection(np.ones_like(is_due), np.ones(count_rows(inputs.residue), np.bool_))
 
     due = rows_where(inputs.sources, is_due, ["unit_hash"])
-    # A new event may belong to a closed window, and then it is late, however recent it is.
-    returned = rows_where(inputs.residue, _find_windows_with_new_events(inputs), ["unit_hash"])
-    units = pa.chunked_array([rows["unit_hash"].chunk(0) for _, rows in chain(due, returned)], pa.uint64())
+    maybe_late = rows_where(inputs.residue, _find_windows_with_delayed_events(inputs), ["unit_hash"])
+    units = pa.chunked_array([rows["unit_hash"].chunk(0) for _, rows in chain(due, maybe_late)], pa.uint64())
     return _Selection(_find_units(inputs.sources, units), _find_units(inputs.residue, units))
 
 
@@ -158,13 +157,23 @@ def _find_due_events(inputs: CloseInput) -> Booleans:
     return is_due
 
 
-def _find_windows_with_new_events(inputs: CloseInput) -> Booleans:
-    """Return which closed windows are of a unit that has a new event."""
-    has_new_events = np.zeros(count_rows(inputs.residue), np.bool_)
-    arrivals = chain.from_iterable(source.tables(["unit_hash"]) for source in inputs.new)
-    for arrived in coalesce_tables(arrivals, PART_EVENTS, sys.maxsize):
-        has_new_events |= _find_units(inputs.residue, arrived["unit_hash"])
-    return has_new_events
+def _find_windows_with_delayed_events(inputs: CloseInput) -> Booleans:
+    """Return which closed windows are of a unit that has a new event from before the last closed window's end.
+
+    Such an event may be late although it is not due. Live events are newer, so returning users are not selected.
+    """
+    ends = (to_microseconds(windows["window_end"]) for _, windows in scan(inputs.residue, ["window_end"]))
+    last_end = max((int(times.max(initial=0)) for times in ends), default=0)
+
+    is_delayed = np.zeros(count_rows(inputs.new), np.bool_)
+    for span, events in scan(inputs.new, ["event_time"], last_end):
+        is_delayed[span] = to_microseconds(events["event_time"]) < last_end
+
+    has_delayed_events = np.zeros(count_rows(inputs.residue), np.bool_)
+    delayed = (events for _, events in rows_where(inputs.new, is_delayed, ["unit_hash"]))
+    for events in coalesce_tables(delayed, PART_EVENTS, sys.maxsize):
+        has_delayed_events |= _find_units(inputs.residue, events["unit_hash"])
+    return has_delayed_events
 
 
 def _find_units(sources: Sequence[SegmentReader], unit_hashes: pa.ChunkedArray) -> Booleans:

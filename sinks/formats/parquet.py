@@ -95,7 +95,7 @@ class FileOrigin:
 def write_pieces(sink: ChecksummedWriter, pieces: Iterable[pa.Table], schema: pa.Schema, origin: FileOrigin) -> int:
     """Write a Parquet file of exactly this schema, which may be larger than memory; return the number of its rows."""
     remaining = iter(pieces)
-    first = next(remaining, schema.empty_table())
+    first = next(remaining, pa.Table.from_batches([], schema))
     count = 0
     with (
         pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer,

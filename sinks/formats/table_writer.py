@@ -35,10 +35,13 @@ class TableWriter:
 
     def add(self, table: str, rows: pa.Table) -> None:
         days = to_microseconds(rows[TABLE_ORDERS[table].day_column]) // DAY
-        for day in pa.array(days).unique().to_pylist():
-            is_of_day = days == day
+        distinct_days = pa.array(days).unique().to_pylist()
+        has_several_days = len(distinct_days) > 1
+        if has_several_days:
+            rows = rows.combine_chunks()  # otherwise each `take` would combine them again
+        for day in distinct_days:
             # `take` copies the rows, whereas a slice would keep the whole table in memory.
-            piece = rows if is_of_day.all() else rows.take(np.flatnonzero(is_of_day))
+            piece = rows.take(np.flatnonzero(days == day)) if has_several_days else rows
             self._pieces[table, day].append(piece)
             self._sizes[table, day] += piece.nbytes
 

@@ -18,9 +18,10 @@ from contracts.columns import EVENT
 from contracts.errors import OutOfMemory
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY, close
 from pipeline.join.open_events import CloseInput
-from pipeline.join.parts import free_memory
+from pipeline.join.parts import free_memory, split_into_parts
 from sinks.committing.manifest import Horizon
-from sinks.formats.segments import in_memory_segment, open_segment, write_segment
+from sinks.formats.arrays import build_table
+from sinks.formats.segments import RESIDUE, in_memory_segment, open_segment, write_segment
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.lake.rows import stamp
 
@@ -127,6 +128,15 @@ def test_a_close_in_parts_reads_each_event_of_a_hash_ordered_segment_once(monkey
     close(given, lambda table, rows: written.append(len(rows)) if table == "events" else None)
     assert (sum(read), sum(written), len(written)) == (count, count, 8)
     assert max(written) < 1.2 * count / 8
+
+
+def test_a_close_selects_a_returning_unit_only_if_its_event_may_be_late() -> None:
+    end = START + CONTRACT.window_us
+    events = rows("exposure", np.arange(2), np.array([end - 1, end]), [], dict.fromkeys(TOPICS.values(), 0))
+    windows = build_table(events, {"window_start": START, "window_end": end}, RESIDUE)
+    given = replace(due(events, watermark=end + 2 * HOUR), residue=[in_memory_segment(windows)])
+    [part] = split_into_parts(given, DEFAULT_CLOSE_MEMORY, free_memory)
+    assert part.row_ids.tolist() == [0]
 
 
 def large(count: int, size: int) -> Iterator[pa.Table]:
