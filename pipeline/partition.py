@@ -1,6 +1,6 @@
 """One partition of the three topics: reads fetched records and buffers their events until the next checkpoint.
 
-Decoding has a fixed cost of about a millisecond, and live fetches have few records. So records wait until enough have
+Decoding has a fixed cost of a few milliseconds, and live fetches have few records. So records wait until enough have
 come, or until they are needed. Guardrails are few and may be urgent, so they never wait.
 
 Uses no Kafka client, clock or disk. Times are arguments in µs: `now` is wall-clock time, `mono` monotonic time.
@@ -74,6 +74,8 @@ class _PendingRecords:
     size: int = 0
     now: int = 0
     """When the last record arrived, in wall-clock µs."""
+    end_at: int | None = None
+    """When a fetch last said that the topic ends with these records, in monotonic µs."""
 
 
 class PartitionReader:
@@ -175,7 +177,9 @@ class PartitionReader:
         self._watermark.advance_to(watermark)
 
     def _note_end(self, topic: str, mono: int) -> None:
-        if topic not in self._undecoded:  # the watermark must not pass undecoded records
+        if topic in self._undecoded:  # the watermark must not pass undecoded records
+            self._undecoded[topic].end_at = mono
+        else:
             self._watermark.mark_at_end(topic, mono)
 
     def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:
@@ -202,6 +206,7 @@ class PartitionReader:
         undecoded.records += fetched.records
         undecoded.size += size
         undecoded.now = now
+        undecoded.end_at = None
         if undecoded.size >= self._options.decode_bytes or self._kinds[topic] == "guardrail":
             self._decode(topic)
 
@@ -210,6 +215,8 @@ class PartitionReader:
         self.unsaved.rows -= len(undecoded.records)
         self.unsaved.size -= undecoded.size
         self._read(topic, undecoded.records, undecoded.now)
+        if undecoded.end_at is not None:
+            self._note_end(topic, undecoded.end_at)
 
     def _read(self, topic: str, records: Sequence[Record], now: int) -> None:
         """Decode records, buffer the valid events, and refuse or reroute the other records."""

@@ -102,7 +102,17 @@ def test_the_watermark_does_not_pass_undecoded_records() -> None:
     bench.read("outcomes", arrived(0, outcome(MINE, 1)))
     bench.partition.mark_end(bench.partition.next_offsets, 5)
     assert bench.partition.advance(5) is None
+    bench.read("outcomes", arrived(1, outcome(MINE, 1)))
     assert bench.partition.freeze(5).watermark == NOON - 11 * HOUR
+
+
+@pytest.mark.parametrize("decode_bytes", [0, 10_000])
+def test_a_fully_read_topic_does_not_delay_the_watermark_whenever_it_is_decoded(decode_bytes: int) -> None:
+    bench = Bench(decode_bytes=decode_bytes)
+    bench.read("exposures", arrived(0, exposure(MINE, 5)))
+    bench.read("outcomes", arrived(0, outcome(MINE, 1)))
+    bench.partition.mark_end(bench.partition.next_offsets, 5)
+    assert bench.partition.freeze(5).watermark == NOON - 7 * HOUR
 
 
 def test_a_fetch_that_starts_after_the_next_offset_is_rejected() -> None:

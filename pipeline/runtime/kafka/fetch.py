@@ -18,6 +18,8 @@ an upgrade moves any of them:
 
 import hashlib
 import io
+import mmap
+import threading
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -153,10 +155,9 @@ class PartitionFetch:
         return FetchPart(start, stop, records, self.end, at_end, size, max(deleted, 0))
 
     def _runs(self) -> Iterator[RecordRun]:
-        scratch = new_scratch()
         for batch in self.batches:
             try:
-                for records, size in unpack(batch, scratch):
+                for records, size in unpack(batch):
                     is_whole = not records or records[0].offset >= self.start
                     yield records if is_whole else [record for record in records if record.offset >= self.start], size
             except Exception as error:
@@ -168,8 +169,8 @@ class PartitionFetch:
                 ) from error
 
 
-def unpack(batch: memoryview | range, scratch: memoryview) -> Iterator[RecordRun]:
-    """Yield the records of a batch, at most `MAX_UNPACKED_BYTES` at a time. Batches may share a scratch buffer.
+def unpack(batch: memoryview | range) -> Iterator[RecordRun]:
+    """Yield the records of a batch, at most `MAX_UNPACKED_BYTES` at a time.
 
     Bytes of header names that are not UTF-8 are replaced by U+FFFD. A value longer than `MAX_VALUE_BYTES` becomes a
     `TruncatedValue`. Raises an exception of any type if the batch is damaged.
@@ -178,22 +179,27 @@ def unpack(batch: memoryview | range, scratch: memoryview) -> Iterator[RecordRun
         return
     if batch[_MAGIC] != _FORMAT:
         raise ValueError(f"message format {batch[_MAGIC]} is older than Kafka 0.11")
-    run = _unpack_whole(batch, scratch)
+    run = _unpack_whole(batch)
     if run is not None:
         yield run
     else:
         yield from _unpack_streaming(batch)
 
 
-def new_scratch() -> memoryview:
-    """Return a buffer for a batch. Only the part that is used takes memory."""
-    return memoryview(pa.allocate_buffer(_RECORDS + MAX_UNPACKED_BYTES + 1)).cast("B")
+class _Scratch(threading.local):
+    """Each thread's buffer for one uncompressed batch. Only the part that is used takes memory."""
+
+    def __init__(self) -> None:
+        self.buffer = memoryview(mmap.mmap(-1, _RECORDS + MAX_UNPACKED_BYTES + 1, flags=mmap.MAP_PRIVATE))
 
 
-def _unpack_whole(batch: memoryview, scratch: memoryview) -> RecordRun | None:
+_scratch: Final = _Scratch()
+
+
+def _unpack_whole(batch: memoryview) -> RecordRun | None:
     """Return all records, or None if that takes too much memory or aiokafka refuses one."""
     try:
-        whole = _decompress(batch, scratch)
+        whole = _decompress(batch)
         size = len(whole) - _RECORDS
         if size > MAX_UNPACKED_BYTES or int.from_bytes(batch[_COUNT:_RECORDS]) > _MAX_RECORDS:
             return None
@@ -202,12 +208,13 @@ def _unpack_whole(batch: memoryview, scratch: memoryview) -> RecordRun | None:
         return None  # such as a batch that does not fit, or a header whose name is not UTF-8
 
 
-def _decompress(batch: memoryview, scratch: memoryview) -> memoryview:
-    """Return a Kafka batch in uncompressed form. Batches are often tiny, so the overhead per call must be low."""
+def _decompress(batch: memoryview) -> memoryview:
+    """Return a Kafka batch uncompressed, valid until the next call. Batches are often tiny, so this must be quick."""
     codec = batch[_ATTRIBUTES] & _CODEC
     if codec == 0:
         return batch
 
+    scratch = _scratch.buffer
     records = scratch[_RECORDS:]
     size = (
         _DECOMPRESSORS[codec](batch[_RECORDS:], records)

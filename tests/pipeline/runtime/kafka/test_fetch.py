@@ -17,7 +17,7 @@ from aiokafka.structs import TopicPartition
 from contracts.errors import TopicsUnfit
 from contracts.records import MAX_VALUE_BYTES, Record, TruncatedValue
 from pipeline.runtime.kafka import fetch
-from pipeline.runtime.kafka.fetch import MAX_UNPACKED_BYTES, PART_BYTES, FetchPart, PartitionFetch, new_scratch, unpack
+from pipeline.runtime.kafka.fetch import MAX_UNPACKED_BYTES, PART_BYTES, FetchPart, PartitionFetch, unpack
 from tests.support.kafka.batches import CODECS, batch_of, marker, same, values
 from tests.support.pipeline.lab import arrived
 
@@ -83,9 +83,7 @@ def test_aborted_records_are_left_out_as_by_aiokafka() -> None:
     ours = _batches(data, aborted=((1, 0),))
     expected = [(1, b"committed"), (2, b"plain"), (4, b"later"), (5, b"and more")]
     assert [(record.offset, record.value) for record in theirs] == expected
-    assert [
-        (record.offset, record.value) for batch in ours for run, _ in unpack(batch, new_scratch()) for record in run
-    ] == expected
+    assert [(record.offset, record.value) for batch in ours for run, _ in unpack(batch) for record in run] == expected
     assert theirs.next_fetch_offset == ours.next_fetch_offset == 8
 
 
@@ -111,7 +109,7 @@ RECORDS: Final = [
 
 
 def records_in(batch: bytes) -> list[Record]:
-    return [record for run, _ in unpack(memoryview(batch), new_scratch()) for record in run]
+    return [record for run, _ in unpack(memoryview(batch)) for record in run]
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -152,7 +150,7 @@ def test_a_small_batch_with_gigabytes_in_it_takes_little_memory(codec: str) -> N
     assert len(batch) < 2 * MIB
     tracemalloc.start()
     offsets = []
-    for run, size in unpack(memoryview(batch), new_scratch()):
+    for run, size in unpack(memoryview(batch)):
         assert size <= MAX_UNPACKED_BYTES
         offsets += [record.offset for record in run if record.value == bytes(MIB)]
         del run
@@ -175,7 +173,7 @@ def test_a_value_that_is_too_long_is_cut() -> None:
 def test_a_batch_that_compaction_emptied_has_no_records() -> None:
     batch = bytearray(batch_of([arrived(0, b"a")]))[:61]
     batch[57:61] = bytes(4)
-    assert list(unpack(memoryview(batch), new_scratch())) == [([], 0)]
+    assert list(unpack(memoryview(batch))) == [([], 0)]
 
 
 @pytest.mark.parametrize(
