@@ -14,6 +14,13 @@ from sinks.storage import Storage, parallel_map
 _FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why", "findings", "where", "metrics"})
 """The fields of replays, signals and imports that may quote a record or a person."""
 
+_IMMUTABLE_FILES: Final = {
+    "contracts": ("stored flag file", "facts"),
+    "plans": ("stored flag file", "release steps"),
+    "steps": ("release step", "later steps"),
+}
+"""By directory: what its files are called, and what depends on them. They may name included or excluded users."""
+
 
 def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bool) -> int:
     """Replace the IDs in signals and the history of replays and imports; return the number of files that had one."""
@@ -32,9 +39,10 @@ def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bo
 
 def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str]:
     """Yield a warning for each file that may contain a forgotten ID, but from which the ID cannot be erased."""
-    for name in storage.list("contracts"):
-        if ids := mentions.in_text(storage.read(name).decode(errors="replace")):
-            yield f"the stored flag file {name} contains {min(ids)}; it cannot be changed, since facts depend on it"
+    for directory, (title, dependents) in _IMMUTABLE_FILES.items():
+        for name in storage.list(directory):
+            if ids := mentions.in_text(storage.read(name).decode(errors="replace")):
+                yield f"the {title} {name} contains {min(ids)}; it cannot be changed, since {dependents} depend on it"
 
     listed = storage.list("tables")
     manifests = newest_manifests(storage)
