@@ -37,9 +37,8 @@ class FlagsInUse:
         self._clock = clock
         self._local_files = read_flag_files(directory)
         self._book = ContractBook()
-        self._in_use: Mapping[
-            str, tuple[ContractRelease, str | None]
-        ] = {}  # by flag key: the release in use, and the version of the local file
+        self._in_use: Mapping[str, tuple[ContractRelease, str | None]] = {}
+        """By flag key: the release in use, and the version of the local file."""
         self._problems: Sequence[str] = ()
 
     @property
@@ -55,11 +54,11 @@ class FlagsInUse:
     def read(self) -> ContractBook:
         """Return the contracts in use; the lake has the text of each.
 
-        Raises StorageUnavailable, and ContractError if no file is valid and the lake knows no flag.
+        Raises StorageUnavailable, and ContractError or SettingsError if no file can be used and the lake knows no flag.
         """
         problems = self._update()
         if not self._book:
-            raise self._local_files.errors[0]
+            raise next(iter(self._local_files.errors), SettingsError(problems[0]))
         self._log_new_problems(problems)
         return self._book
 

@@ -1,12 +1,16 @@
 """All workers of a lake use the same contracts, even if their flag files differ."""
 
 import os
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
-from contracts.errors import ContractError, DamagedFile, StorageUnavailable
-from contracts.flags import ContractBook
+from contracts.errors import ContractError, DamagedFile, SettingsError, StorageUnavailable
+from contracts.flags import ContractBook, load_contract
+from contracts.planned_flags import PlannedFlag
+from operations.dev.starter import StarterFlag
+from operations.release.approvals import new_step
 from pipeline.flags_in_use import FlagsInUse, known_flags
 from sinks.committing.contract_store import ContractStore
 from tests.support.lake.memory_storage import MemoryStorage
@@ -240,3 +244,20 @@ def test_commands_know_the_flags_that_workers_know(workers: Workers) -> None:
     files = known_flags(workers.home / "b", workers.storage)
     assert files.contracts.flags.keys() == {"route", "other"}
     assert [Path(error.file).name for error in files.errors] == ["wrong.yaml"]
+
+
+def test_a_reverted_file_on_a_lake_with_only_its_steps_is_refused_with_the_fix(workers: Workers) -> None:
+    now = datetime(2026, 6, 1, tzinfo=UTC)
+    first = StarterFlag("chat", "a", "b", plan={"canary": "5%", "test": "14d"}, names=("v1", "v2")).save(
+        workers.home, now
+    )
+    later = load_contract(first.text.replace("v2", "v3").replace("chat_test", "next_test"), "chat.yaml")
+    steps = ContractStore(workers.storage).steps
+    for file in (first, later):
+        flag = PlannedFlag(file, steps.read("chat"))
+        step = new_step(flag, "ab", flag.split_of("ab"), now, by="ada")
+        steps.append(step.settled("verified", now, ""), flag.records)
+
+    workers.write("a", first.text)
+    with pytest.raises(SettingsError, match="the later release next_test has users; restore its file"):
+        workers.start("a")
