@@ -97,7 +97,7 @@ class PartitionReader:
         self.number = manifest.partition
         self.decoder = decoder
         """The decoder for further records. It is replaced when flag files change."""
-        self.next_offsets = {topic.name: topic.next_offset for topic in manifest.topics.values()}
+        self.next_offsets = manifest.next_offsets
         self.suppression = suppression or SuppressionRules()
         self.suppression.follow(manifest)
         self._logs = {topic.name: manifest.log(topic.name) for topic in manifest.topics.values()}

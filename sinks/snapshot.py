@@ -18,7 +18,8 @@ from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, PartitionLog, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag
-from sinks.formats.tables import day_of, partition_of
+from sinks.formats.parquet import writer_partition
+from sinks.formats.tables import day_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map
 
 _MARGIN: Final = DAY
@@ -207,7 +208,8 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
 
 
 def _partitions_of(snapshot: LakeSnapshot) -> list[int]:
-    return sorted({*map(partition_of, snapshot.files), *(manifest.partition for manifest in snapshot.manifests)})
+    writers = {writer_partition(file.name) for file in snapshot.files}
+    return sorted(writers | {manifest.partition for manifest in snapshot.manifests})
 
 
 def _retention_limits(snapshot: LakeSnapshot) -> list[tuple[int, int, int]]:
@@ -225,7 +227,7 @@ def _only_partitions(snapshot: LakeSnapshot, partitions: Collection[int]) -> Lak
     return replace(
         snapshot,
         manifests=[manifest for manifest in snapshot.manifests if manifest.partition in partitions],
-        files=[file for file in snapshot.files if partition_of(file) in partitions],
+        files=[file for file in snapshot.files if writer_partition(file.name) in partitions],
         segments=[(manifest, segment) for manifest, segment in snapshot.segments if manifest.partition in partitions],
     )
 

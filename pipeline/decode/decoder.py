@@ -251,7 +251,11 @@ class BatchDecoder:
         return _fill_from_envelope(reader.to_struct(verdict.event), verdict.envelope), verdict.odd
 
     def _read_envelope(self, kind: Kind, record: Record) -> _ParsedEvent | None:
-        """Read a record in an envelope with the fast readers. Return None or raise if it needs full validation."""
+        """Read a record in an envelope with the fast readers. Return None or raise if it needs full validation.
+
+        A FeatBit insight of a known shape is copied from its template. Any other envelope is opened, and its event is
+        read like a plain record: in the standard form, or else in a learned spelling.
+        """
         value = record.value
         if value is None or len(value) > self._validator.max_value_bytes:
             return None
@@ -259,23 +263,24 @@ class BatchDecoder:
             return insight
 
         envelope = open_envelope(kind, value, record.headers, self.book)
-        parsed = None if envelope is None else self._read_opened(kind, envelope)
-        if parsed is None:
+        if envelope is None:
             return None
-        event, odd = parsed
-        if odd is not None:
-            self._insights[kind].learn(value, (event, odd))
-        elif repair_text(value) != value:
-            odd = ()
-        return event, odd
-
-    def _read_opened(self, kind: Kind, envelope: EnvelopeContent) -> _ParsedEvent | None:
-        """Read the event of an opened envelope with the fast readers. Return None if it needs full validation."""
         try:
-            return _fill_from_envelope(self._readers[kind].decode(envelope.text), envelope), None
+            event = self._readers[kind].decode(envelope.text)
         except ValueError:
-            spelled = self._spellings[kind].read(envelope.text)
-        return spelled and (_fill_from_envelope(spelled[0], envelope), spelled[1])
+            return self._read_spelled_envelope(kind, value, envelope)
+        is_standard = repair_text(value) == value  # for example, a byte order mark is not standard
+        return _fill_from_envelope(event, envelope), None if is_standard else ()
+
+    def _read_spelled_envelope(self, kind: Kind, value: bytes, envelope: EnvelopeContent) -> _ParsedEvent | None:
+        """Read an envelope's event in a learned spelling, or return None. A FeatBit insight becomes a template."""
+        spelled = self._spellings[kind].read(envelope.text)
+        if spelled is None:
+            return None
+        event, odd_fields = spelled
+        parsed = _fill_from_envelope(event, envelope), odd_fields
+        self._insights[kind].learn(value, parsed)
+        return parsed
 
     def _explain_refusal(self, kind: Kind, record: Record, now_us: int) -> RecordRefusal:
         verdict = self._validator.validate(kind, record, now_us)

@@ -63,24 +63,30 @@ class FastReader:
     fields: Mapping[str, StructField]
     """The fields of the struct, by their names in JSON."""
 
+    metrics: tuple[str, ...]
+    """The numeric fields of outcomes that the struct has. If these are `cost` and `solved`, `metric_0` is the cost."""
+
     blank: Struct
     """A placeholder for refused records: an event with empty names, which match no contract."""
 
     def __init__(self, kind: Kind, metrics: Iterable[str] = ()) -> None:
-        """Start with these names of metrics, if the kind has metrics."""
+        """`metrics` are the outcome fields that flag files read. Other names and values are added by `learn`."""
         self._model = MODELS[kind]
-        names = set(metrics).difference(info.alias for info in self._model.model_fields.values())
-        self.metrics: tuple[str, ...] = tuple(sorted(filter(is_plain_name, names))) if kind == "outcome" else ()
+        model_fields = self._model.model_fields
+
+        standard_names = {info.alias for info in model_fields.values()}
+        metric_names = {name for name in metrics if is_plain_name(name) and name not in standard_names}
+        self.metrics = tuple(sorted(metric_names)) if kind == "outcome" else ()
         self._max_metrics = len(self.metrics) + _MAX_METRICS
-        self._values: dict[str, set[str]] = {
-            name: {_NOT_LEARNED_YET} for name in _LEARNED_FIELDS if name in self._model.model_fields
-        }
+
+        self._known_values = {name: {_NOT_LEARNED_YET} for name in _LEARNED_FIELDS if name in model_fields}
+        """The values that each field has had in valid events, such as `control` and `candidate` for `variation`."""
         self._define_structs()
 
     def learn(self, event: Event) -> None:
         """Extend the struct type to accept the metric names and field values of a validated event, up to the limits."""
         changed = False
-        for name, values in self._values.items():
+        for name, values in self._known_values.items():
             value = getattr(event, name)
             if value is not None and value not in values and len(values) <= _MAX_VALUES:
                 values.add(value)
@@ -125,7 +131,7 @@ class FastReader:
         info = self._model.model_fields[name]
         hint = Annotated[info.annotation, *info.metadata] if info.metadata else info.annotation
         field_type = _to_msgspec_type(hint)
-        values = self._values.get(name, set())
+        values = self._known_values.get(name, set())
         if 0 < len(values) <= _MAX_VALUES:
             field_type = Literal[tuple(sorted(values))]
             field_type = field_type | None if not info.is_required() else field_type

@@ -163,9 +163,8 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
             fields[name] = StructField(known.attribute, Any, None)
             steps.append((known.attribute, partial(_read_metric, name)))
     # The readers of standard fields pass unreadable values through, so their results must be validated afterwards.
-    is_checked = spelling.converted_fields.isdisjoint(
-        readers.keys() - _FAST_FIELD_READERS.keys()
-    ) and renamed.isdisjoint(reader.metrics)
+    unchecked_fields = readers.keys() - _FAST_FIELD_READERS.keys()
+    is_checked = spelling.converted_fields.isdisjoint(unchecked_fields) and renamed.isdisjoint(reader.metrics)
 
     for number, name in enumerate(sorted(spelling.converted_fields.difference(reader.fields))):
         fields[name] = StructField(f"other_{number}", Any, _ABSENT)

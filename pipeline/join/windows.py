@@ -135,9 +135,9 @@ class JoinWindows:
         end = self.end[shared_rows]
         # The windows that overlap a window are all that start before its end, minus all that end by its start. Counting
         # this way avoids comparing every pair of windows.
-        overlapping = GroupedInstants(unit, start).count_before(unit, end) - GroupedInstants(unit, end).count_before(
-            unit, start + 1
-        )
+        started = GroupedInstants(unit, start).count_before(unit, end)
+        ended = GroupedInstants(unit, end).count_before(unit, start + 1)
+        overlapping = started - ended
         # Each window overlaps itself. Any other overlapping window must belong to another variation.
         is_crossing[shared_rows] = overlapping > 1
         return is_crossing

@@ -228,9 +228,8 @@ class StagedCheckpoint:
         """Keep the segments that later closes need, and move the other segments' open events to a new segment."""
         retained = [*old]
         is_rewritten = closed.is_waiting.copy()
-        for segment, span in zip(
-            new, row_id_spans(inputs.sources)[len(old) :], strict=False
-        ):  # events in memory come last
+        new_spans = row_id_spans(inputs.sources)[len(old) :]  # the events in memory come last, and have no segment
+        for segment, span in zip(new, new_spans, strict=False):
             # If at least half of the events are open, skipping the decided events costs less than rewriting the
             # segment.
             is_mostly_open = 2 * np.count_nonzero(closed.is_waiting[span]) >= segment.rows

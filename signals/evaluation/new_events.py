@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -13,10 +14,10 @@ from signals.signal import OffsetRange, Signal
 from sinks.committing.archives import table_files
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
-from sinks.formats.arrays import DictionaryColumn, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.segments import open_segment, with_unit_hashes
-from sinks.formats.tables import TABLES, day_of, read_table_file
+from sinks.formats.tables import UNIT_EVENTS, day_of, read_table_file
 from sinks.storage import Storage
 
 SEGMENTS_SOURCE: Final = "segments"
@@ -62,7 +63,16 @@ class ReadPosition:
 
     @property
     def next_offsets(self) -> dict[str, int]:
-        return {topic.name: topic.next_offset for topic in self.manifest.topics.values()} if self.manifest else {}
+        return self.manifest.next_offsets if self.manifest else {}
+
+    def are_unread(self, events: pa.Table, generation: int) -> Booleans:
+        """Return which events are beyond this position. The first read includes all events of earlier generations."""
+        next_offsets = self.next_offsets
+        if not next_offsets:
+            return np.ones(len(events), np.bool_)
+        first_unread = DictionaryColumn.encode(events["topic"]).map_to_integers(lambda name: next_offsets.get(name, 0))
+        is_current = events["generation"].fill_null(generation).to_numpy() == generation
+        return np.asarray(is_current & (events["offset"].to_numpy() >= first_unread))
 
 
 @dataclass(slots=True)
@@ -121,10 +131,10 @@ class NewEvents:
 
         files = sorted(tables, key=day_of)
         without_flag = [file for file in files if file.table == UNIT_EVENTS_SOURCE]
-        if next_offsets and all(
-            topic.closed_offset <= next_offsets.get(topic.name, 0) for topic in manifest.topics.values()
-        ):
-            return [*segments, *without_flag]  # closed windows contain only events that were already read
+        topics = manifest.topics.values()
+        has_read_closed_windows = all(topic.closed_offset <= next_offsets.get(topic.name, 0) for topic in topics)
+        if next_offsets and has_read_closed_windows:
+            return [*segments, *without_flag]
 
         tags = {ANY_FLAG, *map(flag_tag, wanted.windows)}
         with_flag = [file for file in files if file.table != UNIT_EVENTS_SOURCE]
@@ -145,34 +155,24 @@ class NewEvents:
     def _read_file(
         self, file: FileRef | SegmentRef, manifest: Manifest, position: ReadPosition
     ) -> Iterator[tuple[str, pa.Table]]:
-        next_offsets = position.next_offsets
-        columns = ["flag_key", *sorted(self.event_filter.columns), *(_POSITION_SCHEMA.names if next_offsets else ())]
-        if isinstance(file, SegmentRef):
-            source = SEGMENTS_SOURCE
-            generation = "origin_generation"
-            columns = ["unit_hash" if name == "unit_id" else name for name in (*columns, generation)]
-            batches = open_segment(file, self.storage.source(file)).tables(columns)
-        else:
-            source = file.table
-            generation = "generation"
-            columns = TABLES[source].names if source == UNIT_EVENTS_SOURCE else [*columns, generation]
-            batches = read_table_file(self.storage, file, columns, _DICTIONARY_COLUMNS)
-
-        for events in batches:
+        """Yield the events of a file that are recent enough and were not read before, with their source."""
+        source = SEGMENTS_SOURCE if isinstance(file, SegmentRef) else file.table
+        for events in self._read_columns(file):
             is_new = to_microseconds(events["event_time"]) >= self.event_filter.since
-            if next_offsets:
-                first_unread = DictionaryColumn.encode(events["topic"]).map_to_integers(
-                    lambda topic: next_offsets.get(topic, 0)
-                )
-                is_new &= events["offset"].to_numpy() >= first_unread
-                is_new &= events[generation].fill_null(manifest.generation).to_numpy() == manifest.generation
+            is_new &= position.are_unread(events, manifest.generation)
             if is_new.any():
-                selected = (
-                    events
-                    if source == UNIT_EVENTS_SOURCE or not next_offsets
-                    else events.drop_columns(_POSITION_SCHEMA.names)
-                )
-                yield source, selected if is_new.all() else selected.filter(pa.array(is_new))
+                yield source, events if is_new.all() else events.filter(pa.array(is_new))
+
+    def _read_columns(self, file: FileRef | SegmentRef) -> Iterator[pa.Table]:
+        """Yield all rows of a file, with the columns that the rules need and each record's position."""
+        columns = {"flag_key", "topic", "offset", *self.event_filter.columns}
+        if isinstance(file, SegmentRef):
+            columns = (columns - {"unit_id"}) | {"unit_hash", "origin_generation"}
+            batches = open_segment(file, self.storage.source(file)).tables(sorted(columns))
+            return (events.rename_columns({"origin_generation": "generation"}) for events in batches)
+
+        names = UNIT_EVENTS.names if file.table == UNIT_EVENTS_SOURCE else sorted({*columns, "generation"})
+        return read_table_file(self.storage, file, names, _DICTIONARY_COLUMNS)
 
 
 def find_offsets(

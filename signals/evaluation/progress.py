@@ -65,7 +65,7 @@ class ReadProgress:
 
 def _count_unread(topics: Mapping[str, TopicOffsets], number: int, manifest: Manifest | None) -> int:
     """Return how many records of a partition were not in the lake."""
-    next_offsets = {topic.name: topic.next_offset for topic in manifest.topics.values()} if manifest else {}
+    next_offsets = manifest.next_offsets if manifest else {}
     return sum(
         max(topic.end[number] - max(topic.first[number], next_offsets.get(name, 0)), 0)
         for name, topic in topics.items()

@@ -293,6 +293,11 @@ class Manifest(_Part):
         return read - sum(count for fate, count in self.totals.items() if fate != "facts")
 
     @property
+    def next_offsets(self) -> dict[str, int]:
+        """The first unread offset of each topic, by its name."""
+        return {topic.name: topic.next_offset for topic in self.topics.values()}
+
+    @property
     def is_placeholder(self) -> bool:
         """Whether this manifest belongs to an unused partition, and exists only to reserve the partition's number."""
         return not self.topics and (self.sealed or self.generation > 1)

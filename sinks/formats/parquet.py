@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain, pairwise
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import numpy as np
 import pyarrow as pa
@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from contracts.columns import plain_type
-from sinks.committing.manifest import SCHEMA_VERSION, Range, staging_prefix
+from sinks.committing.manifest import SCHEMA_VERSION, Manifest, Range, staging_prefix
 from sinks.formats.arrays import DictionaryColumn, is_run_start
 from sinks.storage import ChecksummedWriter, Storage, StoredFile
 
@@ -63,6 +63,11 @@ class FileOrigin:
     pipeline_version: str
     offsets: Mapping[str, Range]
     """By topic: the offsets that this checkpoint read, half-open."""
+
+    @classmethod
+    def after(cls, base: Manifest, writer: str) -> Self:
+        """Return the origin of the files of a commit that follows `base` and reads no records."""
+        return cls(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, {})
 
     @property
     def file_stem(self) -> str:

@@ -224,11 +224,6 @@ def day_of(file: FileRef) -> int:
     return (date.fromisoformat(file.name.split("/")[2].removeprefix("dt=")) - _EPOCH).days * DAY
 
 
-def partition_of(file: FileRef) -> int:
-    """Return the partition that wrote a table file. The file's name begins with that number, as in `p00003-…`."""
-    return int(file.name.rpartition("/p")[2].partition("-")[0])
-
-
 def partition_by_day(rows: pa.Table, order: TableOrder) -> Iterator[tuple[date, pa.Table]]:
     """Yield each day (UTC) that has rows, in order, with its rows in the order of the table."""
     if not rows.num_rows:

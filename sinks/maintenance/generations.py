@@ -116,7 +116,8 @@ class GenerationChange:
     def start(self, sealed: Sequence[Manifest], next_generation: NextGeneration) -> None:
         """Start the generation after the sealed one. Raises Fenced if another attempt was first."""
         self.on_step("carry")
-        carried = [_CarriedFiles(self._origin(manifest)) for manifest in sealed[: len(next_generation.topics)]]
+        continued = sealed[: len(next_generation.topics)]
+        carried = [_CarriedFiles(FileOrigin.after(manifest, self.writer)) for manifest in continued]
         slowest = self._merge_horizons(sealed[: _partition_count(sealed)], sealed)
         for manifest in sealed:
             with detect_fencing(self.storage, manifest):
@@ -151,9 +152,6 @@ class GenerationChange:
             with suppress(Fenced):  # its worker has committed meanwhile
                 ManifestCommitter(self.storage, lambda _: None).commit(sealed)
                 return sealed
-
-    def _origin(self, last: Manifest) -> FileOrigin:
-        return FileOrigin(last.lake_id, last.partition, last.seq + 1, self.writer, last.pipeline_version, {})
 
     def _carry_events(self, manifest: Manifest, carried: Sequence[_CarriedFiles]) -> None:
         """Copy an old partition's open events to the new partitions of their units.

@@ -60,7 +60,7 @@ def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> 
 
     residue = base.residue
     if any(file in unreadable for file in residue):
-        origin = FileOrigin(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, {})
+        origin = FileOrigin.after(base, writer)
         rebuilt = write_residue(storage, _windows_of_partition(storage, base, others), origin)
         residue = (rebuilt,) if rebuilt else ()
 

@@ -51,9 +51,7 @@ def closed_windows(storage: Storage, manifest: Manifest, horizons: Mapping[str, 
     for file in table_files(storage, manifest):
         if file.table == "facts" and day_of(file) + DAY > earliest_start:
             for facts in read_table_file(storage, file, RESIDUE.names):
-                after = DictionaryColumn.encode(facts["flag_key"]).map_to_integers(
-                    lambda flag: needed_after.get(flag, 0)
-                )
-                yield with_unit_hashes(facts.filter(pa.array(to_microseconds(facts["window_end"]) > after))).cast(
-                    RESIDUE
-                )
+                flag = DictionaryColumn.encode(facts["flag_key"])
+                after = flag.map_to_integers(lambda key: needed_after.get(key, 0))
+                is_needed = to_microseconds(facts["window_end"]) > after
+                yield with_unit_hashes(facts.filter(pa.array(is_needed))).cast(RESIDUE)

@@ -105,7 +105,7 @@ class PartitionRewriter:
     def stage(self, base: Manifest) -> FileOrigin:
         """Report that staging begins, and return the checkpoint identity under which the new files are written."""
         self._stage()
-        return FileOrigin(base.lake_id, base.partition, base.seq + 1, self._new_id(), base.pipeline_version, {})
+        return FileOrigin.after(base, self._new_id())
 
     def rewrite(self, base: Manifest, change: Callable[[Sequence[FileRef]], NewFiles | None]) -> Manifest | None:
         """Call `change` with all table files and commit its result. Return the new manifest; None if nothing changed.
@@ -124,10 +124,8 @@ class PartitionRewriter:
                 return None
             manifest = archive_long_lists(self._storage, self._next_manifest(base, files, new_files), new_files.origin)
         self._committer.commit(manifest)
-        if new_files.removed is not None:
-            delete_orphan_files(
-                self._storage, manifest
-            )  # the fenced worker may have staged files with the removed rows
+        if new_files.removed is not None:  # the fenced worker may have staged files with the removed rows
+            delete_orphan_files(self._storage, manifest)
         return manifest
 
     def _next_manifest(self, base: Manifest, files: Sequence[FileRef], change: NewFiles) -> Manifest:

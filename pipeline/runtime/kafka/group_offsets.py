@@ -120,9 +120,7 @@ async def _request_offsets(
     if code:
         raise errors.for_code(code)
     return [
-        CommittedOffset(
-            topic, partition, offset, (metadata or "").rstrip("\0")
-        )  # confluent-kafka includes the terminating NUL in its metadata
+        CommittedOffset(topic, partition, offset, (metadata or "").rstrip("\0"))  # confluent-kafka appends a NUL
         for topic, partition, offset, metadata, _ in rows
         if offset >= 0
     ]

@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any, Final, TypeVar
 
 from confluent_kafka import Consumer, IsolationLevel, KafkaException, TopicCollection, TopicPartition
@@ -211,7 +210,7 @@ def prepare_dead_letter_topics(settings: Settings) -> list[str]:
         name = source + DLQ_SUFFIX
         if not _may_write(client, name):
             raise NotPermitted(f"cannot send dead letters to {name}; give this user Write on all three .dlq topics")
-        if _retry_until_ready(partial(_describe_partitions, client, [name])):
+        if topic_exists(client, name):
             continue
 
         topic = _describe_with_leaders(client, [source])[source]
@@ -277,7 +276,7 @@ def offsets_of(client: AdminClient, names: Collection[str]) -> dict[str, TopicOf
 
 def topic_exists(client: AdminClient, name: str) -> bool:
     """Return whether a topic exists. Raises KafkaUnavailable, or NotPermitted without the Describe permission."""
-    return bool(_retry_until_ready(lambda: _describe(client, [name])))
+    return bool(_retry_until_ready(lambda: _describe_partitions(client, [name])))
 
 
 def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> dict[tuple[str, int], int]:
@@ -287,7 +286,7 @@ def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> 
     """
     client = await_brokers(settings.librdkafka())
     spec = OffsetSpec.for_timestamp(max(since_us // 1_000, 0))
-    offsets = _retry_until_ready(lambda: _list_offsets(client, _describe(client, names).values(), spec))
+    offsets = _retry_until_ready(lambda: _list_offsets(client, _describe_partitions(client, names).values(), spec))
     return {
         (topic, partition): offset
         for topic, by_partition in offsets.items()
