@@ -1,8 +1,8 @@
-"""Measures the worker on backlogs of returning users with 7-day windows: by their number, and by spelling.
+"""Measures the worker on backlogs of returning users: by their number, and by spelling.
 
 The topics have one partition. Start-up is measured on empty topics, and left out.
 
-python -m benchmarks.backlogs users [--users 17500]
+python -m benchmarks.backlogs users [--users 15000]
 python -m benchmarks.backlogs spellings [--users 5000]
 """
 
@@ -12,6 +12,8 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 from benchmarks.chat import NO_EVENTS, SPELLINGS, fortnight
+from benchmarks.first_release import begin_test, flag_file, last_fortnight
+from benchmarks.stream import Stream
 from benchmarks.testbed import Testbed, Usage, start_testbed
 from operations.publishing import SyntheticMessage
 
@@ -32,7 +34,7 @@ def main() -> None:
     with start_testbed() as testbed:
         [start] = _work(testbed, _publish(testbed, "empty", ()))
         if options.by == "users":
-            _compare_sizes(testbed, options.users or 17_500, start)
+            _compare_sizes(testbed, options.users or 15_000, start)
         else:
             _compare_spellings(testbed, options.users or 5_000, start)
 
@@ -40,8 +42,11 @@ def main() -> None:
 def _compare_sizes(testbed: Testbed, users: int, start: Usage) -> None:
     print("| backlog | events | CPU µs per event | peak MB |\n|---|---:|---:|---:|", flush=True)
     for count in (users, 10 * users):
-        backlog = _publish(testbed, f"users{count}", fortnight(count, "IDs and traces"))
-        [usage] = _work(testbed, backlog)
+        backlog = _publish(testbed, f"users{count}", last_fortnight(count), flag_file())
+        with testbed.run(backlog.settings) as run:
+            begin_test(run.lake)
+            run.start("evidence_pipeline", "worker", "--stop-at-end")
+            [usage] = run.wait()
         cost = (usage.cpu - start.cpu) / backlog.events * 1e6
         print(f"| {count:,} users | {backlog.events:,} | {cost:.1f} | {usage.peak / 1e6:,.0f} |", flush=True)
 
@@ -56,7 +61,7 @@ def _compare_spellings(testbed: Testbed, users: int, start: Usage) -> None:
         print(f"| {name} | {cpu / backlog.events * 1e6:.1f} | {cpu / plain_cpu:.2f} |", flush=True)
 
 
-def _publish(testbed: Testbed, name: str, messages: Iterable[SyntheticMessage]) -> Backlog:
+def _publish(testbed: Testbed, name: str, messages: Iterable[SyntheticMessage], flag: Stream = NO_EVENTS) -> Backlog:
     events = 0
 
     def counted() -> Iterator[SyntheticMessage]:
@@ -65,7 +70,7 @@ def _publish(testbed: Testbed, name: str, messages: Iterable[SyntheticMessage]) 
             events += 1
             yield message
 
-    settings = testbed.prepare(name, NO_EVENTS, counted(), partitions=1)
+    settings = testbed.prepare(name, flag, counted(), partitions=1)
     return Backlog(settings, events)
 
 

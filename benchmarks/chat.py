@@ -159,14 +159,19 @@ def guardrail(user: int, ms: int, severity: str) -> SyntheticMessage:
 
 
 def fortnight(users: int, spelling: str = "plain") -> Iterator[SyntheticMessage]:
-    """Yield 45 events per user: each is active on 40% of 14 days, with 1 to 7 calls a day."""
+    """Yield 45 events per user."""
+    for user, ms, chance in call_times(users, START):
+        yield from call(user, ms, chance, spelling)
+
+
+def call_times(users: int, start: int) -> Iterator[tuple[int, int, float]]:
+    """Yield each call's user, time in ms and a random number. Users come on 40% of 14 days, for 1 to 7 calls."""
     rng = np.random.default_rng(1)
     for day in range(DAYS):
         active = np.flatnonzero(rng.random(users) < 0.4)
         callers = rng.permutation(np.repeat(active, rng.integers(1, 8, len(active))))
-        times = START + day * DAY + np.sort(rng.integers(0, DAY, len(callers)))
-        for user, ms, chance in zip(callers.tolist(), times.tolist(), rng.random(len(callers)).tolist(), strict=True):
-            yield from call(user, ms, chance, spelling)
+        times = start + day * DAY + np.sort(rng.integers(0, DAY, len(callers)))
+        yield from zip(callers.tolist(), times.tolist(), rng.random(len(callers)).tolist(), strict=True)
 
 
 def _values(user: int, ms: int) -> dict[str, Any]:

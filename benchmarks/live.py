@@ -1,9 +1,10 @@
 """Measures a worker with default settings under live traffic, beside a consumer that only validates the same records.
 
-Users return, and guardrail events are rare. A severe issue at the end measures the time until its signal is in Kafka.
-Finally, `evidence verify` audits the lake. `--mixed` publishes all documented spellings, without the other consumer.
+The flag file and events are those of `first_release`, with one more rule: a severe issue at the end measures the time
+until its signal is in Kafka. Finally, `evidence verify` audits the lake. `--mixed` publishes all spellings of `chat`
+instead, without the other consumer.
 
-python -m benchmarks.live [RATE ...] [--minutes 2] [--partitions 12] [--mixed]
+python -m benchmarks.live [RATE ...] [--minutes 5] [--partitions 12] [--mixed]
 """
 
 import argparse
@@ -12,13 +13,14 @@ import random
 import signal
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from benchmarks.chat import NO_EVENTS, SPELLINGS, call, guardrail
+from benchmarks.first_release import begin_test, flag_file, request
 from benchmarks.testbed import Run, Testbed, child_of, cpu_seconds, start_testbed
 from contracts.columns import KINDS
 from operations.publishing import SyntheticMessage
@@ -29,6 +31,8 @@ HEAD: Final = """\
 | events/s | worker, % of a core | µs per event | times the validator's CPU | peak MB | severe signal, s | audit |
 |---:|---:|---:|---:|---:|---:|---|"""
 
+_SEVERE_RULE: Final = "    severe_quality_issue: {guardrails: [unsafe], confirmed: true}\n"
+_CLIENT_OPTIONS: Final = {"partitioner": "murmur2_random", "compression.type": "lz4", "linger.ms": 20}
 _WARM_UP_S: Final = 20.0
 _SIGNAL_S: Final = 10.0  # how long to wait for a signal
 _AUDIT_S: Final = 1_800.0
@@ -38,18 +42,16 @@ _EVENTS_PER_GUARDRAIL: Final = 50_000
 
 @dataclass
 class Service:
-    """Publishes calls at a steady rate, with a producer's default batching."""
+    """Publishes requests at a steady rate, with the batching of our Python client."""
 
     settings: Mapping[str, str]
     rate: int
-    spellings: Sequence[str]
+    events_of: Callable[[int, int, random.Random], Iterator[SyntheticMessage]]
     rng: random.Random = field(default_factory=lambda: random.Random(1))  # noqa: S311 - synthetic
 
     def __post_init__(self) -> None:
         brokers = self.settings["EVIDENCE_BOOTSTRAP_SERVERS"]
-        self.producer = Producer(
-            {"bootstrap.servers": brokers, "partitioner": "murmur2_random", "compression.type": "lz4"}
-        )
+        self.producer = Producer({"bootstrap.servers": brokers, **_CLIENT_OPTIONS})
         self.topics = {kind: self.settings[f"EVIDENCE_{kind.upper()}S_TOPIC"] for kind in KINDS}
 
     def publish(self, seconds: float) -> int:
@@ -59,7 +61,7 @@ class Service:
         while (now := time.time()) < began + seconds:
             while sent < (now - began) * self.rate:
                 user = self.rng.randrange(30 * self.rate)
-                for message in call(user, int(now * 1_000), self.rng.random(), self.rng.choice(self.spellings)):
+                for message in self.events_of(user, int(now * 1_000), self.rng):
                     self.send(message)
                     sent += 1
                 if self.rng.random() < 2 / _EVENTS_PER_GUARDRAIL:
@@ -77,7 +79,7 @@ def main() -> None:
     """Run the benchmark with the options of the command line."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.live", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("rates", nargs="*", type=int, default=[200, 2_000, 10_000], help="events per second")
-    parser.add_argument("--minutes", type=float, default=2, help="for each rate")
+    parser.add_argument("--minutes", type=float, default=5, help="for each rate")
     parser.add_argument("--partitions", type=int, default=12)
     parser.add_argument("--mixed", action="store_true", help="publish all documented spellings")
     options = parser.parse_args()
@@ -90,12 +92,14 @@ def main() -> None:
 def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
     """Print a row of the table; return whether the audit found nothing."""
     name = f"live{rate}"
-    settings = testbed.prepare(name, NO_EVENTS, (), partitions=options.partitions)
-    service = Service(settings, rate, [*SPELLINGS] if options.mixed else ["IDs and traces"])
+    flag = NO_EVENTS if options.mixed else flag_file(_SEVERE_RULE)
+    settings = testbed.prepare(name, flag, (), partitions=options.partitions)
+    service = Service(settings, rate, _call_in_any_spelling if options.mixed else request)
     with testbed.run(settings) as worker, testbed.run({}) as validator:
-        worker.start("evidence_pipeline", "worker")
         if not options.mixed:
+            begin_test(worker.lake)
             validator.start("benchmarks.peers.validator", testbed.broker.bootstrap, name, *service.topics.values())
+        worker.start("evidence_pipeline", "worker")
         service.publish(_WARM_UP_S)
 
         before = _cpu(worker), _cpu(validator)
@@ -123,6 +127,10 @@ def _measure(testbed: Testbed, rate: int, options: argparse.Namespace) -> bool:
     return not audit.returncode
 
 
+def _call_in_any_spelling(user: int, ms: int, rng: random.Random) -> Iterator[SyntheticMessage]:
+    return call(user, ms, rng.random(), rng.choice([*SPELLINGS]))
+
+
 def _cpu(programs: Run) -> float:
     return sum(cpu_seconds(child_of(process.pid)) for process in programs.processes)
 
@@ -139,7 +147,7 @@ def _time_signal(service: Service) -> float:
         service.publish(1)
 
         # The service's own producer may be seconds behind while the broker warms up, which is not the worker's delay.
-        reviewer = Service(service.settings, 0, ())
+        reviewer = Service(service.settings, 0, request)
         reviewer.send(guardrail(1, int(time.time() * 1_000), "severe"))
         reviewer.producer.flush(_SIGNAL_S)
         began = time.time()
