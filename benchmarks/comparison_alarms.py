@@ -17,9 +17,10 @@ from signals.rules.detector import SavedState, TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.signal import SignalScope
-from signals.unit_values.observations import ANY_VARIATION, EXPOSED, UNIT_HASH_COUNT, EventArrays, concatenate
+from signals.unit_values.observations import EXPOSED, EventArrays, concatenate
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
 
 MetricName = Literal["solved", "cost", "latency"]
 

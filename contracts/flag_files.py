@@ -124,6 +124,9 @@ def _variations_tag(variations: object) -> str:
     return "[values]"
 
 
+DEFAULT_CALL_EVENT: Final = "ai_model_call"
+
+
 class Flag(_Block):
     """How a unit gets its variation, and what each variation runs."""
 
@@ -147,6 +150,10 @@ class Flag(_Block):
     retired: tuple[VariationName, ...] = Field(
         (),
         description="Variations that have lost a release. Their late events are accepted, but no rollback serves them.",
+    )
+    call_event: Name | None = Field(
+        None,
+        description="The outcome with each call's `latencyMs`, `estimatedCost` and faults, if not `ai_model_call`.",
     )
 
 
@@ -355,7 +362,7 @@ class GrossHarmRule(_Block):
         0.05, description="How much higher than in control the share of such answers may be; `0.05` is five points."
     )
     event: Name = Field(
-        "ai_model_call", description="The outcome with each request's `latencyMs`, `estimatedCost` and ending."
+        DEFAULT_CALL_EVENT, description="The earlier place of the flag's `callEvent`, which takes precedence."
     )
 
 

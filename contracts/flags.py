@@ -21,12 +21,14 @@ from contracts.durations import DAY
 from contracts.errors import ContractError
 from contracts.exclusions import AttributeValue, Exclusion, read_exclusions
 from contracts.flag_files import (
+    DEFAULT_CALL_EVENT,
     Assignment,
     Experiment,
     Flag,
     FlagFile,
     GateScore,
     Goal,
+    GrossHarmRule,
     MetricDefinition,
     MetricKind,
     RatioDefinition,
@@ -330,6 +332,12 @@ class Contract:
     @property
     def rollback_rules(self) -> Mapping[str, RollbackRule]:
         return self.experiment.rollback_when if self.experiment else {}
+
+    @property
+    def call_event(self) -> str:
+        """The name of the outcome with each call's latency, cost and faults."""
+        of_rules = (rule.event for rule in self.rollback_rules.values() if isinstance(rule, GrossHarmRule))
+        return self.flag.call_event or next(of_rules, DEFAULT_CALL_EVENT)
 
     @property
     def named_fields(self) -> frozenset[str]:

@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from pydantic_core import from_json
 
 from contracts.errors import EvidenceError
+from contracts.flag_files import DEFAULT_CALL_EVENT
 from contracts.flags import ContractBook
 from contracts.wire_forms import OddField, OddText
 from pipeline.decode.decoder import DecodedBatch
@@ -31,7 +32,6 @@ from signals.lost_values import (
 )
 from signals.signal import Signal
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
-from unit_metrics.kernel.answers import CALL_EVENT
 
 log = logging.getLogger(__name__)
 
@@ -114,7 +114,7 @@ class ValueWatch:
                 history = self._histories[field].setdefault(variation, FieldHistory())
                 has_value = outcomes.have(field.name)[rows]
                 valued, others = rows[has_value], rows[~has_value]
-                if event == CALL_EVENT:
+                if event == DEFAULT_CALL_EVENT:
                     others = others[outcomes.have(_ANSWER_FIELD)[others]]
 
                 newest = int(outcomes.times[valued].max(initial=0))

@@ -54,9 +54,9 @@ class RequestSummary(Struct, frozen=True):
     """Requests that failed or were cancelled."""
     fallbacks: int
     latency_ms: float | None
-    """The median `latencyMs` of the outcomes; null if no outcome has that field."""
+    """The median `latencyMs` of the requests; null if no outcome has that field."""
     cost: float | None
-    """The mean `estimatedCost` of the outcomes; null if no outcome has that field."""
+    """The mean `estimatedCost` of the requests; null if no outcome has that field."""
     refused: int = 0
     filtered: int = 0
     truncated: int = 0

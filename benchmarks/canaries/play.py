@@ -19,9 +19,8 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
 from signals.statistics.windows import STEP
-from signals.unit_values.attempts import arrival_times
-from signals.unit_values.observations import EventArrays, concatenate
-from signals.unit_values.served import Ending
+from signals.unit_values.observations import Observations, concatenate
+from unit_metrics.kernel.requests import Ending
 
 _SECONDS_ALLOWED: Final = 90
 _REQUESTS_ALLOWED: Final = 30
@@ -111,14 +110,14 @@ def _follow_live(requests: Requests, since: float, until: float, control_one_in:
         now = ZERO + step * STEP
         time_range = TimeRange(now - STEP, now, one_in=[1, control_one_in])
         for detector, observations in events.items():
-            known = observations.at(arrival_times(observations) < now)
+            known = observations.at(observations.arrival < now)
             own = {scope: signal for scope, signal in latest.items() if scope.rule == detector.name}
             for signal in find_signal_changes(detector, known, time_range, own):
                 latest[signal.scope] = signal
                 yield signal
 
 
-def _observe(requests: Requests, detectors: list[Detector[Any]]) -> dict[Detector[Any], EventArrays]:
+def _observe(requests: Requests, detectors: list[Detector[Any]]) -> dict[Detector[Any], Observations]:
     tables = requests.events()
     return {detector: concatenate([*map(detector.observe, tables)]) for detector in detectors}
 

@@ -7,7 +7,7 @@ from typing import Final
 import numpy as np
 
 from benchmarks.canaries.traffic import Requests, Service
-from signals.unit_values.served import Ending
+from unit_metrics.kernel.requests import Ending
 
 SERVICES: Final = {
     "5% of 2/s": Service(2, 0.05),

@@ -8,10 +8,10 @@ import pyarrow as pa
 
 from contracts.columns import EVENT, NUMBERS, TIMESTAMP
 from contracts.durations import DAY, SECOND
-from signals.unit_values.served import Ending
 from sinks.formats.arrays import Booleans, Integers
 from sinks.formats.segments import with_unit_hashes
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.requests import Ending
 
 ZERO: Final = 20_600 * DAY
 """The event time of second 0, in µs."""

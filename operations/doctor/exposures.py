@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -15,10 +15,10 @@ from contracts.route_settings import step_models
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, SampleShare
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import FactBuilder
-from signals.unit_values.attempts import is_answered, is_set
-from signals.unit_values.fallbacks import is_declared_model
 from signals.unit_values.observing import filter_by_kind
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
+from unit_metrics.history.call_reports import RouteReport
+from unit_metrics.kernel.calls import is_model_of, routes_with_model
 
 MAX_EXCLUDED_SHARE: Final = 0.9  # some units are excluded on purpose, but this share indicates a mistake
 MIN_EXPOSURES: Final = 100  # needed before an attribute that no exposure has is reported as missing
@@ -47,7 +47,7 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
         details.append(FindingDetail(f"{share} exposures belong to segments that do not take part, such as {segments}"))
     if details:
         yield DoctorFinding("excluded_units", "units are left out of the comparison.", details)
-    yield from _check_routes(contract, exposures, marked["route_drift"])
+    yield from _check_routes(flag, marked["route_drift"])
     if len(exposures) >= MIN_EXPOSURES and (missing := [*_missing_attributes(contract, exposures)]):
         yield DoctorFinding("missing_attributes", "exposures lack attributes.", missing)
 
@@ -70,14 +70,16 @@ def _exposures_by_mark(contract: Contract, exposures: pa.Table) -> Mapping[str, 
     return {mark: exposures.take(exposure_of_mark.filter(pc.equal(all_marks, mark))) for mark in wanted_marks}
 
 
-def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) -> Iterator[DoctorFinding]:
+def _check_routes(flag: FlagSample, drifted: pa.Table) -> Iterator[DoctorFinding]:
     """Report route names that never match a reported model, and route drift."""
+    contract = flag.contract
+    declared = routes_with_model(contract)
     unmatched = []
     for variation, route in contract.variations.items():
-        models = _answers_by_model(exposures, variation)
+        models = _answers_by_model(flag, variation)
         if any(map(route.accepts_model, models)):
             continue
-        unfamiliar = [model for model, _ in models.most_common() if not is_declared_model(contract, model)]
+        unfamiliar = [model for model, _ in models.most_common() if not is_model_of(declared, model)]
         planned = ", ".join(filter(None, (route.model_route, *route.models)))
         unmatched += [
             FindingDetail(f"{variation}: modelRoute {model} in place of {planned}") for model in unfamiliar[:_MAX_SHOWN]
@@ -85,33 +87,40 @@ def _check_routes(contract: Contract, exposures: pa.Table, drifted: pa.Table) ->
     if unmatched:
         yield DoctorFinding("unmatched_model_names", "model names never match the flag file.", unmatched)
 
-    share = SampleShare(len(drifted), len(exposures))
+    share = SampleShare(len(drifted), len(flag.exposures))
     if share.is_substantial:
         seen = f"{share} exposures ran another route than the flag file names."
         yield DoctorFinding("route_drift", seen, [*_describe_drift(contract, drifted)])
 
 
-def _answers_by_model(exposures: pa.Table, variation: str) -> Counter[str]:
+def _answers_by_model(flag: FlagSample, variation: str) -> Counter[str]:
     """Count the answers of a variation by model, without reported fallbacks."""
-    calls = exposures.filter(pc.equal(exposures["variation"], variation))
-    answered = is_answered(calls) & ~is_set(calls["fallback_used"])
-    return Counter(calls["model_route"].filter(pa.array(answered)).drop_null().to_pylist())
+    answers = (call for call in flag.exposures if not (call.failed or call.cancelled or call.fallback))
+    return Counter(call.model for call in answers if call.variation == variation and call.model is not None)
 
 
 def _describe_drift(contract: Contract, drifted: pa.Table) -> Iterator[FindingDetail]:
     """Yield the routes that ran instead of the flag file's route, the most frequent first."""
-    routes = zip(*(drifted[name].to_pylist() for name in ("variation", *ROUTE_COLUMNS)), strict=True)
-    for (variation, *route), count in Counter[tuple[Any, ...]](routes).most_common(_MAX_SHOWN):
-        model, *_, settings = route
-        reported = Route.reported(*route).parts
-        reported["model_route"] = ", ".join(filter(None, [model, *step_models(settings)]))
+    counts = Counter[tuple[str, RouteReport]]()
+    for row in drifted.select(["variation", *ROUTE_COLUMNS]).to_pylist():
+        report = row["model_route"], row["prompt_version"], row["retrieval_profile"], row["settings"]
+        counts[row["variation"], report] += 1
 
-        planned = contract.variations[variation]
-        differences = []
-        for part in planned.drift(*route):
-            planned_value = planned.parts.get(part, ", ".join(planned.models))
-            differences.append(f"{ROUTE_DIMENSIONS.get(part, part)} {reported[part]} in place of {planned_value}")
-        yield FindingDetail(f"{variation}, {count_of(count, 'exposure')}: {', '.join(differences)}")
+    for (variation, report), count in counts.most_common(_MAX_SHOWN):
+        differences = ", ".join(_describe_differences(contract.variations[variation], report))
+        yield FindingDetail(f"{variation}, {count_of(count, 'exposure')}: {differences}")
+
+
+def _describe_differences(planned: Route, report: RouteReport) -> Iterator[str]:
+    """Yield a phrase for each part of a route that differs, such as "promptVersion v2 in place of v3"."""
+    model, _prompt, _retrieval, settings = report
+    models_of_all_steps = filter(None, [model, *step_models(settings)])
+    reported_parts = Route.reported(*report).parts | {"model_route": ", ".join(models_of_all_steps)}
+    planned_parts = planned.parts | {"model_route": planned.model_route or ", ".join(planned.models)}
+
+    for part in planned.drift(*report):
+        field = ROUTE_DIMENSIONS.get(part, part)  # as events spell it
+        yield f"{field} {reported_parts[part]} in place of {planned_parts[part]}"
 
 
 def _missing_attributes(contract: Contract, exposures: pa.Table) -> Iterator[FindingDetail]:

@@ -32,11 +32,13 @@ from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
 from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.windows import SLOW_STEP, STEP
-from signals.unit_values.observations import UNIT_HASH_COUNT, EventArrays
+from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.observing import filter_by_kind
 from sinks.formats.arrays import map_lookup
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped
 from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT
 
 _MIN_UNITS: Final = 100
 """A sample needs this many units to estimate the traffic that a rule sees."""
@@ -119,7 +121,7 @@ def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays
         )
 
 
-def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays) -> Iterator[str]:
+def _check_threshold(detector: ThresholdDetector[Any], observations: Observations) -> Iterator[str]:
     """Yield a problem for each variation with too few units for the rule, and if the rule already fires for control."""
     # Skip a rule that waits for metric windows to end, because few of them end within the sample.
     if not len(observations) or detector.units(observations, 0).delay:
@@ -155,9 +157,10 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: EventArrays
             yield f"{detector.name} already fires for {watch.variation}: {watch.signal(0).summary}"
 
 
-def _without_outliers(observations: EventArrays) -> EventArrays:
+def _without_outliers(observations: Observations) -> Observations:
     """Return the events without the earliest and the latest 1%, because some clocks are wrong by years."""
-    low, high = np.quantile(observations.time, (0.01, 0.99)) if len(observations) else (0, 0)
+    times = observations.time[observations.is_exposure] if isinstance(observations, CallEvents) else observations.time
+    low, high = np.quantile(times, (0.01, 0.99)) if len(times) else (0, 0)
     return observations.at((observations.time >= low) & (observations.time <= high))
 
 
@@ -174,9 +177,10 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
     for name, rule in flag.contract.rollback_rules.items():
         match rule:
             case GrossHarmRule():
-                if flag.first_exposures and rule.event not in outcome_names:
+                call_event = flag.contract.flag.call_event or rule.event
+                if flag.first_exposures and call_event not in outcome_names:
                     yield NotChecked(
-                        f"{name}, which sees only failed requests because no outcome is named {rule.event}"
+                        f"{name}, which may miss unusable answers because no outcome is named {call_event}"
                     )
             case GuardrailRule():
                 for event in sorted(only_without_flag.intersection(rule.guardrails)):

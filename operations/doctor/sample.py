@@ -25,6 +25,7 @@ from pipeline.join.preview import preview_join
 from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
+from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.lake.duplicates import find_duplicates
 
 MAX_TOPIC_RECORDS: Final = 500_000  # the most records read per topic; they take about 250 MB of memory
@@ -90,6 +91,14 @@ class SampledRefusal(NamedTuple):
     variation: str | None
     route: str | None
     timestamp: object  # the raw value of the event's field
+
+
+class SampledRequest(NamedTuple):
+    """A row of `Requests`."""
+
+    last_attempt: SampledEvent
+    is_answered: bool
+    fallback: bool
 
 
 @dataclass(slots=True)
@@ -195,6 +204,16 @@ class FlagSample:
     def first_exposures(self) -> Mapping[str, SampledEvent]:
         """The first exposure of each unit."""
         return {event.unit: event for event in reversed(self.exposures)}
+
+    @cached_property
+    def requests(self) -> Sequence[SampledRequest]:
+        """The requests, in order of time."""
+        key = self.contract.flag_key
+        by_row = [event for event in self.topics.exposures.events if event.flag == key and not event.is_duplicate]
+        requests = CallEvents.of(self.contract, self.rows).requests(needs_outcomes=False)
+        requests = requests.at(requests.start.argsort(kind="stable"))
+        last_attempts = (by_row[row] for row in requests.last_attempt)
+        return [*map(SampledRequest, last_attempts, requests.is_answered.tolist(), requests.fallback.tolist())]
 
     @property
     def metrics(self) -> list[Metric]:

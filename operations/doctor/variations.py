@@ -1,4 +1,4 @@
-"""Checks flag by flag whether its variations can be compared: missing events, failed calls, switches, the split.
+"""Checks flag by flag whether its variations can be compared: missing events, failures, switches, the split.
 
 A sample covers a limited time, so it may have an outcome without its exposure, or the reverse. If that is possible,
 the checks only compare the variations with each other, since the sample's edges affect all variations equally.
@@ -15,7 +15,6 @@ from contracts.comparison import ControlAndCandidate
 from contracts.durations import HOUR
 from contracts.formatting import percent
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
-from operations.doctor.requests import last_attempts
 from operations.doctor.sample import FlagSample, SampledEvent
 from operations.doctor.units import match_id_variants, shared_id
 from readout.decide.proofs.traffic_split import find_ratio_mismatch
@@ -147,8 +146,8 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
         - {event.unit for event in flag.outcomes}
         - {refused.unit for refused in topic.refused}
     )
-    # As in the readout, a failed request explains a missing outcome; `_check_failures` reports it.
-    answered = {event.unit for event in flag.exposures if not event.failed}
+    # As in the readout, an unanswered request explains a missing outcome; `_check_failures` reports it.
+    answered = {request.last_attempt.unit for request in flag.requests if request.is_answered}
     exposures = [
         event
         for event in flag.first_exposures.values()
@@ -186,16 +185,15 @@ def usual_delay(flag: FlagSample) -> float:
 
 
 def _check_failures(flag: FlagSample) -> CheckResult:
-    """Check that requests fail equally often in all variations."""
-    failed = {event.unit for event in flag.exposures if event.fallback}
-    failed |= {event.unit for event in last_attempts(flag.exposures) if event.failed}
-    shares = shares_by_variation(flag, flag.exposures, failed)
+    """Check that requests fail, are cancelled or fall back equally often in all variations."""
+    failed = {request.last_attempt.unit for request in flag.requests if request.fallback or not request.is_answered}
+    shares = shares_by_variation(flag, (request.last_attempt for request in flag.requests), failed)
     if are_uneven(shares):
-        summary = "the variations differ in how many units had a failed call or a fallback."
+        summary = "the variations differ in how many units had an unanswered request or a fallback."
         return DoctorFinding("failures_differ", summary, _share_details(shares))
     total = _sum_of_shares(shares)
     return PassedCheck(
-        f"{total} units had a failed call or a fallback{', in all variations alike' if total.part else ''}"
+        f"{total} units had an unanswered request or a fallback{', in all variations alike' if total.part else ''}"
     )
 
 

@@ -18,7 +18,7 @@ class CauseWording(NamedTuple):
     remedy: str = ""
 
 
-_ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of ai_model_call."
+_ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
 
 CAUSES: Final[Mapping[str, CauseWording]] = {
     # Traffic split

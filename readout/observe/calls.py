@@ -1,6 +1,7 @@
 """Summarises a cohort's calls: which routes they ran, whether they were answered, and whether traffic continues."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -20,24 +21,27 @@ from unit_metrics.cohorts.population import LATEST_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.traffic import ALL_TIME, TimeSpan
-from unit_metrics.kernel.answers import ANSWER_FAULTS
-from unit_metrics.kernel.requests import shares_of_requests
+from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
 
 def units_with_fallback(group: UnitGroup) -> GroupValues:
     """Return 1 for each unit that had a fallback, and 0 for the other units with requests."""
-    return GroupValues(group["calls"] > 0, group["fallback"], group["fallback"].astype(float))
+    return GroupValues(group["requests"] > 0, group["fallback"], group["fallback"].astype(float))
 
 
-def requests_with(group: UnitGroup, counted: str) -> GroupValues:
-    """Return the share of each unit's requests that the column `counted` counts, such as `failures`."""
-    shares = shares_of_requests(group[counted], group["calls"])
-    return GroupValues(group["calls"] > 0, shares > 0, shares)
+def requests_with(group: UnitGroup, counted: str, among: str = "requests") -> GroupValues:
+    """Return the share of each unit's requests that the column `counted` counts, such as `failures`.
+
+    A rate is the mean of these shares, so that a script with many requests cannot dominate.
+    """
+    shares = np.divide(group[counted], group[among], out=np.full(len(group), np.nan), where=group[among] > 0)
+    return GroupValues(group[among] > 0, shares > 0, shares)
 
 
 failed_requests: Final = partial(requests_with, counted="failures")
 _unanswered_requests: Final = partial(requests_with, counted="unanswered")
 _fallback_requests: Final = partial(requests_with, counted="fallbacks")
+_unusable_answers: Final = partial(requests_with, counted="unusable_answers", among="reported_answers")
 
 
 class _CallCounts(NamedTuple):
@@ -67,6 +71,7 @@ def read_calls(
 
     rates: dict[str, ReadValues] = {
         "fallback": units_with_fallback,
+        "reported_fallback": partial(_reported_fallbacks, read_fallbacks=units_with_fallback),
         "failure": failed_requests,
         "unanswered": _unanswered_requests,
     }
@@ -80,6 +85,7 @@ def read_calls(
     }
     recent_unusable = {scope: MetricSampler(units, _unusable_answers).pair() for scope, units in concurrent.items()}
 
+    reported_fallbacks = partial(_reported_fallbacks, read_fallbacks=_fallback_requests)
     return RequestStats(
         unanswered=MetricStats(
             unanswered.pair(), recent=recent_unanswered, dominant_units=influence.of_units(unanswered)
@@ -89,7 +95,7 @@ def read_calls(
         control_route_share=routes.control.share,
         recent_own_route_share=_recent_own_route_share(next(iter(recent.values()))),
         latest_unanswered=MetricSampler(latest, _unanswered_requests, weights=EQUAL_WEIGHTS.of_units).pair(),
-        latest_fallbacks=MetricSampler(latest, _fallback_requests, weights=EQUAL_WEIGHTS.of_units).pair().candidate,
+        latest_fallbacks=MetricSampler(latest, reported_fallbacks, weights=EQUAL_WEIGHTS.of_units).pair().candidate,
         is_running=ControlAndCandidate(*map(partial(_is_running, population), cohort.names, cohort.stops)),
         quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
         unknown_route_share=_share_without_route(population, candidate),
@@ -154,10 +160,10 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     return max(population.horizon.watermark - used.until, 0) // DAY if used else 0
 
 
-def _unusable_answers(group: UnitGroup) -> GroupValues:
-    """Return the share of each unit's answers that were unusable, among the units that report their answers."""
-    shares = shares_of_requests(group["unusable_answers"], group["reported_answers"])
-    return GroupValues(group["reported_answers"] > 0, shares > 0, shares)
+def _reported_fallbacks(group: UnitGroup, read_fallbacks: ReadValues) -> GroupValues:
+    """Count no fallbacks for units with route drift, which has objections of its own."""
+    values = read_fallbacks(group)
+    return replace(values, total=values.total * ~group["route_drift"])
 
 
 def _count_calls(group: UnitGroup) -> _CallCounts:

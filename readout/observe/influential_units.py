@@ -20,8 +20,9 @@ from readout.observed import InfluentialUnit, SamplePair
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.cohorts.values import Floats, ReadValues
+from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import EntryTable, UnitGroup
+from unit_metrics.kernel.arrays import Floats
 
 _ID_NAME: Final = re.compile(
     r"(?i:(^|[_.-])(id|uuid|guid)$|^(customer|tenant|account|org|organi[sz]ation|company|workspace|user)([_.-]?name)?$)"

@@ -19,8 +19,8 @@ from readout.observe.samples import Subset
 from readout.thresholds import DOMINANT_SHARE, MIN_UNITS_FOR_ABSENCE
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.cohorts.cohort import Cohort
-from unit_metrics.cohorts.values import Floats
 from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.kernel.arrays import Floats
 
 IdKey = str | int | None
 """The value of an attribute, or the hash of an ID."""

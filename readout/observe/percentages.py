@@ -3,8 +3,8 @@
 from typing import NamedTuple, Self
 
 from readout.observe.sums import dot
-from unit_metrics.cohorts.values import Floats
 from unit_metrics.entries.entries import Percentages
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.tasks.summaries import Extent
 
 

@@ -9,7 +9,8 @@ import numpy as np
 from contracts.comparison import SummaryStats
 from readout.observe.call_values import CallCounter, CallValues
 from sinks.formats.arrays import Booleans, Rows, rows_of, take_rows
-from unit_metrics.cohorts.values import Floats, GroupValues
+from unit_metrics.cohorts.values import GroupValues
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.summaries import Extent
 
@@ -239,7 +240,7 @@ def _sum_failures(values: GroupValues, weights: Floats, rows: Rows, lacks_rows: 
         return None
     unanswered = values.failures.unanswered[rows]
     some_failed = lacks_rows & (unanswered > 0)
-    all_failed = some_failed & (unanswered == values.failures.calls[rows])
+    all_failed = some_failed & (unanswered == values.failures.requests[rows])
     return FailureSums(dot(weights, some_failed), dot(weights, all_failed))
 
 
@@ -261,7 +262,7 @@ def _sum_missing_fields(
 
     shares = shares[lacks_field]
     unanswered = values.failures.unanswered[rows][lacks_field]
-    calls = values.failures.calls[rows][lacks_field]
+    calls = values.failures.requests[rows][lacks_field]
     excused_shares = np.minimum(shares, unanswered / np.maximum(calls, 1))
     return MissingFieldSums(units, float(shares.sum(dtype=float)), float(excused_shares.sum()))
 

@@ -10,7 +10,7 @@ from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import BaseReadout, FullReadout
 from signals.responses import ResponderMode
-from unit_metrics.kernel.answers import ANSWER_FAULTS
+from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
 RESTART: Final = (
     "Fix the cause, and wait for the signal to end. Then give the variation traffic again in your flag service. To "

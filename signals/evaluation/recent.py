@@ -9,11 +9,12 @@ import pyarrow as pa
 
 from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from signals.rules.detector import Detector, columns_of_all
-from signals.unit_values.observations import ANY_VARIATION, UNIT_HASH_COUNT, EventArrays, concatenate
+from signals.unit_values.observations import EventArrays, concatenate
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import DictionaryColumn, Integers
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
 
 MAX_EVENTS: Final = 1_000_000
 """The maximum events per rule that compares with control. More would cost CPU time and add little statistical power."""

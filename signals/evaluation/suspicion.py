@@ -15,8 +15,7 @@ from contracts.flags import Contract
 from signals.rules.detector import OutageDetector, columns_of_all, published_at
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
-from signals.unit_values.attempts import arrival_times
-from signals.unit_values.observations import EventArrays, concatenate
+from signals.unit_values.observations import Observations, concatenate
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 
 _MAX_PENDING_ROWS: Final = 100_000
@@ -28,7 +27,7 @@ class RequestSample:
     """The latest requests of the flags that have a rule on failures, fallbacks or gross harm."""
 
     def __init__(self) -> None:
-        self._observations: dict[OutageDetector[Any], EventArrays] = {}
+        self._observations: dict[OutageDetector[Any], Observations] = {}
         self._kinds: set[Kind] = set()
         self._columns: list[str] = []
         self._pending = deque[pa.RecordBatch]()
@@ -83,7 +82,7 @@ class RequestSample:
             if len(rows):
                 latest = events.take(rows[_is_latest(variations[rows], times[rows])])
                 kept = concatenate([earlier, detector.observe(latest)])
-                self._observations[detector] = kept.at(_is_latest(kept.variation, arrival_times(kept)))
+                self._observations[detector] = kept.at(_is_latest(kept.variation, kept.arrival))
 
 
 def _is_latest(variations: Integers, times: Integers) -> Booleans:

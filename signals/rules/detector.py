@@ -19,13 +19,18 @@ from contracts.columns import Kind
 from contracts.durations import MINUTE
 from contracts.flag_files import RollbackRule, TelemetryRule
 from contracts.flags import Contract
+from signals.rules.queries import signal_events_sql, signal_window_sql
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.windows import STEP
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.observing import BASIC_COLUMNS
+from signals.unit_values.requests import REQUEST_COLUMNS, observe_calls, requests_sql, requests_under_way
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, Floats
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.call_outcomes import MAX_DURATION
 from unit_metrics.kernel.eligibility import exclusion_columns
+from unit_metrics.kernel.requests import Requests
 
 SignalNumbers = dict[str, float]
 """The measurements behind a signal, by name; NaN if unknown."""
@@ -223,11 +228,11 @@ class Detector(ABC, Generic[Rule]):
         """How far before the end of a sliding window the rule needs events, in µs."""
 
     @abstractmethod
-    def observe(self, events: pa.Table) -> EventArrays:
+    def observe(self, events: pa.Table) -> Observations:
         """Extract the rule's observations from events of its flag, or from rows of `unit_events`."""
 
     @abstractmethod
-    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+    def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[RuleSeries]:
         """Evaluate the rule, and yield a series for each variation, or for the whole flag."""
 
     @abstractmethod
@@ -290,10 +295,33 @@ class Detector(ABC, Generic[Rule]):
 class OutageDetector(Detector[Rule]):
     """A rule on single requests, which can fire within a minute. Workers evaluate it early if they suspect harm."""
 
-    observes: ClassVar[Sequence[Kind]] = ("exposure",)
+    observes: ClassVar[Sequence[Kind]] = ("exposure", "outcome")
+    reads = "exposure"
+    columns = REQUEST_COLUMNS
+
+    @property
+    def call_event(self) -> str:
+        return self.contract.call_event
+
+    @property
+    def outcomes_key(self) -> object:
+        return self.contract, self.call_event
+
+    def observe(self, events: pa.Table) -> CallEvents:
+        return observe_calls(self.contract, events, self.call_event)
+
+    def requests(self, observations: CallEvents, since: int, *, needs_outcomes: bool = True) -> Requests:
+        events = observations or CallEvents.empty(self.contract)  # see `concatenate`
+        return requests_under_way(events, since, needs_outcomes=needs_outcomes)
+
+    def units_sql(self, signal: Signal, value: str, rest: str = "") -> str:
+        """Return SQL that defines `units` from the requests in a signal's window. `rest` continues its WHERE clause."""
+        events = signal_events_sql(signal, "kind <> 'guardrail'", before=self.lookback, after=MAX_DURATION)
+        units = f"SELECT variation, unit_id, {value} AS value\n  FROM requests\n  WHERE {signal_window_sql(signal)}"  # noqa: S608 - our own expressions
+        return f"{requests_sql(self.contract, events, self.call_event)}, units AS (\n  {units} {rest}\n)"
 
     @abstractmethod
-    def find_suspects(self, sample: EventArrays, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+    def find_suspects(self, sample: Observations, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
         """Return the scopes for which a sample of the units suggests a new signal. `signals` has each scope's last."""
 
 

@@ -7,12 +7,12 @@ import numpy as np
 
 from signals.rules.detector import Detector, RuleSeries, SavedState, TimeRange, restarts_after
 from signals.signal import Signal, SignalScope
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.observations import Observations
 
 
 def find_signal_changes(
     detector: Detector[Any],
-    observations: EventArrays,
+    observations: Observations,
     time_range: TimeRange,
     latest_signals: Mapping[SignalScope, Signal],
     settled: dict[SignalScope, SavedState] | None = None,

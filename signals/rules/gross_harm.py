@@ -6,25 +6,24 @@ from functools import cached_property
 from typing import Final, Self
 
 import numpy as np
-import pyarrow as pa
 
 from contracts.durations import HOUR, MINUTE
 from contracts.flag_files import GrossHarmRule
 from contracts.formatting import amount, duration, in_unit
 from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange, first_confirmed
 from signals.rules.harms import HARMS, LIMIT_KEYS, MEDIAN, UNUSABLE, Harm, HarmKind, HarmSizes
-from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
+from signals.rules.queries import by_variation_sql
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
 from signals.statistics.gross_harm import BASELINE, LONG_SPANS, Comparison, HarmTest
 from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
 from signals.statistics.target import target_of
 from signals.statistics.windows import SLOW_STEP
-from signals.unit_values import attempts
 from signals.unit_values.observations import EventArrays
-from signals.unit_values.served import Answers, Ending, answers_sql, observe_answers
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.requests import Ending, Requests
 
 _FIELDS: Final[Mapping[HarmKind, str]] = {"unusable": "worse_by", "slow": "latency_factor", "expensive": "cost_factor"}
 """The field of the rule that belongs to each kind of harm."""
@@ -51,10 +50,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
     harm_kinds: tuple[HarmKind, ...] = tuple(_FIELDS)
 
     kind = "gross_harm"
-    reads = "exposure"
-    observes = ("exposure", "outcome")
     samples_by_variation = True
-    columns = attempts.FAILURE_COLUMNS
     lookback = int(LONG_SPANS[-1]) + BASELINE
 
     @property
@@ -64,14 +60,15 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
     def split_by_threshold(self) -> list[Self]:
         return [replace(self, harm_kinds=(kind,)) for kind in self.harm_kinds]
 
-    def observe(self, events: pa.Table) -> EventArrays:
-        return observe_answers(self.contract, events, self.rule.event)
+    @property
+    def call_event(self) -> str:
+        return self.contract.flag.call_event or self.rule.event
 
-    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+    def watch(self, observations: CallEvents, time_range: TimeRange) -> Iterator[RuleSeries]:
         if len(time_range.window_ends()):
             yield from (watch.series() for watch in self._watches(observations, time_range))
 
-    def find_suspects(self, sample: EventArrays, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+    def find_suspects(self, sample: CallEvents, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
         reported = {scope for scope, signal in signals.items() if signal.ended is None}
         watches = self._watches(sample, TimeRange.before(now, signals))
         return [watch.scope for watch in watches if watch.scope not in reported and watch.stands_out[-1]]
@@ -110,28 +107,19 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         return by_variation_sql(self.harm_sql(signal)[0], "count(*) AS requests, sum(value)::INTEGER AS harmed")
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
-        exposures = signal_events_sql(signal, "kind = 'exposure'", before=HOUR, after=HOUR)
-        outcomes = signal_events_sql(signal, "kind = 'outcome'", after=HOUR)
-        answers = answers_sql(outcomes, self.rule.event, signal_window_sql(signal))
-
         harm = Harm.of(signal)
-        units = "SELECT variation, unit_id, is_unusable::DOUBLE AS value FROM answers"
-        if harm.without_cancelled:
-            units += " WHERE NOT is_cancelled"
-        elif harm.kind != "unusable":
+        is_harmed = is_unusable = "(failed OR cancelled OR has_fault)"
+        condition = "AND (has_fault OR NOT cancelled)" if harm.without_cancelled else ""
+        if harm.kind != "unusable":
             column = "latency" if harm.kind == "slow" else "cost"
-            is_harmed = f"{column} > {signal.evidence.numbers[LIMIT_KEYS[harm.kind]]}"
-            units = f"SELECT variation, unit_id, ({is_harmed})::DOUBLE AS value FROM answers"  # noqa: S608 - a number
-            units += f" WHERE NOT is_unusable AND {column} > 0"
-        return (
-            f"{attempts.attempts_sql(self.contract, exposures)}, {answers}, units AS (\n  {units}\n)",
-            "nullif(value, 0)",
-        )
+            is_harmed = f"({column} > {signal.evidence.numbers[LIMIT_KEYS[harm.kind]]})"
+            condition = f"AND NOT {is_unusable} AND NOT is_cached AND {column} > 0"
+        return self.units_sql(signal, f"{is_harmed}::DOUBLE", condition), "nullif(value, 0)"
 
-    def _watches(self, observations: EventArrays, time_range: TimeRange) -> list["_Watch"]:
+    def _watches(self, observations: CallEvents, time_range: TimeRange) -> list["_Watch"]:
         windows = time_range.window_ends()
         longest = LONG_SPANS[-1] if any(windows % SLOW_STEP == 0) else RECENT_SPANS[-1]
-        answers = Answers.of(observations, int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK)))
+        answers = self.requests(observations, int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK)))
         control = self.variation_number(self.contract.control)
         harms = {harm: harm.measure(answers, self.rule, control) for harm in HARMS if harm.kind in self.harm_kinds}
         candidates = [name for name in sorted(self.contract.variations) if name != self.contract.control]
@@ -143,7 +131,7 @@ class _Watch:
     """Follows one candidate through the sliding windows. Methods take a window by its index."""
 
     detector: GrossHarmDetector
-    answers: Answers
+    answers: Requests
     harms: Mapping[Harm, HarmSizes]
     name: str
     time_range: TimeRange

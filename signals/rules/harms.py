@@ -8,9 +8,9 @@ import numpy as np
 from contracts.flag_files import GrossHarmRule
 from signals.signal import Signal
 from signals.statistics.gross_harm import Tolerance, normal_values
-from signals.unit_values.served import Answers, Ending
 from sinks.formats.arrays import Booleans
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.requests import Ending, Requests
 
 HarmKind = Literal["unusable", "slow", "expensive"]
 
@@ -65,15 +65,15 @@ class Harm(NamedTuple):
             return {"quantile": self.quantile}
         return {"without_cancelled": 1} if self.without_cancelled else {}
 
-    def measure(self, answers: Answers, rule: GrossHarmRule, control: int) -> HarmSizes:
-        """Return the size of each request. Latency and cost count only for usable answers, and only above 0."""
+    def measure(self, answers: Requests, rule: GrossHarmRule, control: int) -> HarmSizes:
+        """Return the size of each request. Latency and cost count only for a model's usable answers, if above 0."""
         if self.kind == "unusable":
             is_left_out = (answers.ending == Ending.CANCELLED) & self.without_cancelled
             return HarmSizes(np.where(is_left_out, np.nan, ~answers.is_usable), Tolerance.of_unusable(rule.worse_by))
 
         values = answers.latency if self.kind == "slow" else answers.cost
         factor = rule.latency_factor if self.kind == "slow" else rule.cost_factor
-        is_counted = answers.is_usable & (values > 0)
+        is_counted = answers.is_usable & ~answers.is_cached & (values > 0)
         is_normal = is_counted & (answers.variation == control)
         normal = normal_values(answers.start, answers.start[is_normal], values[is_normal], self.quantile)
         size = np.where(is_counted, np.minimum(values / normal, _MAX_OVER_LIMIT * factor), np.nan)

@@ -17,10 +17,11 @@ from signals.rules.queries import signal_events_sql
 from signals.signal import Signal
 from signals.statistics.silence import RESUMED_SHARE, SPANS_NEEDED, SilenceSeries, find_silence
 from signals.statistics.windows import STEP
-from signals.unit_values.observations import UNIT_HASH_COUNT, EventArrays
+from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
+from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT
 
 _KINDS: Final = ("exposures", "outcomes")
 """The kinds of event that keep arriving while a flag is in use. An observation's label is an index of this tuple."""

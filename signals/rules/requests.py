@@ -2,23 +2,26 @@
 
 from abc import abstractmethod
 from collections.abc import Iterator, Mapping
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final, TypeVar, cast
 
 import numpy as np
-import pyarrow as pa
 
 from contracts.flag_files import FailureRule, FallbackRule
+from contracts.flags import Metric
 from contracts.formatting import percent
 from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange
-from signals.rules.queries import by_variation_sql, signal_events_sql, signal_window_sql
+from signals.rules.queries import by_variation_sql
 from signals.rules.threshold_watch import watch_variations
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal, SignalScope
 from signals.statistics.incidents import RequestLog, TimeSpan
-from signals.unit_values import attempts, fallbacks
-from signals.unit_values.observations import EventArrays, concatenate
-from signals.unit_values.observing import filter_by_kind
+from signals.unit_values.requests import RequestReadings
 from signals.unit_values.sliding import SlidingUnits
+from sinks.formats.arrays import Booleans
+from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.calls import CallMark
+from unit_metrics.kernel.requests import Requests
 
 _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
 
@@ -28,32 +31,32 @@ _OTHER_MODELS: Final = "other_models"
 class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
     """Tests the requests that began in a window. An outage fires the rule before it fills the window."""
 
-    reads = "exposure"
     title: ClassVar[str]
 
     @abstractmethod
-    def observe_exposures(self, exposures: pa.Table) -> EventArrays:
-        """Return the attempts of requests."""
+    def is_harmed(self, requests: Requests) -> Booleans:
+        """Return the requests that count against the threshold."""
 
     @abstractmethod
-    def units_sql(self, signal: Signal) -> str:
-        """Return the SQL that defines `units`, given `attempts`."""
+    def value_sql(self) -> str:
+        """Return the SQL aggregate that gives a unit's value from its requests."""
 
-    def observe(self, events: pa.Table) -> EventArrays:
-        exposures = filter_by_kind(events, "exposure")
-        return self.observe_exposures(exposures) if len(exposures) else concatenate([])
+    def units(self, observations: CallEvents, since: int) -> SlidingUnits:
+        requests = self.requests(observations, since, needs_outcomes=False)
+        harm = self.is_harmed(requests).astype(float)
+        readings = RequestReadings(requests.start, requests.unit, requests.variation, harm, end=requests.end)
+        return SlidingUnits.of_readings(self.metric, readings.by_unit())
 
     def request_log(self, units: SlidingUnits, variation: int, span: TimeSpan) -> RequestLog:
         """Return a variation's requests that were under way in a span of time."""
-        requests = units.events
-        ends = attempts.end_times(requests)
-        rows = (requests.variation == variation) & (ends >= span.since) & (requests.time < span.until)
-        return RequestLog.of(requests.time[rows], ends[rows], requests.unit[rows], requests.value[rows])
+        requests = cast("RequestReadings", units.events)
+        rows = (requests.variation == variation) & (requests.end >= span.since) & (requests.time < span.until)
+        return RequestLog.of(requests.time[rows], requests.end[rows], requests.unit[rows], requests.value[rows])
 
-    def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
+    def watch(self, observations: CallEvents, time_range: TimeRange) -> Iterator[RuleSeries]:
         return (watch.series() for watch in watch_variations(self, observations, time_range))
 
-    def find_suspects(self, sample: EventArrays, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+    def find_suspects(self, sample: CallEvents, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
         watches = watch_variations(self, sample, TimeRange.before(now, signals))
         return [watch.scope for watch in watches if watch.is_suspect(signals.get(watch.scope))]
 
@@ -67,8 +70,7 @@ class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
         return by_variation_sql(self.harm_sql(signal)[0], "avg(value) AS share")
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
-        exposures = signal_events_sql(signal, "kind = 'exposure'", before=self.lookback, after=self.rule.window)
-        return f"{attempts.attempts_sql(self.contract, exposures)}, {self.units_sql(signal)}", "nullif(value, 0)"
+        return self.units_sql(signal, self.value_sql(), "GROUP BY variation, unit_id"), "nullif(value, 0)"
 
 
 class FailureRateDetector(RequestThresholdDetector[FailureRule]):
@@ -76,17 +78,13 @@ class FailureRateDetector(RequestThresholdDetector[FailureRule]):
 
     kind = "failures"
     title = "Requests that failed"
-    metric = attempts.FAILURE_RATE
-    columns = attempts.FAILURE_COLUMNS
+    metric = Metric("failed", "", "failed", "proportion", "mean", NEVER, "decrease")
 
-    def observe_exposures(self, exposures: pa.Table) -> EventArrays:
-        return attempts.observe_failures(self.contract, exposures, with_cancelled=self.rule.cancelled)
+    def is_harmed(self, requests: Requests) -> Booleans:
+        return ~requests.is_answered if self.rule.cancelled else requests.failed
 
-    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
-        return attempts.failure_rates(observations, attempts.earliest_start(observations, since))
-
-    def units_sql(self, signal: Signal) -> str:
-        return attempts.failure_rates_sql(signal_window_sql(signal), with_cancelled=self.rule.cancelled)
+    def value_sql(self) -> str:
+        return "avg((failed OR cancelled)::DOUBLE)" if self.rule.cancelled else "avg(failed::DOUBLE)"
 
     def finding(self, signal: Signal) -> str:
         requests = f"{self.describe_share(signal)} of the requests of {self.describe_units(signal)}"
@@ -99,22 +97,19 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
 
     kind = "fallbacks"
     title = "Units that got a fallback"
-    metric = fallbacks.GOT_FALLBACK
-    columns = fallbacks.FALLBACK_COLUMNS
+    metric = Metric("fallback", "", "fallback_used", "proportion", "any", NEVER, "decrease")
 
-    def observe_exposures(self, exposures: pa.Table) -> EventArrays:
-        return fallbacks.observe_answers(self.contract, exposures)
+    def is_harmed(self, requests: Requests) -> Booleans:
+        return requests.fallback
 
-    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
-        return fallbacks.fallback_units(observations, attempts.earliest_start(observations, since))
+    def value_sql(self) -> str:
+        return "bool_or(fallback)::DOUBLE"
 
-    def units_sql(self, signal: Signal) -> str:
-        with_other_models = signal.variation if signal.evidence.numbers.get(_OTHER_MODELS) else None
-        return fallbacks.fallback_units_sql(self.contract, signal_window_sql(signal), with_other_models)
-
-    def count_causes(self, observations: EventArrays, variation: int, since: int, until: int) -> SignalNumbers:
-        times = observations.time[fallbacks.is_other_model(observations) & (observations.variation == variation)]
-        return {_OTHER_MODELS: int(np.count_nonzero((times >= since) & (times < until)))} if len(times) else {}
+    def count_causes(self, observations: CallEvents, variation: int, since: int, until: int) -> SignalNumbers:
+        _, attempts = observations.attempts(since)
+        is_counted = (attempts.variation == variation) & (attempts.time < until)
+        count = int(np.count_nonzero(is_counted & CallMark.OTHER_MODEL.is_in(attempts.marks)))
+        return {_OTHER_MODELS: count} if count else {}
 
     def finding(self, signal: Signal) -> str:
         units = f"{self.describe_share(signal)} of {self.describe_units(signal)}"

@@ -17,12 +17,11 @@ from signals.signal import OffsetRange, Signal
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, find_restarts
 from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET_PERIOD
-from signals.unit_values.attempts import is_set
 from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, EventArrays, concatenate
 from signals.unit_values.observing import filter_by_kind, observe_rows
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_entries, to_microseconds
 from sinks.sql_text import literal
-from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.arrays import Floats, is_set
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"}
 _REPORT_COLUMNS: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]

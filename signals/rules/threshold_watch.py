@@ -22,7 +22,7 @@ from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, Tim
 from signals.statistics.rollbacks import is_rolled_back, last_pause
 from signals.statistics.target import TargetComparison, target_of
 from signals.statistics.threshold_significance import is_outage
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.observations import Observations
 from sinks.formats.arrays import Booleans, Integers
 
 _LONGEST_RECENT_SPAN: Final = int(RECENT_SPANS[-1])
@@ -249,7 +249,7 @@ class ThresholdWatch:
 
 
 def watch_variations(
-    detector: ThresholdDetector[Any], observations: EventArrays, time_range: TimeRange
+    detector: ThresholdDetector[Any], observations: Observations, time_range: TimeRange
 ) -> list[ThresholdWatch]:
     """Return a watch for each variation; none if no sliding window ends in the range."""
     windows = ThresholdWindows(detector, observations, time_range)

@@ -15,7 +15,7 @@ from signals.statistics.rollbacks import ROLLBACK_LOOKBACK
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_significance import WINDOW_SPAN, ThresholdTest
 from signals.statistics.windows import SLOW_STEP, sum_by_window
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.observations import Observations
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.arrays import Floats
@@ -26,7 +26,7 @@ class ThresholdWindows:
     """A rule's share or mean, for all variations in all sliding windows."""
 
     detector: ThresholdDetector[Any]
-    observations: EventArrays
+    observations: Observations
     time_range: TimeRange
 
     @cached_property

@@ -22,7 +22,7 @@ from signals.statistics.incidents import RequestLog, TimeSpan
 from signals.statistics.target import target_of
 from signals.statistics.threshold_significance import span_lengths
 from signals.statistics.windows import STEP
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.readings import UnitValues
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
@@ -42,7 +42,7 @@ class ThresholdDetector(Detector[_Rule]):
         """How the events of a unit become one number."""
 
     @abstractmethod
-    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
+    def units(self, observations: Observations, since: int) -> SlidingUnits:
         """Return the units and readings that are needed to test time spans that begin at or after `since`, in µs."""
 
     @abstractmethod
@@ -99,11 +99,11 @@ class ThresholdDetector(Detector[_Rule]):
             return np.nan_to_num(values.total if self.is_upper else values.size - values.total)
         return values.count_beyond(self.bound, is_above=self.is_upper)
 
-    def traffic(self, observations: EventArrays, units: SlidingUnits) -> EventArrays:  # noqa: ARG002
+    def traffic(self, observations: Observations, units: SlidingUnits) -> EventArrays:  # noqa: ARG002
         """Return the events that show when a variation was paused."""
         return units.arrivals
 
-    def count_causes(self, observations: EventArrays, variation: int, since: int, until: int) -> SignalNumbers:  # noqa: ARG002
+    def count_causes(self, observations: Observations, variation: int, since: int, until: int) -> SignalNumbers:  # noqa: ARG002
         """Return extra counts that explain a signal between `since` and `until`. Subclasses may override this."""
         return {}
 

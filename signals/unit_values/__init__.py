@@ -2,4 +2,5 @@
 
 Start with `observing`, which reduces events to `observations`. Then `timeline` finds the entries, `readings` computes
 their values at any time, and `sliding` does so for sliding windows. `query` is the equivalent SQL.
+Rules on single requests use `requests` instead.
 """

@@ -1,17 +1,15 @@
-"""Stores each event as a few numbers, so that many days of events fit into memory."""
+"""The few numbers per event that a rollback rule keeps for a metric."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields
-from typing import Final, Self
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import numpy as np
 import numpy.typing as npt
 
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
-
-UNIT_HASH_COUNT: Final = 2**31
-"""The number of distinct unit hashes."""
+from unit_metrics.kernel.event_rows import EventRows
 
 EXPOSED: Final = np.nan
 """The placeholder in `EventArrays.value` that identifies an event as an exposure."""
@@ -25,25 +23,20 @@ UNREADABLE_VALUE: Final = -np.inf
 ALWAYS_SAMPLED_UNIT: Final = 0
 """The unit hash for events that sampling must always keep."""
 
-ANY_VARIATION: Final = -1
-"""The variation of an event that names no flag."""
-
 UNTESTED: Final = -1
 EXCLUDED: Final = -2
 OFFLINE: Final = -3
 """Labels of exposures outside the test: not assigned at random, of an excluded segment, in the state `offline`."""
 
 
-@dataclass(slots=True)
-class EventArrays:
-    """Events in any order. Columns that are not given are 0."""
+Observations: TypeAlias = Any
+"""What a rule keeps of events, which only that rule reads: `EventArrays`, or `CallEvents` for a rule on requests."""
 
-    time: Integers
-    """The event time in µs."""
-    unit: Integers
-    """A hash of the unit ID."""
-    variation: Integers
-    """The index of the variation among the sorted names."""
+
+@dataclass
+class EventArrays(EventRows):
+    """Exposures and readings. Columns that are not given are 0."""
+
     value: Floats
     """The event's value. For a boolean, true is 1 and false is 0."""
     label: npt.NDArray[np.int16] = field(default_factory=lambda: np.empty(0, np.int16))
@@ -53,7 +46,7 @@ class EventArrays:
     or a negative code such as `EXCLUDED` if it is outside the test.
     """
     key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """A hash shared by the copies of an event, or by the attempts of a request; 0 if there are none."""
+    """A hash shared by the copies of an event; 0 if there are none."""
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """Orders the copies of an event. It is the checksum, or the order of arrival for an event without a flag."""
     version: Integers = field(default_factory=lambda: np.empty(0, np.int64))
@@ -64,40 +57,16 @@ class EventArrays:
             if not len(column := getattr(self, name)):
                 setattr(self, name, np.zeros(len(self.time), column.dtype))
 
-    def __len__(self) -> int:
-        return len(self.time)
-
     @property
     def is_exposure(self) -> Booleans:
         return np.isnan(self.value)
 
-    def at(self, rows: Integers | Booleans) -> Self:
-        """Return some of the events."""
-        if rows.dtype == bool:
-            if rows.all():
-                return self
-            rows = np.flatnonzero(rows)
-        return type(self)(*(getattr(self, name).take(rows) for name in _COLUMNS))
 
-    def by_unit(self) -> Self:
-        """Return the events in order of unit and time. Two plain sorts take a fifth of the time of `lexsort`."""
-        by_time = np.argsort(self.time)
-        bits = len(self).bit_length()
-        ranked = np.sort(self.unit.take(by_time) << bits | np.arange(len(self)))
-        return self.at(by_time.take(ranked & (1 << bits) - 1))
-
-    def by_variation(self) -> Self:
-        """Return the events in order of variation. Events of one variation keep their order."""
-        return self.at(np.argsort(self.variation.astype(np.int16), kind="stable"))
-
-
-_COLUMNS: Final = [column.name for column in fields(EventArrays)]
 _EMPTY: Final = EventArrays(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
+_Rows = TypeVar("_Rows", bound=EventRows)
 
 
-def concatenate(parts: Sequence[EventArrays]) -> EventArrays:
-    """Return the events of all parts."""
-    filled = [*filter(len, parts)]
-    if len(filled) == 1:
-        return filled[0]
-    return EventArrays(*(np.concatenate([getattr(part, name) for part in (_EMPTY, *parts)]) for name in _COLUMNS))
+def concatenate(parts: Sequence[_Rows]) -> _Rows:
+    """Return the events of all parts; empty `EventArrays` if there are no events."""
+    first, *others = [*filter(len, parts)] or [cast("_Rows", _EMPTY)]
+    return first.followed_by(*others)

@@ -25,17 +25,14 @@ from contracts.aggregates import aggregate_traits
 from contracts.columns import Kind
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.flags import Contract, Metric, RatioMetric
-from contracts.partitioners import unit_hashes
 from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.times import MAX_TIME
 from signals.unit_values.observations import (
     ALWAYS_SAMPLED_UNIT,
-    ANY_VARIATION,
     EXCLUDED,
     EXPOSED,
     IGNORED,
     OFFLINE,
-    UNIT_HASH_COUNT,
     UNREADABLE_VALUE,
     UNTESTED,
     EventArrays,
@@ -45,14 +42,14 @@ from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,
     Integers,
-    as_array,
     map_entries,
     map_lookup,
     meet_conditions,
     to_microseconds,
 )
-from unit_metrics.kernel.arrays import Floats, hash_rows
+from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
+from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
 
 RANDOMISED_STATES: Final = frozenset({"canary", "ab", "decision"})
 """The states in which units get their variation at random."""
@@ -83,19 +80,8 @@ def filter_by_kind(events: pa.Table, kind: Kind) -> pa.Table:
 
 
 def observe_rows(contract: Contract, events: pa.Table) -> EventArrays:
-    """Return the time, unit and variation of each event. An absent or undeclared variation is `ANY_VARIATION`."""
-    variation = np.full(len(events), ANY_VARIATION)
-    if _has_flag(events):
-        numbers = {name: number for number, name in enumerate(sorted(contract.variations))}
-        variation = DictionaryColumn.encode(events["variation"]).map_to_integers(
-            lambda name: numbers.get(name, ANY_VARIATION)
-        )
-
-    is_hashed = "unit_hash" in events.column_names
-    hashes = events["unit_hash"].to_numpy().view(np.int64) if is_hashed else hash_texts(events["unit_id"])
-    return EventArrays(
-        to_microseconds(events["event_time"]), _truncate_unit_hashes(hashes), variation, np.full(len(events), EXPOSED)
-    )
+    """Return the time, unit and variation of each event, with the value `EXPOSED`."""
+    return EventArrays(**vars(read_event_rows(contract, events)), value=np.full(len(events), EXPOSED))
 
 
 def observe_metric(
@@ -121,7 +107,7 @@ def observe_table(part: Metric, rows: pa.RecordBatch, exposures: EventArrays) ->
     if part.table is None or part.table.traces_of is None:
         return EventArrays(
             to_microseconds(rows["event_time"]),
-            _truncate_unit_hashes(hashes),
+            truncate_unit_hashes(hashes),
             np.full(len(rows), ANY_VARIATION),
             values,
         )
@@ -147,7 +133,7 @@ def states_at(contract: Contract, time: Integers) -> DictionaryColumn:
     return DictionaryColumn(np.searchsorted([since for _, since in contract.states], time, side="right"), names)
 
 
-def duplicate_keys(events: pa.Table) -> Integers:
+def _duplicate_keys(events: pa.Table) -> Integers:
     """Return a hash that all copies of an event share: of its ID, or else of its time and content."""
     keys = hash_texts(events["event_id"])
     if not events["event_id"].null_count:
@@ -157,18 +143,6 @@ def duplicate_keys(events: pa.Table) -> Integers:
     content = _integers(events["checksum"]) if has_checksum else _hash_maps(events["attributes"])
     content_keys = hash_rows(to_microseconds(events["event_time"]), content, _hash_maps(events["values"]))
     return np.where(keys != 0, keys, content_keys)
-
-
-def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
-    """Return a hash of each text; 0 for null."""
-    array = as_array(texts)
-    if array.null_count == len(array):
-        return np.zeros(len(array), np.int64)
-    if pa.types.is_dictionary(array.type):
-        hashes = hash_texts(array.dictionary).take(array.indices.fill_null(0).to_numpy())
-    else:
-        hashes = unit_hashes(array.fill_null("")).view(np.int64)
-    return np.where(array.is_valid(), hashes, 0)
 
 
 def _observe_exposures(
@@ -184,7 +158,7 @@ def _observe_exposures(
     if metric.unit:
         owners = map_lookup(events["attributes"], metric.unit)
         is_exposure &= np.asarray(owners.is_valid())
-        rows.unit = _truncate_unit_hashes(hash_texts(owners))
+        rows.unit = truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):
         rows.key = hash_texts(events["trace_id"])
 
@@ -224,7 +198,7 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
     rows.label[:] = label
 
     # Adding `has_flag` keeps an event with a flag from being a duplicate of an event without a flag.
-    rows.key = hash_rows(rows.unit, duplicate_keys(events) + has_flag)
+    rows.key = hash_rows(rows.unit, _duplicate_keys(events) + has_flag)
     rows.version = _integers(map_lookup(events["values"], VERSION_MARKER))
 
     if has_flag:
@@ -308,7 +282,3 @@ def _hash_maps(maps: pa.ChunkedArray) -> Integers:
 
 def _integers(column: pa.ChunkedArray | pa.Array) -> Integers:
     return np.asarray(column.fill_null(0), np.int64)
-
-
-def _truncate_unit_hashes(hashes: Integers) -> Integers:
-    return (hashes >> 32) & (UNIT_HASH_COUNT - 1)

@@ -9,11 +9,12 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.flags import Metric, RatioMetric
-from signals.unit_values.observations import ANY_VARIATION, IGNORED, UNREADABLE_VALUE, EventArrays
+from signals.unit_values.observations import IGNORED, UNREADABLE_VALUE, EventArrays
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, unit_time_keys
 from unit_metrics.kernel.duplicates import find_duplicates
+from unit_metrics.kernel.event_rows import ANY_VARIATION
 
 _BY_UNIT: Final = ("total", "size", "start", "latest")
 

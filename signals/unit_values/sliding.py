@@ -8,11 +8,12 @@ import numpy as np
 from contracts.aggregates import aggregate_traits
 from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS, Metric
-from signals.unit_values.observations import ANY_VARIATION, EXCLUDED, UNIT_HASH_COUNT, UNTESTED, EventArrays
+from signals.unit_values.observations import EXCLUDED, UNTESTED, EventArrays
 from signals.unit_values.readings import MetricReadings, UnitValues, follows_within
 from signals.unit_values.timeline import MetricTimeline
 from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.kernel.arrays import list_ranges
+from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
 
 LOOKBACK: Final = 3 * HOUR
 """How far back to look for a unit's earlier events, in µs."""

@@ -11,11 +11,12 @@ from contracts.aggregates import aggregate_traits
 from contracts.durations import DAY
 from contracts.flag_files import Goal
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
-from signals.unit_values.observations import ANY_VARIATION, OFFLINE, UNIT_HASH_COUNT, EventArrays
+from signals.unit_values.observations import OFFLINE, EventArrays
 from signals.unit_values.observing import states_at
 from signals.unit_values.readings import MetricReadings, UnitValues, deduplicate_readings, follows_within
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import unit_time_keys
+from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
 from unit_metrics.kernel.first_exposures import first_calls
 from unit_metrics.kernel.outages import OutageIntervals
 

@@ -195,7 +195,6 @@ def test_request_rules_and_their_queries_match_the_reference_model(drawn, rule):
     requests = [exposure for exposure in of_candidate(drawn, "exposure") if not exposure.fields["segments"]]
     marks, aggregate = ["fallbackUsed"], max
     if rule == "failures":
-        requests = {(each.unit, each.fields["traceId"] or each.time): each for each in requests}.values()
         marks, aggregate = ["failed"] + ["cancelled"] * drawn.rules[rule]["cancelled"], fmean
 
     signal, units = signal_of(drawn, rule), {}

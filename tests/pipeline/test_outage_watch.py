@@ -11,11 +11,11 @@ from benchmarks.canaries.traffic import ZERO, Requests, Service
 from pipeline.outage_watch import OutageWatch
 from pipeline.write.partition_buffer import PartitionBuffer
 from signals.evaluation.suspicion import RequestSample
-from signals.unit_values.served import Ending
 from sinks.formats.segments import with_unit_hashes
 from tests.support.signals.outages import CONTRACT, ONSET, SECOND, arrived, requests
 from tests.support.signals.rules import signals_of
 from tests.support.signals.traffic import START
+from unit_metrics.kernel.requests import Ending
 
 
 def early_checkpoints(exposures, signals=()):

@@ -20,12 +20,13 @@ from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
-from signals.unit_values.observations import ANY_VARIATION, EXPOSED, EventArrays, concatenate
+from signals.unit_values.observations import EXPOSED, EventArrays, concatenate
 from signals.unit_values.timeline import MetricTimeline
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.pipeline import lab
 from tests.support.signals.traffic import START, contract_with, events
+from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.views import connect
 
 

@@ -16,7 +16,7 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.statistics.gross_harm import normal_values
 from signals.unit_values.observations import concatenate
-from signals.unit_values.served import Answers, Ending
+from unit_metrics.kernel.requests import Ending
 
 FLAG = """\
 flag:
@@ -206,7 +206,7 @@ def test_the_signal_ends_when_the_candidate_has_had_no_request_for_an_hour():
 def test_a_call_belongs_to_the_request_that_began_with_it():
     requests = replace(steady(since=0, until=3, control_apart=5), user=np.array([1, 1, 1, 2]))
     requests = replace(requests, seconds=np.array([9, 5, 0.2, 1]), ending=np.array([0, Ending.REFUSED, 0, 0]))
-    answers = Answers.of(concatenate([*map(detector().observe, requests.events())]), 0)
+    answers = concatenate([*map(detector().observe, requests.events())]).requests()
     by_start = np.lexsort([answers.variation, answers.start])
     assert answers.latency[by_start].tolist() == [9_000, 1_000, 5_000, 200]
     assert answers.ending[by_start].tolist() == [0, 0, Ending.REFUSED, 0]

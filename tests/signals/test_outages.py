@@ -9,8 +9,7 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.statistics.spans import SpanShares
 from signals.statistics.threshold_significance import is_outage
-from signals.unit_values.attempts import end_times
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.requests import end_times
 from tests.support.signals.outages import CONTRACT, ONSET, SECOND, arrived, requests
 from tests.support.signals.traffic import START
 
@@ -109,8 +108,7 @@ def test_an_outage_is_ten_points_above_the_threshold_at_one_in_100_million(units
 @pytest.mark.parametrize(("seconds", "is_backlog"), [(80, False), (100, True)])
 def test_requests_that_arrive_four_times_as_densely_as_they_began_are_a_backlog(seconds, is_backlog):
     began = np.arange(0, seconds * SECOND, SECOND // 10)
-    published = EventArrays(began, began, 0 * began, 0.0 * began, version=200 * SECOND - began)
-    assert (end_times(published) == began).all() == is_backlog
+    assert (end_times(began, np.full(len(began), 200 * SECOND)) == began).all() == is_backlog
 
 
 def test_failures_from_before_a_rollback_do_not_count_after_the_restart():

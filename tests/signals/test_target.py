@@ -11,7 +11,6 @@ from signals.rules.kinds import detectors_of
 from signals.statistics.incidents import TimeSpan
 from signals.statistics.spans import SpanShares
 from signals.statistics.target import TargetComparison
-from signals.unit_values.attempts import arrival_times
 from tests.support.signals.traffic import MINUTE, START, contract_with, events, traffic
 
 FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, minimumUnits: 100}")
@@ -78,7 +77,7 @@ def follow_live(*changes, until=400):
 
     latest, signals = {}, {}
     for now in range(START, START + until * SECOND, 20 * SECOND):
-        known = observations.at(arrival_times(observations) < now)
+        known = observations.at(observations.arrival < now)
         for signal in find_signal_changes(detector, known, TimeRange(now - 20 * SECOND, now), latest):
             latest[signal.scope] = signals[signal.id] = signal
     return [signal for signal in signals.values() if signal.variation == "candidate"]

@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 from contracts.flags import Metric
 from signals.statistics.spans import binomial_surprise
 from signals.statistics.windows import STEP, sum_by_window
-from signals.unit_values.observations import ANY_VARIATION, EventArrays
+from signals.unit_values.observations import EventArrays
 from signals.unit_values.readings import deduplicate_readings
 from signals.unit_values.sliding import SlidingUnits
+from unit_metrics.kernel.event_rows import ANY_VARIATION
 
 AGGREGATES = {
     "any": any,

@@ -116,6 +116,10 @@ def model_entry(events, scope):
         before = [call for call in all_calls if call.time - ALLOWED_EARLINESS <= outcome.time]
         return outcome.is_offline or (before[-1].is_offline and before[-1].time <= outcome.time)
 
+    def fell_back(call):
+        is_other_model = call.fields["modelRoute"] != MODELS[call.variation]
+        return call.fields["fallbackUsed"] or (is_other_model and not call.fields["failed"])
+
     def ran_candidate(call):
         if call.variation == "candidate" and call.fields["fallbackUsed"]:
             return False
@@ -129,9 +133,9 @@ def model_entry(events, scope):
         "variation": opener.variation,
         "entered_at": opener.time,
         "plan": opener.fields["attributes"]["plan"],
-        "calls": len(within),
+        "requests": len(within),
         "unanswered": sum(call.fields["failed"] for call in within),
-        "fallbacks": sum(call.fields["fallbackUsed"] for call in within),
+        "fallbacks": sum(map(fell_back, within)),
         "crossover": any(call.variation != opener.variation for call in within),
         "active_seconds": (within[-1].time - opener.time) // 1_000_000,
         "ran": pytest.approx(100 * fmean(map(ran_candidate, within)), abs=0.5),
@@ -158,7 +162,7 @@ def rows_of(blocks, contract, scope):
     for block, variation in product(blocks, VARIATIONS):
         group = block.group(variation, scope)
         plans = group.attribute("plan")
-        names = ("entered_at", "calls", "unanswered", "fallbacks", "crossover", "active_seconds", "answered")
+        names = ("entered_at", "requests", "unanswered", "fallbacks", "crossover", "active_seconds", "answered")
         columns = {name: group[name] for name in (*names, "variation_mismatch")}
         columns["ran"] = group.route_percentages("candidate", contract.window)
         columns["lacking"] = group.metric_column("sum", "_lacking")

@@ -1,22 +1,94 @@
 """How exposures are grouped into requests."""
 
 import numpy as np
+import pyarrow as pa
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from unit_metrics.kernel.requests import NO_TRACE, find_evaluations, find_last_attempts, shares_of_requests
+from contracts.durations import SECOND
+from contracts.flags import load_contract
+from tests.support.signals.traffic import START, events
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.calls import find_evaluations
+from unit_metrics.kernel.requests import Ending
 
-FAILED, CANCELLED, ANSWERED = range(3)
+FLAG = "flag: {key: route, type: string, variations: {control: gpt-4o}, callEvent: llm_call}"
 
 
-@given(st.lists(st.tuples(*[st.integers(0, 2)] * 5), max_size=40))
-def test_the_last_attempt_decides_the_result_of_a_request(exposures):
-    unit, variation, trace, time, ending = np.array(exposures, np.int64).reshape(-1, 5).T
-    last = find_last_attempts(unit, variation, trace, time, failed=ending == FAILED, cancelled=ending == CANCELLED)
-    for row, exposure in enumerate(exposures):
-        attempts = [number for number, other in enumerate(exposures) if other[:3] == exposure[:3]]
-        assert last[row] == (row if trace[row] == NO_TRACE else max(attempts, key=exposures.__getitem__))
+def event(kind, name, second, **columns):
+    time = [START + round(second * SECOND)]
+    return events(kind=kind, event=name, event_time=time, unit_id="ada", variation="control", **columns)
+
+
+def attempt(second, trace="t", **columns):
+    return event("exposure", "exposed", second, trace_id=trace, checksum=len(str(columns)), **columns)
+
+
+def outcome(second, event_id=None, name="llm_call", **values):
+    return event("outcome", name, second, event_id=event_id, values=[[*values.items()]])
+
+
+def requests_of(*rows, flag=FLAG):
+    return CallEvents.of(load_contract(flag, "route.yaml"), pa.concat_tables(rows)).requests()
+
+
+def test_among_simultaneous_attempts_an_answer_counts_as_the_last():
+    assert requests_of(attempt(0, failed=True), attempt(0), attempt(0, cancelled=True)).ending.tolist() == [
+        Ending.USABLE
+    ]
+
+
+@pytest.mark.parametrize(
+    ("latency", "next_start", "attempts"), [(1, 6, [2]), (1, 6.1, [1, 1]), (None, 60, [2]), (None, 61, [1, 1])]
+)
+def test_a_pause_after_an_answer_begins_a_new_request(latency, next_start, attempts):
+    measured = [outcome(latency, latencyMs=1_000 * latency)] if latency else []
+    assert requests_of(attempt(0), attempt(next_start), *measured).attempts.tolist() == attempts
+
+
+def test_failed_turns_of_a_conversation_need_no_outcome():
+    turns = [attempt(30 * turn, failed=turn != 1) for turn in range(4)]
+    assert requests_of(*turns, outcome(31, latencyMs=1_000)).failed.tolist() == [True, False, True, True]
+
+
+def test_one_outcome_may_describe_all_attempts():
+    requests = requests_of(
+        attempt(0), attempt(100, failed=True), attempt(200), outcome(230, latencyMs=230_000, refused=1)
+    )
+    assert (requests.ending.tolist(), requests.latency.tolist()) == ([Ending.REFUSED], [230_000])
+
+
+def test_one_attempt_may_have_an_outcome_for_each_step():
+    requests = requests_of(attempt(0), outcome(1, estimatedCost=1, empty=1), outcome(2, estimatedCost=2))
+    assert (requests.ending.tolist(), requests.cost.tolist()) == ([Ending.USABLE], [3])
+
+
+@pytest.mark.parametrize(
+    ("second", "event_id", "is_paired"),
+    [
+        (-11, None, False),
+        (-10, None, True),
+        (3_600, None, True),
+        (3_601, None, False),
+        (3_601, "7", True),
+        (1, "8.call", False),
+    ],
+)
+def test_an_outcome_whose_exposure_is_missing_belongs_to_no_other_request(second, event_id, is_paired):
+    assert requests_of(attempt(0, event_id="7"), outcome(second, event_id, refused=1)).has_fault("refused") == is_paired
+
+
+def test_the_highest_version_of_an_outcome_counts():
+    versions = [
+        outcome(version, "7#llm_call", estimatedCost=version, **{"evidence.version": version}) for version in (1, 3, 2)
+    ]
+    assert requests_of(attempt(0, event_id="7"), *versions).cost.tolist() == [3]
+
+
+def test_without_the_call_event_latency_comes_from_the_outcome_that_a_metric_reads():
+    metric = "{event: answer, field: latencyMs, kind: mean, aggregate: mean, window: 1h, goal: decrease}"
+    rows = attempt(0), outcome(1, name="answer", latencyMs=1_000), outcome(15, name="task_done", latencyMs=15_000)
+    flag = f"{FLAG}\nexperiment: {{key: test, metrics: {{latency: {metric}}}}}"
+    assert requests_of(*rows, flag=flag).latency.tolist() == [1_000]
 
 
 @pytest.mark.parametrize(
@@ -43,7 +115,3 @@ def test_an_exposure_without_a_route_is_a_flag_evaluation_if_other_exposures_hav
         is_unanswered=has("failed"),
     )
     assert found.tolist() == [is_evaluation] + [False] * len(others)
-
-
-def test_a_unit_without_requests_has_no_failure_rate():
-    np.testing.assert_equal(shares_of_requests(np.array([1, 0]), np.array([4, 0])), [0.25, np.nan])

@@ -13,12 +13,12 @@ from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.periods import Period, find_periods
 from unit_metrics.cohorts.unit_sets import UnitSet
-from unit_metrics.cohorts.values import Floats
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.silences import find_stops
 from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.tasks.summaries import TimeCounts, merge_all
 
 _Summary = TypeVar("_Summary")
@@ -38,7 +38,7 @@ class UnitWeights:
 
     def of_requesting_units(self, group: UnitGroup) -> Floats:
         """Like `of_units`, but 0 for units that were only assigned, and made no request."""
-        weights: Floats = self.of_units(group) * (group["calls"] > 0)
+        weights: Floats = self.of_units(group) * (group["requests"] > 0)
         return weights
 
 

@@ -13,15 +13,14 @@ from contracts.metric_traits import is_expense
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.measuring import ONLY_UNREADABLE
-
-Floats = npt.NDArray[np.float64]
+from unit_metrics.kernel.arrays import Floats
 
 
 class RequestFailures(NamedTuple):
     """How many of each unit's requests failed or were cancelled, and how many it made."""
 
     unanswered: Integers
-    calls: Integers
+    requests: Integers
 
 
 class ReportingCounts(NamedTuple):
@@ -78,7 +77,7 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         total,
         share_without_field=group.metric_column(metric.name, "_lacking"),
         reports=None if events is None else ReportingCounts(events, group.answers(metric.window, per_step=per_step)),
-        failures=RequestFailures(group["unanswered"], group["calls"]),
+        failures=RequestFailures(group["unanswered"], group["requests"]),
     )
     values = _excuse_fields(values, group, "retries")
     if is_expense(metric) and group["cache_hits"].any():

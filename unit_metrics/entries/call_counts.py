@@ -1,67 +1,72 @@
 """Counts the requests, retries, fallbacks and failures in the metric window of each entry."""
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
+import pyarrow as pa
 
 from contracts.durations import DAY, SECOND
+from contracts.flags import Contract
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, is_run_start
-from unit_metrics.entries.routes import CallMark
+from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, REPORTS_FAULTS, CallOutcomes, outcome_preferences
+from unit_metrics.kernel.calls import Attempts, CallMark
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents, first_rows
-from unit_metrics.kernel.requests import find_last_attempts
+from unit_metrics.kernel.requests import Requests, find_shared_traces
 from unit_metrics.lake.metrics import MAX_COUNT
 
+OUTCOME_COLUMNS: Final = {
+    "call_id": pa.int64(),
+    **dict.fromkeys(["is_from_client", "is_cached"], pa.bool_()),
+    **dict.fromkeys(["preference", "faults"], pa.int8()),
+    **dict.fromkeys(["latency", "cost"], pa.float64()),
+}
+"""The columns that readings have for `CallOutcomes`."""
 
-def has_mark(calls: UnitEvents, mark: CallMark) -> Booleans:
-    is_marked: Booleans = calls["marks"] & mark.value > 0
-    return is_marked
 
+class CallRoles:
+    """The role of each call in its request. A request's columns are on its last attempt."""
 
-class _AttemptRoles:
-    """The role of each exposure in its request. A request is counted at the time of its last attempt."""
+    def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents) -> None:
+        self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
+        requests = _assemble_requests(calls.without(~self.is_attempt), readings)
+        last_attempts = np.flatnonzero(self.is_attempt)[requests.last_attempt]
 
-    def __init__(self, exposures: UnitEvents) -> None:
-        failed = has_mark(exposures, CallMark.FAILED)
-        cancelled = has_mark(exposures, CallMark.CANCELLED)
-        last_attempts = find_last_attempts(
-            exposures.unit,
-            exposures["variation"],
-            exposures["trace"],
-            exposures["time"],
-            failed=failed,
-            cancelled=cancelled,
-        )
-        self.is_attempt = ~has_mark(exposures, CallMark.EVALUATION)
-        self.is_last = self.is_attempt & (last_attempts == np.arange(len(last_attempts)))
-        self.is_answered = self.is_attempt & ~failed & ~cancelled
-        self.is_retried = (failed | cancelled) & ~self.is_last
+        def by_call(by_request: npt.NDArray[Any]) -> npt.NDArray[Any]:
+            column = np.zeros(len(calls.rows), by_request.dtype)
+            column[last_attempts] = by_request
+            return column
 
-        self.ends_fallback = np.zeros(len(last_attempts), bool)
-        self.ends_fallback[last_attempts[has_mark(exposures, CallMark.FELL_BACK)]] = True
+        self.is_last = by_call(requests.attempts > 0)
+        self.is_answered = self.is_attempt & ~CallMark.UNANSWERED.is_in(calls["marks"])
+        self.is_retried = self.is_attempt & ~self.is_answered & ~self.is_last
+        self.fallback = by_call(requests.fallback)
+        self.failed = by_call(requests.failed)
+        self.cancelled = by_call(requests.cancelled)
+        self.faults = by_call(requests.faults & ~_faults_with_metric(contract))
 
 
 def describe_calls(
     entering: FirstExposures,
+    roles: CallRoles,
     windows: Sequence[MetricWindow],
     routes: Iterable[tuple[int, MetricWindow]],
     grows_until: int,
 ) -> dict[str, Any]:
-    """Return the entries' columns that are computed from exposures. The column `calls` counts requests.
+    """Return the entries' columns about their calls and requests.
 
     `routes` has one pair for each column `ran_…`: the number of a compared variation, and a metric window.
     """
     calls = entering.calls
-    roles = _AttemptRoles(calls)
     entry_windows = EntryWindows(calls, entering.unit, entering.time, grows_until)
     longest = MetricWindow(max(window.minimum for window in windows), max(window.maximum for window in windows))
     ranges = entry_windows.ranges(longest)
 
-    fallbacks = ranges.count(roles.is_last & roles.ends_fallback)
-    failures = ranges.count(roles.is_last & has_mark(calls, CallMark.FAILED))
+    fallbacks = ranges.count(roles.fallback)
+    failures = ranges.count(roles.failed)
     after_first_call = EventRanges(ranges.start + 1, ranges.stop)
     columns = entering.columns() | {
         "entered_at": entering.time,
@@ -69,17 +74,20 @@ def describe_calls(
         "evaluations": ranges.count(~roles.is_attempt),
         "attempts": ranges.count(roles.is_attempt),
         "retries": ranges.count(roles.is_retried),
-        "cache_hits": ranges.count(roles.is_answered & has_mark(calls, CallMark.CACHE_HIT)),
+        "cache_hits": ranges.count(roles.is_answered & CallMark.CACHE_HIT.is_in(calls["marks"])),
         "all_answers": _count_all_answers(entering, roles),
         "return_days": _count_return_days(entering, grows_until),
-        "calls": ranges.count(roles.is_last),
+        "requests": ranges.count(roles.is_last),
+        "reported_answers": ranges.count(roles.faults > 0),
+        "unusable_answers": ranges.count(roles.faults & ~REPORTS_FAULTS > 0),
+        **{f"{fault}_answers": ranges.count(roles.faults & bit > 0) for fault, bit in ANSWER_FAULTS.items()},
         "unanswered": ranges.count(roles.is_last & ~roles.is_answered),
         "fallbacks": fallbacks,
         "fallback": fallbacks > 0,
         "failures": failures,
         "failed": failures > 0,
-        "cancelled": ranges.count(roles.is_last & has_mark(calls, CallMark.CANCELLED)) > 0,
-        "route_drift": ranges.count(has_mark(calls, CallMark.DRIFTED)) > 0,
+        "cancelled": ranges.count(roles.cancelled) > 0,
+        "route_drift": ranges.count(CallMark.DRIFTED.is_in(calls["marks"])) > 0,
         "crossover": after_first_call.count(is_run_start(calls["variation"])) > 0,
         "active_seconds": ((calls["time"][ranges.stop - 1] - entering.time) // SECOND).astype(np.int32),
     }
@@ -96,6 +104,29 @@ def describe_calls(
     return columns
 
 
+def _assemble_requests(calls: UnitEvents, readings: UnitEvents) -> Requests:
+    """Return the requests of some attempts. Entries need their outcomes only for faults, and to divide traces."""
+    columns = {name: calls[name] for name in ("time", "call_id", "trace", "marks")}
+    attempts = Attempts(
+        unit=calls.unit, variation=calls["variation"].astype(np.int64), arrival=calls["time"], **columns
+    )
+
+    needs_outcomes = readings["faults"].any() or len(find_shared_traces(attempts)) > 0
+    outcomes = readings.without((readings["preference"] == 0) | (not needs_outcomes))
+    columns = {name: outcomes[name] for name in ("time", *OUTCOME_COLUMNS)}
+    return Requests.of(
+        attempts, CallOutcomes(unit=outcomes.unit, variation=outcomes["named"].astype(np.int64), **columns)
+    )
+
+
+def _faults_with_metric(contract: Contract) -> int:
+    """Return the bits of the faults that a primary or guardrail metric reads, and so judges by its own margin."""
+    call_outcomes = outcome_preferences(contract, contract.call_event)
+    parts = (part for metric in contract.all_metrics if metric.role != "other" for part in metric.parts)
+    fields = {part.field for part in parts if part.event in call_outcomes and not part.where}
+    return sum(bit for fault, bit in ANSWER_FAULTS.items() if fault in fields)
+
+
 def _describe_last_calls(entering: FirstExposures) -> dict[str, Any]:
     """Return the time and variation of the last call of each entry's unit, in the first of `EntryQuery.scopes`."""
     calls = entering.calls
@@ -108,7 +139,7 @@ def _describe_last_calls(entering: FirstExposures) -> dict[str, Any]:
     return {"last_at": time[rows], "last_variation": calls["variation"][rows]}
 
 
-def _count_all_answers(entering: FirstExposures, roles: _AttemptRoles) -> npt.NDArray[np.uint8]:
+def _count_all_answers(entering: FirstExposures, roles: CallRoles) -> npt.NDArray[np.uint8]:
     """Count the answered requests of each entry's unit, including requests after its metric windows have ended.
 
     Only requests in the first of `EntryQuery.scopes` count.
@@ -134,7 +165,7 @@ def _count_return_days(entering: FirstExposures, until: int) -> npt.NDArray[np.u
     return _as_bytes(counts[entering.unit])
 
 
-def _percentages(ranges: EventRanges, ran_route: Booleans, roles: _AttemptRoles) -> npt.NDArray[np.uint8]:
+def _percentages(ranges: EventRanges, ran_route: Booleans, roles: CallRoles) -> npt.NDArray[np.uint8]:
     """Return the percentage of each entry's calls that ran a route.
 
     Flag evaluations and retried attempts count only for an entry that has no other calls.

@@ -12,15 +12,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import Contract
-from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_lookup, to_microseconds
 from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.routes import CallClassifier, CallMark
+from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
 from unit_metrics.history.traffic import TimeSpan, is_during
-from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.arrays import hash_rows, hash_texts
+from unit_metrics.kernel.calls import NO_TRACE, CallMark
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded, is_other_unit
-from unit_metrics.kernel.requests import NO_TRACE
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import Hashes, hash_ids
 from unit_metrics.lake.record_selection import RecordSelection
@@ -72,9 +72,10 @@ class CallConverter:
                 "unit": pa.uint64(),  # the hash of the compared unit's ID
                 "time": pa.int64(),
                 "copy": pa.uint64(),  # a hash that all copies of an exposure share
-                "trace": pa.uint64(),  # a hash that all attempts of a request share, or NO_TRACE
+                "call_id": pa.int64(),  # this and `trace` are as in `Attempts`
+                "trace": pa.int64(),
                 "variation": pa.uint16(),
-                "marks": pa.uint8(),
+                "marks": pa.uint16(),
                 "routes": pa.from_numpy_dtype(self.classifier.routes_type),
                 "scopes": pa.uint8(),  # a bit for each scope that the call can enter
                 "partition": pa.int32(),
@@ -89,7 +90,7 @@ class CallConverter:
     def selection(self) -> RecordSelection:
         """The exposures to convert, besides those of `read_facts`."""
         query = self.query
-        columns = ["unit_id", "event_time", "copy", "trace_id", "partition", "segments", *REPORT_COLUMNS]
+        columns = ["unit_id", "event_time", "copy", "event_id", "trace_id", "partition", "segments", *REPORT_COLUMNS]
         if query.attributes or query.ids or query.unit or exclusion_columns(self.contract):
             columns.append("attributes")
         return RecordSelection(self.contract.flag_key, ["exposure"], columns, self.events_since)
@@ -134,14 +135,15 @@ class CallConverter:
         query = self.query
         time = to_microseconds(exposures["event_time"])
         reports = encode_reports(exposures, self.named_settings)
-        variation, marks, routes = self.classifier.classify(reports)
+        variation, marks, routes = self.classifier.classify(reports, time)
         marks[is_during(self.offline, time)] |= CallMark.OFFLINE.value
 
         columns: dict[str, Any] = {
             "unit": units,
             "time": time,
             "copy": hash_rows(units, exposures["copy"].to_numpy()).view(np.uint64),
-            "trace": self._hash_traces(exposures, is_evaluation=marks & CallMark.EVALUATION.value > 0),
+            "call_id": hash_texts(exposures["event_id"]),
+            "trace": self._hash_traces(exposures),
             "variation": variation,
             "marks": marks,
             "routes": routes,
@@ -157,13 +159,11 @@ class CallConverter:
             columns[f"id_{number}"] = hash_ids(map_lookup(exposures["attributes"], name))
         return pa.RecordBatch.from_pydict(columns, self.schema)
 
-    def _hash_traces(self, exposures: pa.RecordBatch, is_evaluation: Booleans) -> Hashes:
-        """Return a hash of each exposure's trace. A flag evaluation is not an attempt of a request, so it gets none."""
-        traces = hash_ids(exposures["trace_id"])
-        has_trace = (traces != NO_TRACE) & ~is_evaluation
+    def _hash_traces(self, exposures: pa.RecordBatch) -> Integers:
+        traces = hash_ids(exposures["trace_id"]).view(np.int64)
         if self.query.unit:  # two users of one customer make separate requests, even in the same trace
-            traces = hash_rows(hash_ids(exposures["unit_id"]), traces).view(np.uint64)
-        return np.where(has_trace, traces, NO_TRACE)
+            return np.where(traces != NO_TRACE, hash_rows(hash_ids(exposures["unit_id"]), traces), NO_TRACE)
+        return traces
 
     def _is_excluded(self, exposures: pa.RecordBatch) -> Booleans:
         """Return which exposures the flag file leaves out, or which name another assignment unit."""

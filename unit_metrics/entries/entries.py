@@ -78,7 +78,7 @@ class EntryTable:
 
 @dataclass(frozen=True, slots=True)
 class UnitGroup:
-    """The units of one variation and scope within a block, in order of entry. `group["calls"]` returns a column."""
+    """The units of one variation and scope within a block, in order of entry. `group["requests"]` returns a column."""
 
     entries: EntryTable
     variation: str

@@ -17,16 +17,17 @@ import pyarrow as pa
 from contracts.errors import StorageUnavailable
 from contracts.flags import Metric
 from contracts.windows import MetricWindow
-from unit_metrics.entries.call_counts import describe_calls, has_mark
+from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks, drop_duplicates
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.measuring import measure
 from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.entries.routes import CallClassifier, CallMark
+from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.calls import CallMark
 from unit_metrics.kernel.first_exposures import FirstExposures, count_members
 from unit_metrics.kernel.outages import OutageIntervals
 from unit_metrics.kernel.ranges import sort_by_unit
@@ -93,13 +94,14 @@ class EntryTask:
             drop_duplicates(all_calls, ["time", "variation"], longest_window),
             drop_duplicates(all_readings, ["arrival", "checksum"], longest_window),
         )
-        is_offline = has_mark(calls, CallMark.OFFLINE)
+        is_offline = CallMark.OFFLINE.is_in(calls["marks"])
         aftermaths = OutageIntervals.of(calls.unit, calls["time"], is_offline)
         calls = calls.without(is_offline)
         readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
 
         entering = FirstExposures.among(calls)
-        columns = describe_calls(entering, self.windows, self.counted_routes, query.grows_until)
+        roles = CallRoles(self.calls.contract, calls, readings)
+        columns = describe_calls(entering, roles, self.windows, self.counted_routes, query.grows_until)
         sources = self.readings.sources
         columns |= measure(
             entering, readings, sources, longest_window, grows_until=query.grows_until, with_calls=query.with_ids

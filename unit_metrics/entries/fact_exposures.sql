@@ -3,7 +3,8 @@
 {% set was_excluded = "list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch']) IS TRUE" %}
 -- A row is an exposure that only a fact describes, with columns of `source.records`.
 SELECT
-    *, NULL::VARCHAR AS assignment_unit, NULL::VARCHAR[] AS segments, NULL::VARCHAR AS settings, false AS cancelled
+    *, NULL::VARCHAR AS assignment_unit, NULL::VARCHAR[] AS segments, NULL::VARCHAR AS settings, false AS cancelled,
+    NULL::VARCHAR AS event_id
 FROM (
     -- A fact stands in for its deleted events.
     SELECT

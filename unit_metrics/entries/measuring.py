@@ -10,7 +10,6 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Integers, filter_array, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
-from unit_metrics.kernel.answers import count_faults
 from unit_metrics.kernel.arrays import list_ranges
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, min_by_group
@@ -47,8 +46,6 @@ def measure(  # noqa: PLR0913 - options of the query
         "variation_mismatch": matched.ranges(of_events, -ALLOWED_EARLINESS).sizes < events.sizes,
     }
 
-    of_all_sources = MetricWindow.fixed(longest_window)
-    measured |= count_faults(matched.ranges(of_all_sources, -ALLOWED_EARLINESS), matched.events["faults"])
     for column in (column for source in sources for column in source.columns):
         for part, values in _summarise(column, matched, with_calls=with_calls):
             measured[column.name + part] = values

@@ -11,12 +11,13 @@ import pyarrow as pa
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.flags import Contract
 from contracts.relay_markers import VERSION_MARKER
-from sinks.formats.arrays import DictionaryColumn, Integers, map_lookup, to_microseconds
+from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
+from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
 from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.traffic import TimeSpan, is_during
-from unit_metrics.kernel.answers import UNREPORTED, faults_without_metric, read_faults
 from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import hash_ids
@@ -25,7 +26,7 @@ from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
 
-_EVENT_COLUMNS: Final = ("unit_id", "variation", "event_time", "copy", "checksum", "values", *NAME_COLUMNS)
+_EVENT_COLUMNS: Final = ("unit_id", "variation", "event_time", "event_id", "copy", "checksum", "values", *NAME_COLUMNS)
 _CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
 
 
@@ -55,7 +56,7 @@ class ReadingConverter:
                 "checksum": pa.int32(),
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
-                "faults": pa.int8(),
+                **OUTCOME_COLUMNS,
                 **{column.name: pa.float64() for column in metrics},
                 **{f"{column.name}_unreadable": pa.bool_() for column in metrics if column.unreadable_mark},
             }
@@ -78,17 +79,18 @@ class ReadingConverter:
         variables = {"flag_key": self.contract.flag_key, "events_since": self.events_since, "slice": units}
         for rows in records.query(render("entries/readings.sql", sources=self.sources, **variables)):
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
-            yield self._convert(columns | {"faults": np.full(len(rows), UNREPORTED, np.int8)}, units)
+            columns |= {name: pa.repeat(0, len(rows)).cast(kind) for name, kind in OUTCOME_COLUMNS.items()}
+            yield self._convert(columns, units)
 
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
         """Return the readings of some units among events with a flag."""
         events = NamedEvents(rows)
         columns = {name: rows[name] for name in ("unit_id", "event_time", "copy")} | {
-            "arrival": _order_of_copies(rows),
+            "arrival": _order_of_copies(events),
             "checksum": _checksums(rows),
             "named": rows["variation"],
             "is_outcome": events.is_outcome,
-            "faults": read_faults(events, faults_without_metric(self.contract)),
+            **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event)),
         }
         for column in self.sources[0].columns:
             columns[column.name] = events.readings(column.metric)
@@ -117,13 +119,9 @@ class ReadingConverter:
         return filter_batch(readings, units.contains(hashes) & ~is_during(self.offline, time))
 
 
-def _order_of_copies(events: pa.RecordBatch) -> Integers:
+def _order_of_copies(events: NamedEvents) -> Integers:
     """Return a number that is lowest for the copy that counts: the highest version, or else the earliest copy."""
-    time = to_microseconds(events["event_time"])
-    versions = map_lookup(events["values"], VERSION_MARKER)
-    if versions.null_count == len(versions):
-        return time
-    return np.asarray(np.fmin(-versions.to_numpy(zero_copy_only=False), time), np.int64)
+    return np.fmin(-events.numbers(VERSION_MARKER), to_microseconds(events.rows["event_time"])).astype(np.int64)
 
 
 def _checksums(events: pa.RecordBatch) -> pa.Array:

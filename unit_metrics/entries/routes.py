@@ -3,7 +3,6 @@
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from enum import IntFlag
 from typing import Final, NamedTuple, Self
 
 import numpy as np
@@ -11,24 +10,14 @@ import numpy.typing as npt
 
 from contracts.flags import Route
 from contracts.model_names import is_snapshot_of
-from sinks.formats.arrays import DictionaryColumn
+from sinks.formats.arrays import DictionaryColumn, Integers
 from unit_metrics.history.call_reports import CallReport, RouteReport
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import TrafficCounts
+from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.calls import CallMark, Codes, classify_model, mark_other_models, routes_with_model
 
 _CACHE: Final = re.compile(r"(.*[\W_])?cache", re.IGNORECASE)
-
-
-class CallMark(IntFlag):
-    """The bits of a call's column `marks`."""
-
-    EVALUATION = 1
-    """The exposure is a flag evaluation, which assigns a unit but runs no route."""
-    CACHE_HIT = 2
-    FELL_BACK = 4
-    FAILED = 8
-    CANCELLED = 16
-    DRIFTED = 32
-    OFFLINE = 64
 
 
 class ClassifiedCalls(NamedTuple):
@@ -36,7 +25,7 @@ class ClassifiedCalls(NamedTuple):
 
     variation: npt.NDArray[np.uint16]
     """The number of the assigned variation."""
-    marks: npt.NDArray[np.uint8]
+    marks: Codes
     routes: npt.NDArray[np.unsignedinteger]
     """A bit for each compared variation whose route the call ran."""
 
@@ -49,6 +38,9 @@ class CallClassifier:
     numbered: Sequence[str]
     """All variations. A variation's number is its index in this list."""
     planned_routes: Mapping[str, Sequence[Route]]
+    planned_since: Integers
+    """When each variation's planned model first answered."""
+    declared_routes: Sequence[Route]
     evaluations: Collection[tuple[str, RouteReport, str]]
     """The variation, route and event name of the exposures that are flag evaluations."""
 
@@ -59,20 +51,25 @@ class CallClassifier:
         traffic = history.traffic
         rows = np.flatnonzero(traffic.is_evaluation)
         evaluations = traffic.variation.take(rows).zip_with(traffic.route.take(rows), traffic.event.take(rows))
+        planned = {name: history.planned_routes(name) for name in routes}
         return cls(
             compared=_ComparedRoutes({name: routes[name] for name in compared}, compared[0]),
             numbered=numbered,
-            planned_routes={name: history.planned_routes(name) for name in routes},
+            planned_routes=planned,
+            planned_since=np.array([_first_answer(traffic, name, planned.get(name, ())) for name in numbered]),
+            declared_routes=routes_with_model(history.contract),
             evaluations={*evaluations.values},
         )
 
-    def classify(self, reports: DictionaryColumn) -> ClassifiedCalls:
+    def classify(self, reports: DictionaryColumn, time: Integers) -> ClassifiedCalls:
         """Classify calls, given the result of `encode_reports`."""
         distinct = [*map(CallReport._make, reports.values)]
         variations = np.array([self.numbered.index(report.variation) for report in distinct], np.uint16)
-        marks = np.array([*map(self._marks, distinct)], np.uint8)
+        marks = np.array([*map(self._marks, distinct)], np.uint16)
         routes = np.array([self._bits(self._routes_run(report)) for report in distinct], self.routes_type)
-        return ClassifiedCalls(variations.take(reports.codes), marks.take(reports.codes), routes.take(reports.codes))
+        planned_since = self.planned_since[variations].take(reports.codes)
+        call_marks = mark_other_models(marks.take(reports.codes), time, planned_since)
+        return ClassifiedCalls(variations.take(reports.codes), call_marks, routes.take(reports.codes))
 
     @property
     def routes_type(self) -> np.dtype[np.unsignedinteger]:
@@ -85,9 +82,10 @@ class CallClassifier:
         applies = {
             CallMark.EVALUATION: (report.variation, report.route, report.event) in self.evaluations,
             CallMark.CACHE_HIT: model in planned[-1].models and _CACHE.fullmatch(model or ""),
-            CallMark.FELL_BACK: report.fallback_used,
+            CallMark.FALLBACK_USED: report.fallback_used,
             CallMark.FAILED: report.failed,
             CallMark.CANCELLED: report.cancelled,
+            classify_model(model, report.settings, planned, self.declared_routes): not report.is_incident,
             CallMark.DRIFTED: not report.is_incident and all(route.drift(*report.route) for route in planned),
         }
         return sum(mark for mark, does_apply in applies.items() if does_apply)
@@ -160,3 +158,13 @@ class _ComparedRoutes:
         if route.conflicts(alias).keys() & route.drift(*report):
             return False
         return is_snapshot_of(route.model_route, alias.model_route)
+
+
+def _first_answer(traffic: TrafficCounts, variation: str, planned: Sequence[Route]) -> int:
+    """Return when a model of these routes first answered in a variation."""
+    is_planned = traffic.route.where(
+        lambda model, _prompt, _retrieval, settings: (
+            CallMark.PLANNED_MODEL in classify_model(model, settings, planned, ())
+        )
+    )
+    return int(traffic.first[is_planned & traffic.is_variation(variation) & ~traffic.is_incident].min(initial=NEVER))

@@ -15,7 +15,7 @@ from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_micros
 from unit_metrics.history.call_reports import REPORT_COLUMNS, CallReport, encode_reports
 from unit_metrics.history.time_steps import StepCounts
 from unit_metrics.kernel.arrays import NEVER
-from unit_metrics.kernel.requests import find_evaluations
+from unit_metrics.kernel.calls import find_evaluations
 from unit_metrics.lake.record_selection import RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render

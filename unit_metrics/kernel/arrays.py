@@ -4,8 +4,10 @@ from typing import Final
 
 import numpy as np
 import numpy.typing as npt
+import pyarrow as pa
 
-from sinks.formats.arrays import Integers, expand_ranges
+from contracts.partitioners import unit_hashes
+from sinks.formats.arrays import Booleans, Integers, as_array, expand_ranges, to_mask
 
 Floats = npt.NDArray[np.float64]
 
@@ -23,6 +25,32 @@ def hash_rows(*columns: Integers | Floats | npt.NDArray[np.uint64]) -> Integers:
         mixed *= _MIXER
         mixed ^= mixed >> np.uint64(32)
     return (mixed * _MIXER).view(np.int64)
+
+
+def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
+    """Return a hash of each text; 0 for null."""
+    array = as_array(texts)
+    if array.null_count == len(array):
+        return np.zeros(len(array), np.int64)
+    if pa.types.is_dictionary(array.type):
+        hashes = hash_texts(array.dictionary).take(array.indices.fill_null(0).to_numpy())
+    else:
+        hashes = unit_hashes(array).view(np.int64)
+    return np.where(array.is_valid(), hashes, 0) if array.null_count else hashes
+
+
+def is_set(column: pa.ChunkedArray | pa.Array) -> Booleans:
+    """Return a column of booleans, with false for null."""
+    array = as_array(column)
+    return to_mask(array) & to_mask(array.is_valid()) if array.null_count else to_mask(array)
+
+
+def order_by_unit(unit: Integers, time: Integers) -> Integers:
+    """Return the rows in order of unit and time. Two plain sorts take a fifth of the time of `lexsort`."""
+    by_time = np.argsort(time)
+    bits = len(time).bit_length()
+    ranked = np.sort(unit.take(by_time) << bits | np.arange(len(time)))
+    return by_time.take(ranked & (1 << bits) - 1)
 
 
 def unit_time_keys(unit: Integers, time: Integers | int) -> npt.NDArray[np.complex128]:

@@ -19,7 +19,7 @@ def find_duplicates(
     `order` returns the sort columns for the given rows. As in the join, two consecutive rows that are at least `within`
     µs apart are separate events.
     """
-    rows = _find_suspects(key.view(np.uint64))
+    rows = find_repeated(key)
     rows = rows[np.lexsort([*reversed(order(rows)), key[rows]])]
     earlier = rows[:-1]
     later = rows[1:]
@@ -30,11 +30,11 @@ def find_duplicates(
     return is_duplicate
 
 
-def _find_suspects(hashes: npt.NDArray[np.uint64]) -> Integers:
+def find_repeated(hashes: npt.NDArray[np.integer]) -> Integers:
     """Return the rows whose hash may equal another row's hash, in ascending order.
 
     Each row's number replaces the last bits of its hash, because `sort` takes a third of the time of `argsort`.
     """
     bits = len(hashes).bit_length()
-    numbered = np.sort(hashes >> bits << bits | np.arange(len(hashes), dtype=np.uint64))
+    numbered = np.sort(hashes.view(np.uint64) >> bits << bits | np.arange(len(hashes), dtype=np.uint64))
     return np.sort(numbered[equals_neighbour(numbered >> bits)] & (1 << bits) - 1).astype(np.int64)

@@ -9,33 +9,40 @@ import pyarrow as pa
 from contracts.aggregates import aggregate_traits
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.flags import Metric
-from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_entries, map_lookup
 from unit_metrics.kernel.arrays import Floats
 
 NAME_COLUMNS: Final = ("kind", "event", "guardrail")
 
 
 class NamedEvents:
-    """A batch of outcomes and guardrails, which are told apart by kind and name."""
+    """A batch of events, which are told apart by kind and name."""
 
-    def __init__(self, rows: pa.RecordBatch) -> None:
-        self._rows = rows
-        kind, event, guardrail = (DictionaryColumn.encode(rows[name]) for name in NAME_COLUMNS)
-        self.is_outcome = kind.where(lambda text: text == "outcome")
-        self._names = {"outcome": event, "guardrail": guardrail}
+    def __init__(self, rows: pa.RecordBatch | pa.Table) -> None:
+        self.rows = rows
+        self.kinds = DictionaryColumn.encode(rows["kind"])
+        self.names = DictionaryColumn.encode(rows["event"])
+        self.is_outcome = self.kinds.where("outcome".__eq__)
 
-    def is_named(self, kind: str, name: str) -> Booleans:
-        """Return which events are outcomes with this `event`, or guardrails with this `guardrail`."""
-        is_of_kind = self.is_outcome if kind == "outcome" else ~self.is_outcome
-        return is_of_kind & self._names[kind].where(lambda text: text == name)
+        keys, values, row = map_entries(rows["values"])
+        fields = keys.dictionary_encode()
+        self._codes = {name: code for code, name in enumerate(fields.dictionary.to_pylist())}
+        self._entries = fields.indices.to_numpy(), values.to_numpy(zero_copy_only=False), row
+        self._numbers: dict[str, Floats] = {}
 
     def is_read_by(self, metric: Metric) -> Booleans:
-        return self.is_named(metric.reads, metric.event)
+        """Return which events are outcomes with the metric's `event`, or guardrails with that `guardrail`."""
+        names = self.names if metric.reads == "outcome" else DictionaryColumn.encode(self.rows["guardrail"])
+        return self.kinds.where(metric.reads.__eq__) & names.where(lambda name: name == metric.event)
 
     def numbers(self, field: str) -> Floats:
         """Return a field of the events; NaN where it is missing."""
-        numbers: Floats = map_lookup(self._rows["values"], field).to_numpy(zero_copy_only=False)
-        return numbers
+        if field not in self._numbers:
+            keys, values, row = self._entries
+            entries = np.flatnonzero(keys == self._codes.get(field, -1))
+            self._numbers[field] = np.full(len(self.rows), np.nan)
+            self._numbers[field][row[entries]] = values[entries]
+        return self._numbers[field]
 
     def readings(self, metric: Metric) -> pa.Array:
         """Return what each event adds to a metric.
@@ -64,11 +71,11 @@ class NamedEvents:
     def _check(self, metric: Metric, condition: Condition) -> Floats:
         """Return 1 for each event that meets a condition, 0 for each that fails it, and NaN if that is unknown."""
         if metric.reads == "guardrail" and condition.field in GUARDRAIL_CONDITION_FIELDS:
-            stored = DictionaryColumn.encode(self._rows[condition.field])
+            stored = DictionaryColumn.encode(self.rows[condition.field])
             is_met = stored.where(condition.matches)
         else:
-            texts = DictionaryColumn.encode(map_lookup(self._rows["attributes"], condition.field))
-            stored = texts.zip_with(DictionaryColumn.encode(map_lookup(self._rows["values"], condition.field)))
+            texts = DictionaryColumn.encode(map_lookup(self.rows["attributes"], condition.field))
+            stored = texts.zip_with(DictionaryColumn.encode(map_lookup(self.rows["values"], condition.field)))
             is_met = stored.where(condition.matches_stored)
         return np.where(stored.where(partial(_is_unknown, condition)), np.nan, is_met)
 

@@ -6,6 +6,7 @@ import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from datetime import date, timedelta
 from functools import partial
 from pathlib import Path
@@ -13,14 +14,20 @@ from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
 import duckdb
+import numpy as np
+import pyarrow as pa
 import pyarrow.parquet as pq
 
 from contracts.durations import DAY
-from contracts.flags import Contract, Metric
+from contracts.flags import Contract, Metric, Route
 from contracts.relay_markers import MARKER_PREFIX
+from sinks.formats.arrays import DictionaryColumn
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK
 from unit_metrics.files.session import limit_memory, open_database
+from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
+from unit_metrics.kernel.requests import Ending
 from unit_metrics.lake.flag_views import metric_columns
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
@@ -49,6 +56,21 @@ _COLUMNS: Final = {
     "outcomes": "coalesce(outcomes, 0)",
     "settings": "settings",
 }
+_REQUEST_COLUMNS: Final = (
+    "request_ending",
+    "request_attempts",
+    "request_fallback",
+    "request_latency_ms",
+    "request_cost",
+)
+
+_EVENTS_OF_SLICE: Final = f"""
+    SELECT call, {", ".join(map(quote_identifier, CALL_COLUMNS - {"checksum"}))},
+        call AS checksum  -- no duplicates are left
+    FROM (SELECT rowid AS call, * FROM flag_exposures UNION ALL BY NAME SELECT rowid AS call, * FROM flag_outcomes)
+    WHERE copy IS NOT NULL AND hash(unit_id) % $slices = $slice
+    ORDER BY copy  -- so that each export breaks ties alike
+"""
 
 
 class PartCalls(NamedTuple):
@@ -99,7 +121,7 @@ class CallFiles:
         with closing(open_database()) as connection:
             limit_memory(connection, _SORT_MB)
             rows = connection.read_parquet([*map(glob.escape, files)], union_by_name=True, hive_partitioning=False)
-            rows = rows.project(", ".join([*_COLUMNS, *values])).order("called_at, unit_id")
+            rows = rows.project(", ".join([*_COLUMNS, *values, *_REQUEST_COLUMNS])).order("called_at, unit_id")
             rows.write_parquet(str(file), compression="zstd")
 
 
@@ -110,6 +132,7 @@ def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
     connection.execute(
         render("views/calls.sql", flag_key=contract.flag_key, window_us=contract.window_us, metric_events=events)
     )
+    _create_requests(connection, contract)
     values = connection.sql('SELECT DISTINCT event, unnest("values").key FROM call_outcomes').fetchall()
     values = [(event, field) for event, field in values if not field.startswith(MARKER_PREFIX)]
 
@@ -122,13 +145,16 @@ def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
     # The hash is of the outcomes, since the last digit of their sum depends on the order in which they are added.
     connection.execute(f"""
         CREATE OR REPLACE TEMP TABLE calls AS
-        SELECT {", ".join(selected)}, hash({", ".join(_COLUMNS.values())}, outcomes_hash) AS call_hash
+        SELECT {", ".join([*selected, *_REQUEST_COLUMNS])},
+            hash({", ".join([*_COLUMNS.values(), *_REQUEST_COLUMNS])}, outcomes_hash) AS call_hash
         FROM flag_exposures
         LEFT JOIN (SELECT call, {", ".join(totals)} FROM call_outcomes GROUP BY call) ON call = flag_exposures.rowid
+        LEFT JOIN requests ON last_attempt = flag_exposures.rowid
         LEFT JOIN (SELECT contract_version, experiment_key FROM source.contracts) USING (contract_version);
 
         DROP TABLE flag_exposures;
         DROP TABLE flag_outcomes;
+        DROP TABLE requests;
     """)
     sums = connection.sql(f"SELECT {_DAY}, sum(call_hash) FROM calls GROUP BY ALL").fetchall()
     return PartCalls(
@@ -137,6 +163,29 @@ def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
         days={_EPOCH + timedelta(day): _encode_calls(connection, f"{_DAY} = {day}") for day, _ in sums},
         digests={_EPOCH + timedelta(day): digest for day, digest in sums},
     )
+
+
+def _create_requests(connection: duckdb.DuckDBPyConnection, contract: Contract) -> None:
+    """Create the table `requests` from the tables of `calls.sql`, for a slice of the units at a time."""
+    calls_by_variation = dict(connection.sql("SELECT variation, count(*) FROM flag_exposures GROUP BY ALL").fetchall())
+    with_removed = replace(contract, variations={**dict.fromkeys(calls_by_variation, Route()), **contract.variations})
+    slices = sum(calls_by_variation.values()) // CALLS_PER_CHUNK + 1
+    for number in range(slices):
+        events = connection.sql(_EVENTS_OF_SLICE, params={"slices": slices, "slice": number}).to_arrow_table()
+        new_rows = _request_rows(with_removed, events)  # noqa: F841 - the statement names it
+        target = "INSERT INTO requests" if number else "CREATE OR REPLACE TEMP TABLE requests AS"
+        connection.execute(f"{target} FROM new_rows")
+
+
+def _request_rows(contract: Contract, events: pa.Table) -> pa.Table:
+    calls = CallEvents.of(contract, events)
+    calls.unit = DictionaryColumn.encode(events["unit_id"]).codes  # among this many units, some hashes are equal
+    requests = calls.requests()
+
+    endings = pa.array([ending.name.lower() for ending in Ending]).take(requests.ending)
+    latency, cost = (pa.array(values, mask=np.isnan(values)) for values in (requests.latency, requests.cost))
+    columns = [events["call"].take(requests.last_attempt), endings, requests.attempts, requests.fallback, latency, cost]
+    return pa.table(columns, ["last_attempt", *_REQUEST_COLUMNS])
 
 
 def _encode_calls(connection: duckdb.DuckDBPyConnection, condition: str) -> bytes:
@@ -182,5 +231,5 @@ def _value_columns(values: Iterable[_Value], of_metrics: Collection[_Value]) -> 
                 name += "_"
             names[value] = name
 
-    columns = metric_columns([*names.values()], taken=_COLUMNS)
+    columns = metric_columns([*names.values()], taken=[*_COLUMNS, *_REQUEST_COLUMNS])
     return {value: columns[name] for value, name in names.items()}

@@ -1,11 +1,11 @@
 -- Lists and texts make sorts and joins slow, so these queries work on row numbers and times.
 {% for kind, columns in (
     ("exposure", "attributes, model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, trace_id, settings, contract_version"),
-    ("outcome", 'event, "values"'),
+    ("outcome", '"values"'),
 ) %}
 -- A row is an {{ kind }} of the flag, however late it came.
 CREATE OR REPLACE TEMP TABLE flag_{{ kind }}s AS
-SELECT unit_id, variation, event_time, event_id, copy, window_start, {{ columns }}
+SELECT kind, event, unit_id, variation, event_time, event_id, copy, window_start, {{ columns }}
 FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}';
 

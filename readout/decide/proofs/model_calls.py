@@ -186,7 +186,8 @@ def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 def _replaced_route_objection(assessment: CandidateAssessment) -> ReleaseObjection:
     """Return the objection that says what ran instead of the candidate's route: a fallback, control's, or another."""
     calls = assessment.stats.calls
-    fallback_share = _share_or_zero(calls.rates.get("fallback"))
+    fallbacks = calls.rates.get("reported_fallback", calls.rates.get("fallback"))  # saved readouts may lack the first
+    fallback_share = _share_or_zero(fallbacks)
     replaced_share = max(fallback_share, calls.control_route_share)
     if replaced_share <= MIN_OWN_ROUTE_SHARE / 2:  # neither explains much
         return assessment.objection(

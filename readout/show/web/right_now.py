@@ -14,7 +14,7 @@ from readout.live_result import RecentActivity, RequestSummary
 from readout.show import live_words as words
 from readout.show.web.axes import TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
-from unit_metrics.kernel.answers import ANSWER_FAULTS
+from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
 _SECTION: Final = re.compile(r'<section id="right-now".*?</section>', re.DOTALL)
 

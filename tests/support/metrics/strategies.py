@@ -113,7 +113,7 @@ def draw_events(rng, number):
         marks = {name: rng.random() < 0.2 for name in ("fallbackUsed", rng.choice(["failed", "cancelled"]))}
         variation = other if delay and rng.random() < 0.2 else own
         yield Event(
-            "exposure", unit, variation, start + delay, about | marks | {"traceId": rng.choice([None, "a" * 32])}
+            "exposure", unit, variation, start + delay, about | marks | {"traceId": rng.choice([None, f"{delay:032}"])}
         )
 
     for count in range(rng.choice([0, 3, 8, 14])):

@@ -1,0 +1,78 @@
+"""The requests that rollback rules look at, as arrays and in SQL."""
+
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.durations import SECOND
+from contracts.flags import Contract
+from signals.unit_values.observations import EventArrays
+from sinks.formats.arrays import Integers
+from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
+from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, MAX_DURATION, outcome_preferences
+from unit_metrics.kernel.calls import routes_with_model
+from unit_metrics.kernel.eligibility import is_excluded, is_excluded_sql
+from unit_metrics.kernel.requests import MAX_PAUSE, MAX_UNMEASURED_PAUSE, Requests
+
+REQUEST_COLUMNS: Final = {*CALL_COLUMNS, "record_time", "segments"}
+
+_BACKLOG_SPEED: Final = 4
+_BACKLOG_INTERVAL: Final = 20 * SECOND
+"""Requests are a backlog if they arrive four times as densely as they began, counted in intervals of this length."""
+
+
+@dataclass
+class RequestReadings(EventArrays):
+    """Requests as the readings of a rate: `value` is 1 for a harmed request."""
+
+    end: Integers = field(kw_only=True)
+
+
+def observe_calls(contract: Contract, events: pa.Table, call_event: str) -> CallEvents:
+    """Return the call outcomes, and the exposures that the flag file does not exclude."""
+    calls = CallEvents.of(contract, events, call_event)
+    return calls.at(calls.is_needed & ~(calls.is_exposure & is_excluded(contract, events)))
+
+
+def requests_under_way(events: CallEvents, since: int, *, needs_outcomes: bool = True) -> Requests:
+    """Return the requests that ended at or after `since`, and all that began after the first of them."""
+    first_start = events.time.min(initial=since, where=events.is_exposure & (events.arrival >= since))
+    requests = events.requests(int(first_start), needs_outcomes=needs_outcomes)
+    return replace(requests, end=end_times(requests.start, requests.end))
+
+
+def end_times(starts: Integers, arrivals: Integers) -> Integers:
+    """Return when each request ended, in µs.
+
+    That is when it was published, unless it was part of a backlog: if a service publishes five minutes of requests at
+    once, their delay is not their duration. Such requests count at their start.
+    """
+    is_backlog = _count_simultaneous(arrivals) > _BACKLOG_SPEED * (_count_simultaneous(starts) + 1)
+    return np.where(is_backlog, starts, arrivals)
+
+
+def requests_sql(contract: Contract, events: str, call_event: str) -> str:
+    """Return the start of a query that defines `requests`, given the condition that selects events."""
+    from unit_metrics.lake.templates import render  # noqa: PLC0415 - loads DuckDB, which a worker does not need
+
+    return render(
+        "lake/requests.sql",
+        contract=contract,
+        events=events,
+        is_excluded=is_excluded_sql(contract),
+        declared=routes_with_model(contract),
+        preferences=outcome_preferences(contract, call_event),
+        faults=[*ANSWER_FAULTS],
+        max_duration=MAX_DURATION,
+        max_pause=MAX_PAUSE,
+        max_unmeasured_pause=MAX_UNMEASURED_PAUSE,
+    ).strip()
+
+
+def _count_simultaneous(times: Integers) -> Integers:
+    """Return for each time how many of the times are in the same interval."""
+    interval = times // _BACKLOG_INTERVAL - times.min(initial=NEVER) // _BACKLOG_INTERVAL
+    return np.asarray(np.bincount(interval)[interval])

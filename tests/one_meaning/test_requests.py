@@ -1,0 +1,145 @@
+"""Rules, their queries, the readout, "Right now", exports and the doctor all find the requests that users made.
+
+`MEANING_SEEDS=50` draws more lakes.
+"""
+
+import os
+from collections import defaultdict
+from contextlib import closing
+from operator import attrgetter
+from statistics import fmean, median
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+
+from contracts.durations import HOUR, SECOND
+from contracts.records import Record
+from contracts.times import to_microseconds
+from readout.live_result import RequestSummary
+from readout.observe.lake import observe
+from signals.backtest import read_history
+from signals.evaluation.recent import RecentEvents
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from sinks.committing.lineage import newest_manifests
+from tests.support.doctor_traffic import examined
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.metrics.requests import FAULTS, RULES, DrawnRequests
+from tests.support.readout.releases import BEGIN, MINUTE, at
+from tests.support.signals.example import SIGNAL
+from unit_metrics.kernel.requests import Ending
+from unit_metrics.views import connect, read_in_tasks
+from unit_metrics.views.calls import CallFiles
+
+pytestmark = pytest.mark.slow
+
+START = to_microseconds(BEGIN)
+VARIATIONS = ("control", "candidate")
+
+
+@pytest.fixture(scope="module", params=range(int(os.environ.get("MEANING_SEEDS", "2"))))
+def drawn(request, tmp_path_factory):
+    drawn = DrawnRequests(tmp_path_factory.mktemp("lake"), request.param)
+    play = drawn.play
+    detectors = detectors_of(play.contract())
+    in_worker = RecentEvents(play.storage).read(newest_manifests(play.storage), detectors, START)
+    in_backtest = read_history(play.root, detectors, play.contract().version, 0, START + HOUR).observations
+    drawn.rules = {rule.name: (rule, [in_worker[rule], in_backtest[rule.name]]) for rule in detectors}
+    drawn.observed = observe(play.root, "route", at(58 * MINUTE))
+    with closing(connect(play.root, flag="route", flag_views=False)) as drawn.connection:
+        yield drawn
+
+
+def rate(requests, name):
+    """Return the mean of the units' shares; for fallbacks, the share of units with any."""
+    by_unit = defaultdict(list)
+    for request in requests:
+        by_unit[request.unit].append(request.ending in FAULTS if name == "fault" else getattr(request, name))
+    return pytest.approx(fmean(map(max if name == "fallback" else fmean, by_unit.values())), rel=1e-5)
+
+
+def rows(requests, *names):
+    return sorted(map(attrgetter(*names), requests))
+
+
+@pytest.mark.parametrize("name", RULES)
+def test_rules_on_rates_and_their_queries(drawn, name):
+    rule, inputs = drawn.rules[name]
+    for events in inputs:
+        candidate, *_ = rule.watch(events, TimeRange(START + HOUR - 20 * SECOND, START + HOUR))
+        signal = candidate.signal(-1)
+        requests = [each for each in drawn.of("candidate") if START + each.start * SECOND >= signal.evidence.since]
+        assert signal.evidence.numbers["share"] == rate(requests, name)
+    assert drawn.connection.sql(rule.query(signal)).fetchall()[0][2] == rate(requests, name)
+
+
+def test_the_rule_for_gross_harm(drawn):
+    rule, inputs = drawn.rules["gross"]
+    expected = [(each.start, Ending[each.ending.upper()], each.latency or 0, each.cost or 0) for each in drawn.requests]
+    for events in inputs:
+        seen = rule.requests(events, START)
+        columns = (seen.start - START) / SECOND, seen.ending, np.nan_to_num(seen.latency), np.nan_to_num(seen.cost)
+        assert sorted(zip(*columns, strict=True)) == sorted(expected)
+
+
+@pytest.mark.parametrize(("column", "limit"), [("ending", None), ("latency", 20_500), ("cost", 3)])
+def test_the_query_for_gross_harm(drawn, column, limit):
+    rule, _ = drawn.rules["gross"]
+    signal = SIGNAL.model_copy(update={"flag_key": "route"})
+    signal = signal.with_evidence(since=START, until=START + HOUR, numbers={f"{column}_limit": limit} if limit else {})
+    expected = [(each.unit, each.ending != "usable") for each in drawn.requests]
+    if limit:
+        usable = [each for each in drawn.requests if each.ending == "usable" and getattr(each, column)]
+        expected = [(each.unit, getattr(each, column) > limit) for each in usable]
+    query = f"{rule.harm_sql(signal)[0]} FROM units SELECT unit_id, value ORDER BY ALL"
+    assert drawn.connection.sql(query).fetchall() == sorted(expected)
+
+
+def test_the_readout(drawn):
+    stats = drawn.observed.candidates["candidate"].calls
+    for name, field in (("unanswered", "unanswered"), ("failure", "failed"), ("fallback", "fallback")):
+        assert stats.rates[name].summary.value == rate(drawn.of("candidate"), field)
+    for variation, sample in zip(VARIATIONS, stats.unusable.overall, strict=True):
+        assert sample.summary.value == rate([each for each in drawn.of(variation) if each.reports_faults], "fault")
+
+
+@pytest.mark.parametrize("variation", VARIATIONS)
+def test_right_now(drawn, variation):
+    requests = drawn.of(variation)
+    assert drawn.observed.right_now.variations[variation] == RequestSummary(
+        requests=len(requests),
+        unanswered=sum(each.unanswered for each in requests),
+        fallbacks=sum(each.fallback for each in requests),
+        latency_ms=median(each.latency for each in requests if each.latency),
+        cost=pytest.approx(fmean(each.cost for each in requests if each.cost)),
+        **{fault: sum(each.ending == fault for each in requests) for fault in FAULTS},
+    )
+
+
+def test_the_export(drawn, tmp_path, monkeypatch):
+    monkeypatch.setattr("unit_metrics.views.calls.CALLS_PER_CHUNK", 500)
+    files = read_in_tasks(drawn.play.root, "route", lambda reader: CallFiles(reader, drawn.play.contract(), tmp_path))
+    files.write(files.days, tmp_path / "calls.parquet")
+    names = [f"request_{name}" for name in ("ending", "attempts", "fallback", "latency_ms", "cost")]
+    exported = [
+        (call["unit_id"], (call["called_at"] - BEGIN).total_seconds(), *map(call.get, names))
+        for call in pq.read_table(tmp_path / "calls.parquet").to_pylist()
+        if call["request_ending"]
+    ]
+    assert sorted(exported) == rows(
+        drawn.requests, "unit", "start", "ending", "attempts", "fallback", "latency", "cost"
+    )
+
+
+def test_the_doctor(drawn):
+    logs = {
+        topic: {0: [Record(offset, START // 1_000, 0, None, value, ()) for offset, value in enumerate(values)]}
+        for topic, values in drawn.play.lab.logs.items()
+    }
+    [flag] = examined(MemoryReader(logs), [drawn.play.contract()], now=START + HOUR).sample.flags
+    seen = [
+        (last.unit, (last.time - START) / SECOND, not is_answered, fallback)
+        for last, is_answered, fallback in flag.requests
+    ]
+    assert sorted(seen) == rows(drawn.requests, "unit", "start", "unanswered", "fallback")

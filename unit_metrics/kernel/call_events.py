@@ -1,0 +1,162 @@
+"""Reduces a flag's events to what `Requests` needs, for readers that keep events in memory.
+
+A readout cannot. It finds duplicates, flag evaluations and other models in its own passes over the lake.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final, Self
+from zlib import crc32
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.columns import EVENT
+from contracts.flags import ALLOWED_EARLINESS, ROUTE_COLUMNS, Contract, Route
+from contracts.relay_markers import VERSION_MARKER
+from contracts.route_settings import STEP_MODELS
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
+from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
+from unit_metrics.kernel.call_outcomes import (
+    MAX_DURATION,
+    CallOutcomes,
+    durations,
+    outcome_preferences,
+    read_outcome_columns,
+)
+from unit_metrics.kernel.calls import (
+    Attempts,
+    CallMark,
+    Codes,
+    classify_model,
+    find_evaluations,
+    mark_other_models,
+    routes_with_model,
+)
+from unit_metrics.kernel.duplicates import find_duplicates
+from unit_metrics.kernel.event_readings import NamedEvents
+from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows
+from unit_metrics.kernel.ranges import min_by_group
+from unit_metrics.kernel.requests import Requests, find_shared_traces
+
+_REPORTED_MARKS: Final = {
+    "fallback_used": CallMark.FALLBACK_USED,
+    "failed": CallMark.FAILED,
+    "cancelled": CallMark.CANCELLED,
+}
+CALL_COLUMNS: Final = frozenset(
+    {"kind", "event", "unit_id", "variation", "event_time", "event_id", "checksum", "values"}
+    | {"trace_id", "contract_version", *_REPORTED_MARKS, *ROUTE_COLUMNS}
+)
+
+
+@dataclass
+class CallEvents(Attempts, CallOutcomes):
+    """Exposures and outcomes in one table, with their duplicates. A row uses the columns of its kind."""
+
+    is_exposure: Booleans
+    name: Codes
+    """A hash of `event`."""
+    version: Integers
+    """The version of a relayed outcome. The highest version counts."""
+
+    @classmethod
+    def of(cls, contract: Contract, events: pa.Table, call_event: str | None = None) -> Self:
+        """Return a row for each event with the `CALL_COLUMNS`. `call_event` replaces the flag's."""
+        rows = read_event_rows(contract, events)
+        named = NamedEvents(events)
+        columns = read_outcome_columns(named, outcome_preferences(contract, call_event or contract.call_event))
+        is_exposure = named.kinds.where("exposure".__eq__)
+        if events["event_id"].null_count:  # copies of such an event have the same time and content
+            checksum = np.asarray(events["checksum"].fill_null(0), np.int64)
+            content = hash_rows(rows.time, checksum, is_exposure.astype(np.int64))
+            columns["call_id"] = np.where(columns["call_id"] == 0, content, columns["call_id"])
+
+        return cls(
+            **vars(rows),
+            **columns,
+            arrival=_arrival_times(events, rows.time),
+            trace=hash_texts(events["trace_id"]),
+            marks=_read_marks(contract, events),
+            is_exposure=is_exposure,
+            name=named.names.map_to_integers(lambda name: crc32((name or "").encode()), np.uint32),
+            version=np.fmax(named.numbers(VERSION_MARKER), 0).astype(np.int64),
+        )
+
+    @classmethod
+    def empty(cls, contract: Contract) -> Self:
+        return cls.of(contract, EVENT.empty_table())
+
+    @property
+    def is_needed(self) -> Booleans:
+        """Which rows are exposures or call outcomes, of a variation in the flag file."""
+        return (self.is_exposure | (self.preference > 0)) & np.not_equal(self.variation, ANY_VARIATION)
+
+    def attempts(self, since: int = 0) -> tuple[Integers, Attempts]:
+        """Return the attempts from a time on, and their rows. Earlier exposures still show what a variation runs."""
+        rows = np.flatnonzero(self.is_exposure & self.is_needed)
+        time, variation, marks = self.time[rows], self.variation[rows], self.marks[rows]
+        is_evaluation = find_evaluations(
+            variation,
+            self.name[rows],
+            names_route=CallMark.NAMES_ROUTE.is_in(marks),
+            fell_back=CallMark.FALLBACK_USED.is_in(marks),
+            is_unanswered=CallMark.UNANSWERED.is_in(marks),
+        )
+        rows = self._without_duplicates(rows[~is_evaluation & (time >= since)])
+        attempts = Attempts.select(self, rows)
+
+        if CallMark.UNKNOWN_MODEL.is_in(attempts.marks).any():
+            planned_at = np.where(CallMark.PLANNED_MODEL.is_in(marks), time, NEVER)
+            planned_since = min_by_group(planned_at, variation, variation.max() + 1)
+            attempts.marks = mark_other_models(attempts.marks, attempts.time, planned_since[attempts.variation])
+        return rows, attempts
+
+    def requests(self, since: int = 0, *, needs_outcomes: bool = True) -> Requests:
+        """Return the requests from a time on.
+
+        Without `needs_outcomes`, they may lack their faults, latency and cost, which saves most of the work.
+        """
+        attempt_rows, attempts = self.attempts(since)
+        rows = np.empty(0, np.int64)
+        if needs_outcomes or len(find_shared_traces(attempts)):
+            rows = np.flatnonzero(~self.is_exposure & self.is_needed & (self.time >= since))
+            rows = self._without_duplicates(
+                rows[self.time[rows] - durations(self.latency[rows]) >= since - ALLOWED_EARLINESS]
+            )
+        requests = Requests.of(attempts, CallOutcomes.select(self, rows))
+        return replace(requests, last_attempt=attempt_rows[requests.last_attempt])
+
+    def _without_duplicates(self, rows: Integers) -> Integers:
+        """Return one row for each event among rows of one kind: its highest version, or else its earliest copy."""
+        copy = hash_rows(self.unit[rows] << 32 | self.name[rows], self.call_id[rows])
+        time = self.time[rows]
+        return rows[~find_duplicates(copy, time, lambda tied: [-self.version[rows[tied]], time[tied]], NEVER)]
+
+
+def _arrival_times(events: pa.Table, time: Integers) -> Integers:
+    """Return when events were published, if that is known. A backfill, which comes much later, counts at its time."""
+    if "record_time" not in events.column_names:
+        return time
+    delay = to_microseconds(pc.coalesce(events["record_time"], events["event_time"])) - time
+    return time + np.where(delay <= MAX_DURATION, np.maximum(delay, 0), 0)
+
+
+def _read_marks(contract: Contract, events: pa.Table) -> Codes:
+    def classify(variation: str, model: str | None, version: str | None, settings: str | None) -> int:
+        # Under another version of the flag file, another variation's model may have been the planned model.
+        declared = routes_with_model(contract) if version == contract.version else []
+        return classify_model(model, settings, [contract.variations.get(variation, Route())], declared)
+
+    reported = np.zeros(len(events), np.uint8)
+    for column, mark in _REPORTED_MARKS.items():
+        reported[is_set(events[column])] |= mark.value
+
+    names = ("variation", "model_route", "contract_version", "settings")
+    variation, *others, settings = (DictionaryColumn.encode(events[name]) for name in names)
+    with_models = settings.map_to_values(lambda text: text if STEP_MODELS in (text or "") else None)
+    models = variation.zip_with(*others, with_models).map_to_integers(classify, np.uint8)
+
+    names_route = np.logical_or.reduce([is_set(events[column].is_valid()) for column in ROUTE_COLUMNS])
+    marks = np.where(reported > 0, reported, models)  # a call with an incident does not show its variation's model
+    return np.where(names_route, marks | CallMark.NAMES_ROUTE.value, marks)

@@ -1,0 +1,163 @@
+"""The outcomes with the latency, cost and faults of calls, and the attempt that each of them belongs to.
+
+The flag file names that outcome. Some services report latency or cost on another outcome, so each field is read from
+the most preferred outcomes that have it at all. For example, `latencyMs` of `task_done` counts only if no
+`ai_model_call` has that field.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.durations import HOUR
+from contracts.flags import ALLOWED_EARLINESS, Contract
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array
+from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts, is_set, order_by_unit, unit_time_keys
+from unit_metrics.kernel.calls import Attempts, Codes
+from unit_metrics.kernel.event_readings import NamedEvents
+from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT, EventRows
+
+LATENCY_FIELD: Final = "latencyMs"
+COST_FIELD: Final = "estimatedCost"
+
+ANSWER_FAULTS: Final = {"refused": 1, "filtered": 2, "truncated": 4, "empty": 8}
+"""The boolean fields that make an answer unusable, each with its bit in a column `faults`."""
+REPORTS_FAULTS: Final = 16
+"""The bit in `faults` of an outcome that has any of these fields, even if it is false."""
+
+MAX_DURATION: Final = HOUR
+"""No attempt is taken to last longer."""
+
+_CLIENT_SUFFIX: Final = ".call"
+
+
+class Preference(IntEnum):
+    """How surely an outcome describes a call."""
+
+    NONE = 0
+    OTHER_NAME = 1
+    """It has a latency or cost. Its faults never count, since it may be about a search that was `empty`."""
+    READ_BY_METRIC = 2
+    CALL_EVENT = 3
+
+
+@dataclass
+class CallOutcomes(EventRows):
+    """Outcomes that may describe calls."""
+
+    call_id: Integers
+    is_from_client: Booleans
+    """Whether the ID has the clients' suffix, so that the outcome belongs to no attempt with another ID."""
+    preference: Codes
+    faults: Codes
+    latency: Floats
+    """In milliseconds; NaN if unknown, as for `cost`."""
+    cost: Floats
+    is_cached: Booleans
+    """Whether the outcome says that no model was called."""
+
+    def is_preferred(self, has_field: Booleans) -> Booleans:
+        """Return which outcomes are the source of a field, given which outcomes have that field."""
+        return np.asarray(self.preference == (self.preference * has_field).max(initial=0))
+
+    def preferred(self, values: Floats) -> Floats:
+        """Return a column, with NaN where it does not come from its field's source."""
+        return np.where(self.is_preferred(~np.isnan(values)), values, np.nan)
+
+    def find_attempts(self, attempts: Attempts) -> Integers:
+        """Return the row of each outcome's attempt, by its ID or else by time; -1 if it has none."""
+        if not len(self) or not len(attempts):
+            return np.full(len(self), -1)
+
+        own_keys, attempt_keys = (hash_rows(_owners(events), events.call_id) for events in (self, attempts))
+        by_id = pc.index_in(own_keys, pa.array(attempt_keys)).fill_null(-1).to_numpy()
+        rows = np.where(self.call_id != 0, by_id.astype(np.int64), -1)
+        if (is_unnamed := (rows < 0) & ~self.is_from_client).any():
+            rows[is_unnamed] = _find_nearest(self.at(is_unnamed), attempts)
+        return rows
+
+
+def outcome_preferences(contract: Contract, call_event: str) -> dict[str, Preference]:
+    """Return the preference of each outcome that the flag file names as a source of latency or cost."""
+    parts = (part for metric in contract.all_metrics for part in metric.parts if part.reads == "outcome")
+    read_by_metrics = {part.event for part in parts if part.field in {LATENCY_FIELD, COST_FIELD} and not part.table}
+    return dict.fromkeys(sorted(read_by_metrics), Preference.READ_BY_METRIC) | {call_event: Preference.CALL_EVENT}
+
+
+def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, Preference]) -> dict[str, Any]:
+    """Return the columns that `CallOutcomes` adds to `EventRows`, for events of any kind."""
+    preference = events.names.map_to_integers(lambda name: preferences.get(name, Preference.OTHER_NAME), np.int8)
+    faults = np.zeros(len(preference), np.int8)
+    for fault, bit in ANSWER_FAULTS.items():
+        values = events.numbers(fault)
+        faults |= ~np.isnan(values) * np.int8(REPORTS_FAULTS) | (np.abs(values) > 0) * np.int8(bit)
+    faults *= preference > Preference.OTHER_NAME
+
+    latency = events.numbers(LATENCY_FIELD)
+    cost = events.numbers(COST_FIELD)
+    has_field = (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
+    call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome)
+    return {
+        "call_id": call_id,
+        "is_from_client": is_from_client,
+        "preference": preference * (events.is_outcome & has_field),
+        "faults": faults,
+        "latency": latency,
+        "cost": cost,
+        "is_cached": events.numbers("modelCalls") == 0,
+    }
+
+
+def hash_call_ids(event_ids: pa.Array, names: DictionaryColumn, is_outcome: Booleans) -> tuple[Integers, Booleans]:
+    """Return `hash_texts` of the call ID in each event's ID, and which outcomes have the clients' suffix.
+
+    The call `7` has the outcome `7.call` from a client, and the outcome `7#llm_call` from the relay.
+    """
+    ids = as_array(event_ids).cast(pa.string())
+    is_from_client = is_outcome & is_set(pc.ends_with(ids, _CLIENT_SUFFIX))
+    if is_from_client.any():
+        without_suffix = pc.binary_slice(ids.view(pa.binary()), 0, -len(_CLIENT_SUFFIX)).view(pa.string())
+        ids = pc.if_else(is_from_client, without_suffix, ids)
+
+    others = np.flatnonzero(is_outcome & ~is_from_client)
+    relayed = others[is_set(pc.match_substring(ids.take(others), "#"))]
+    hashes = hash_texts(ids)
+    for code in np.unique(names.codes[relayed]):
+        rows = relayed[names.codes[relayed] == code]
+        hashes[rows] = hash_texts(pc.replace_substring(ids.take(rows), f"#{names.values[code]}", ""))
+    return hashes, is_from_client
+
+
+def durations(latency: Floats) -> Integers:
+    """Convert latencies to µs; 0 if unknown."""
+    return (np.fmin(np.fmax(latency, 0), MAX_DURATION / 1_000) * 1_000).astype(np.int64)
+
+
+def _find_nearest(outcomes: CallOutcomes, attempts: Attempts) -> Integers:
+    """Return for each outcome the attempt of the preceding hour that began closest to its time minus its latency."""
+    owner = _owners(outcomes)
+    start = outcomes.time - durations(outcomes.latency)
+    attempt_owner = _owners(attempts)
+    order = order_by_unit(attempt_owner, attempts.time)
+
+    sought = np.argsort(owner)  # lookups in order are three times as fast
+    later = np.empty(len(outcomes), np.int64)
+    places = unit_time_keys(attempt_owner[order], attempts.time[order])
+    later[sought] = places.searchsorted(unit_time_keys(owner[sought], start[sought]), "right")
+    neighbours = order.take([later - 1, later], mode="clip")
+
+    began = attempts.time[neighbours]
+    age = outcomes.time - began
+    is_possible = (attempt_owner[neighbours] == owner) & (age >= -ALLOWED_EARLINESS) & (age <= MAX_DURATION)
+    before, after = np.where(is_possible, np.abs(began - start), NEVER)
+    return np.where(is_possible.any(axis=0), np.where(before <= after, *neighbours), -1)
+
+
+def _owners(events: EventRows) -> Integers:
+    """Return a number for each event's unit and variation."""
+    return events.variation * UNIT_HASH_COUNT + events.unit
