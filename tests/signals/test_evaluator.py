@@ -116,7 +116,7 @@ def test_a_sample_of_units_is_kept_if_not_all_events_fit() -> None:
     for number in range(PARTITIONS):
         lake.checkpoint(number, END)
     shares = []
-    for most in (10**6, 2_500):
+    for most in (10**6, 5_000):
         recent = RecentEvents(lake.storage, most)
         seen = recent.read([*lake.manifests()], DETECTORS, START)[FALLBACKS]
         one_in = recent.one_in(FALLBACKS)

@@ -42,7 +42,9 @@ def test_an_unreported_fallback_raises_a_signal_whose_query_reproduces_its_count
 
     with duckdb.connect() as connection:
         connection.execute("CREATE SCHEMA source; USE source")
-        connection.from_arrow(exposures).select(f"* REPLACE ('{contract.flag_key}' AS flag_key)").create_view("records")
+        connection.execute("CREATE MACRO value_of(entries, name) AS NULL::DOUBLE")  # exposures have no values
+        as_records = f"""* REPLACE ('{contract.flag_key}' AS flag_key, map_entries("values") AS "values")"""
+        connection.from_arrow(exposures).select(f"{as_records}, event_time AS copy").create_view("records")
         [(_, units, share)] = connection.sql(detectors_of(contract)[0].query(signal)).fetchall()
     assert round(units * share) == signal.evidence.numbers["affected"]
 
