@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 
 from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
-from signals.rules.detector import Detector, columns_of_all
+from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.unit_values.observations import EventArrays, concatenate
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import DictionaryColumn, Integers
@@ -185,7 +185,9 @@ def _observe(
         rows = events.take(np.flatnonzero(groups.codes == code)) if flag_readers else events
         observed: dict[object, EventArrays] = {}
         for detector in flag_readers:
-            cache_key = detector if kind == "exposure" else detector.outcomes_key
+            # Rules on requests observe all events alike. Other rules label exposures in their own way.
+            is_shared = kind != "exposure" or isinstance(detector, OutageDetector)
+            cache_key = detector.outcomes_key if is_shared else detector
             if cache_key not in observed:
                 observed[cache_key] = detector.observe(rows)
             yield detector, observed[cache_key]

@@ -27,7 +27,9 @@ class RequestSample:
     """The latest requests of the flags that have a rule on failures, fallbacks or gross harm."""
 
     def __init__(self) -> None:
-        self._observations: dict[OutageDetector[Any], Observations] = {}
+        self._detectors: list[OutageDetector[Any]] = []
+        self._observations: dict[object, Observations] = {}
+        """By `outcomes_key`, which the rules of a flag usually share."""
         self._kinds: set[Kind] = set()
         self._columns: list[str] = []
         self._pending = deque[pa.RecordBatch]()
@@ -35,18 +37,16 @@ class RequestSample:
 
     @property
     def has_rules(self) -> bool:
-        return bool(self._observations)
+        return bool(self._detectors)
 
     def set_contracts(self, contracts: Iterable[Contract]) -> None:
         self._observe_pending()
-        self._observations = {
-            detector: self._observations.get(detector, concatenate([]))
-            for contract in contracts
-            for detector in detectors_of(contract)
-            if isinstance(detector, OutageDetector)
-        }
-        self._kinds = {kind for detector in self._observations for kind in detector.observes}
-        self._columns = ["flag_key", "unit_hash", *columns_of_all(self._observations) - {"unit_id"}]
+        detectors = (detector for contract in contracts for detector in detectors_of(contract))
+        self._detectors = [detector for detector in detectors if isinstance(detector, OutageDetector)]
+        keys = {detector.outcomes_key for detector in self._detectors}
+        self._observations = {key: self._observations.get(key, concatenate([])) for key in keys}
+        self._kinds = {kind for detector in self._detectors for kind in detector.observes}
+        self._columns = ["flag_key", "unit_hash", *columns_of_all(self._detectors) - {"unit_id"}]
 
     def add(self, kind: Kind, events: pa.RecordBatch) -> None:
         if kind not in self._kinds:
@@ -62,9 +62,9 @@ class RequestSample:
         latest_signals = {signal.scope: signal for signal in sorted(signals, key=lambda signal: signal.time)}
         return [
             scope
-            for detector, observations in self._observations.items()
-            if len(observations)
-            for scope in detector.find_suspects(observations, now, latest_signals)
+            for detector in self._detectors
+            if len(self._observations[detector.outcomes_key])
+            for scope in detector.find_suspects(self._observations[detector.outcomes_key], now, latest_signals)
         ]
 
     def _observe_pending(self) -> None:
@@ -77,12 +77,13 @@ class RequestSample:
         flags = DictionaryColumn.encode(events["flag_key"])
         variations = DictionaryColumn.encode(events["variation"]).codes
         times = published_at(events)
-        for detector, earlier in self._observations.items():
+        observers = {detector.outcomes_key: detector for detector in self._detectors}
+        for key, detector in observers.items():
             rows = np.flatnonzero(flags.where(detector.contract.flag_key.__eq__))
             if len(rows):
                 latest = events.take(rows[_is_latest(variations[rows], times[rows])])
-                kept = concatenate([earlier, detector.observe(latest)])
-                self._observations[detector] = kept.at(_is_latest(kept.variation, kept.arrival))
+                kept = concatenate([self._observations[key], detector.observe(latest)])
+                self._observations[key] = kept.at(_is_latest(kept.variation, kept.arrival))
 
 
 def _is_latest(variations: Integers, times: Integers) -> Booleans:
