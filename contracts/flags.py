@@ -334,6 +334,11 @@ class Contract:
         return self.experiment.rollback_when if self.experiment else {}
 
     @property
+    def plain_metrics(self) -> list[Metric]:
+        """All metrics but the ratios, whose parts are among them."""
+        return [metric for metric in self.all_metrics if isinstance(metric, Metric)]
+
+    @property
     def call_event(self) -> str:
         """The name of the outcome with each call's latency, cost and faults."""
         of_rules = (rule.event for rule in self.rollback_rules.values() if isinstance(rule, GrossHarmRule))

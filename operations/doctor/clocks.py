@@ -199,9 +199,9 @@ def _check_windows(flag: FlagSample) -> Iterator[CheckResult]:
     """Report if most outcomes come after the metric window of their unit's last exposure."""
     # Of units that were exposed before the sample of outcomes begins, the sample has only the slowest outcomes.
     exposures = [event for event in flag.exposures if event.record_time >= flag.topics.outcomes.complete_since]
-    exposed_at = {event.unit: event.time for event in sorted(exposures, key=lambda event: event.time)}
+    exposed_at = {event.unit: event.time for event in exposures}
     outcomes = [event for event in flag.outcomes if event.unit in exposed_at]
-    window = flag.contract.window_us
+    window = flag.contract.window.maximum
     outside = [event for event in outcomes if event.time >= exposed_at[event.unit] + window]
     if flag.topics.exposures.is_read_to_end and outside and len(outside) >= MIN_AGREEING_SHARE * len(outcomes):
         age = float(np.median([event.time - exposed_at[event.unit] for event in outside]))

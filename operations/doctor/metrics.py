@@ -39,7 +39,7 @@ def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
     if not has_outcomes or not flag.contract.all_metrics:
         return
     delays = _outcome_delays(flag)
-    results = [_check_metric(metric, flag, delays) for metric in flag.metrics if not metric.table]
+    results = [_check_metric(metric, flag, delays) for metric in flag.contract.plain_metrics if not metric.table]
     details = [result for result in results if isinstance(result, FindingDetail)]
     unchecked = [result for result in results if isinstance(result, NotChecked)]
     if details:
@@ -141,7 +141,7 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
         return _check_event_name(metric, events, flag)
     if (field := metric.field) is None:
         return None
-    used_fields = {(other.event, other.field) for other in flag.metrics}
+    used_fields = {(other.event, other.field) for other in flag.contract.plain_metrics}
     lacking = [event for event in metric_events if field not in event.values]
     unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
     if similar_name := closest_name(field, unused_fields):
@@ -160,10 +160,12 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
 
 def _check_event_name(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """For a metric whose event never occurs, return a problem if an event that no metric reads has a similar name."""
-    read_by_any_flag = {other_metric.event for other in flag.topics.flags for other_metric in other.metrics}
+    read_by_any_flag = {
+        other_metric.event for other in flag.topics.flags for other_metric in other.contract.plain_metrics
+    }
     # An event without a flag may be meant for another flag's metric, and is then no misspelling.
     unread_names = {event.name for event in events if event.flag or event.name not in read_by_any_flag}
-    unread_names -= {other_metric.event for other_metric in flag.metrics}
+    unread_names -= {other_metric.event for other_metric in flag.contract.plain_metrics}
     similar_name = closest_name(metric.event, unread_names)
     if not similar_name:
         return None

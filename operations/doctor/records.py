@@ -208,7 +208,9 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
 
     Other ignored fields are the user's own, and are only listed.
     """
-    metric_fields = {metric.field for flag in sample.flags for metric in flag.metrics if metric.table is None}
+    metric_fields = {
+        metric.field for flag in sample.flags for metric in flag.contract.plain_metrics if metric.table is None
+    }
     details: list[FindingDetail] = []
     custom_fields: list[str] = []
     for topic in sample.topics:
@@ -249,8 +251,7 @@ def _absent_fields(topic: SampledTopic) -> set[str]:
             values = (value for batch in batches for value in batch[name].to_pylist())
             if all(value is None or value == [] for value in values):
                 absent.add(str(field.alias))
-    if all(
-        event.time == event.record_time for event in topic.accepted
-    ):  # without `timestamp`, the record's time is used
+    # Without `timestamp`, an event gets its record's time.
+    if all(event.time == event.record_time for event in topic.accepted):
         absent.add("timestamp")
     return absent

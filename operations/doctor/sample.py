@@ -215,11 +215,6 @@ class FlagSample:
         last_attempts = (by_row[row] for row in requests.last_attempt)
         return [*map(SampledRequest, last_attempts, requests.is_answered.tolist(), requests.fallback.tolist())]
 
-    @property
-    def metrics(self) -> list[Metric]:
-        """The flag file's metrics, except for ratio metrics."""
-        return [metric for metric in self.contract.all_metrics if isinstance(metric, Metric)]
-
     def ids_of(self, metric: Metric) -> set[str]:
         """Return the IDs that a metric's events can join: the exposed units, or the values of its `unit` attribute."""
         if metric.unit is None:

@@ -67,7 +67,7 @@ def _fingerprints(event: SampledEvent) -> tuple[object, object]:
 
 def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
     """Name the events without a flag that no metric reads."""
-    read_by_metrics = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.metrics}
+    read_by_metrics = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.contract.plain_metrics}
     sent_events = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
     sent_events.discard(("outcome", HEARTBEAT_EVENT))
     if unread := sorted(name for _, name in sent_events - read_by_metrics):
@@ -80,7 +80,11 @@ def check_sources(flag: FlagSample) -> Iterator[CheckResult]:
     One match is enough, because such events may also cover many units that are not in the experiment.
     """
     # Metrics that read the same events are checked once.
-    sources = {(metric.reads, metric.event, metric.unit): metric for metric in flag.metrics if metric.table is None}
+    sources = {
+        (metric.reads, metric.event, metric.unit): metric
+        for metric in flag.contract.plain_metrics
+        if metric.table is None
+    }
     if not flag.exposures:
         return
     for metric in sources.values():

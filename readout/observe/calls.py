@@ -20,6 +20,7 @@ from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort, UnitWeights
 from unit_metrics.cohorts.population import LATEST_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.call_reports import RouteReport
 from unit_metrics.history.traffic import ALL_TIME, TimeSpan
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
@@ -147,7 +148,7 @@ def _quiet_days(population: ExperimentPopulation, variation: str) -> int:
     traffic = population.history.traffic
     routes = population.history.contract.variations
 
-    def runs_route(assigned: str, report: tuple[str, str, str, str]) -> bool:
+    def runs_route(assigned: str, report: RouteReport) -> bool:
         accepting = [name for name, route in routes.items() if not route.drift(*report)]
         ran_route_of_other_variation = bool(accepting) and assigned not in accepting
         if ran_route_of_other_variation:

@@ -11,7 +11,7 @@ from readout.thresholds import MAX_HOLIDAY
 from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import DueUnits
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.history.traffic import TimeSpan, is_during
 
 _HOURS_PER_DAY: Final = DAY // HOUR
 
@@ -40,9 +40,7 @@ def days_with_values(cohort: Cohort, due: ControlAndCandidate[DueUnits], phase: 
 
     # Outages do not count. The first and the last hour with values always stay, because the duration runs between them.
     is_first_or_last = np.isin(counted_hours, hours_with_values[[0, -1]])
-    is_offline = np.zeros(len(counted_hours), bool)
-    for outage in cohort.history.spans_of_states(["offline"]):
-        is_offline |= outage.contains(counted_hours * HOUR)
+    is_offline = is_during(cohort.history.spans_of_states(["offline"]), counted_hours * HOUR)
     return _total_hours(counted_hours[~is_offline | is_first_or_last], hours_with_values) / _HOURS_PER_DAY
 
 

@@ -11,7 +11,7 @@ from readout.observed import CurrentSplit
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.periods import find_periods
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.history.traffic import TimeSpan, is_during
 from unit_metrics.tasks.summaries import TimeCounts
 
 
@@ -44,6 +44,4 @@ def _count_moved(group: UnitGroup, names: ControlAndCandidate[str], stops: Seque
     """Count a block's crossover units whose last call was on the other variation, and not during one of `stops`."""
     other_variation = names.candidate if group.variation == names.control else names.control
     has_moved = group["crossover"] & group.was_last_in(other_variation)
-    for stop in stops:
-        has_moved &= ~stop.contains(group["last_at"])
-    return int(np.count_nonzero(has_moved))
+    return int(np.count_nonzero(has_moved & ~is_during(stops, group["last_at"])))

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from contracts.durations import DAY
-from contracts.flags import Metric
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
 from readout.observed import RecordLosses
@@ -138,7 +137,7 @@ def describe_deleted(population: ExperimentPopulation, first_entry: int) -> Iter
         deleted = day(to_datetime(horizon.facts_since))
         yield f"Units from before {deleted} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
 
-    metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric)]
+    metrics = history.contract.plain_metrics
     known_since = {metric.name: horizon.known_since(metric, history) for metric in metrics}
     if incomplete := [name for name, since in known_since.items() if since > first_entry]:
         deleted = day(to_datetime(max(known_since.values())))

@@ -90,7 +90,7 @@ def _events_lost_in_test(letter: RelayLetter, contract: Contract, since: int, un
 
 def _metrics_of_events(contract: Contract) -> list[Metric]:
     """Return the metrics that read events: no ratios, and no metrics of warehouse tables."""
-    return [metric for metric in contract.all_metrics if isinstance(metric, Metric) and not metric.table]
+    return [metric for metric in contract.plain_metrics if not metric.table]
 
 
 def _may_read(metric: Metric, event: LostEvent) -> bool:

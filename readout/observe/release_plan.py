@@ -38,7 +38,8 @@ _UNITS: Final = """
             arg_max(variation, event_time) = {candidate} AS has_candidate,
             arg_max({segment_number}, event_time) AS segment
         FROM source.records
-        WHERE flag_key = {flag_key} AND kind = 'exposure' AND epoch_us(event_time) >= {since} AND NOT ({is_left_out})
+        WHERE flag_key = {flag_key} AND kind = 'exposure' AND event_time >= make_timestamptz({since})
+            AND NOT ({is_left_out})
         GROUP BY unit_id
     )
     SELECT (time - {since}) // {span} AS span_number, segment, min(time), count(*), count(*) FILTER (has_candidate)

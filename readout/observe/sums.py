@@ -262,8 +262,8 @@ def _sum_missing_fields(
 
     shares = shares[lacks_field]
     unanswered = values.failures.unanswered[rows][lacks_field]
-    calls = values.failures.requests[rows][lacks_field]
-    excused_shares = np.minimum(shares, unanswered / np.maximum(calls, 1))
+    requests = values.failures.requests[rows][lacks_field]
+    excused_shares = np.minimum(shares, unanswered / np.maximum(requests, 1))
     return MissingFieldSums(units, float(shares.sum(dtype=float)), float(excused_shares.sum()))
 
 

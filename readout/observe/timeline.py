@@ -17,7 +17,7 @@ from readout.observe.timeline_steps import read_steps
 from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan, enclosing_span
 
 _STEPS: Final = {
     MINUTE // 6: 5 * MINUTE,
@@ -88,14 +88,9 @@ def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
         if key is None:
             continue
 
-        used = [version.used for version in history.versions if version.used and version.contract.experiment_key == key]
-        if not used:
-            yield ExperimentRow(key=key, from_=None, until=None)
-            continue
-
-        since = min(span.since for span in used)
-        until = max(span.until for span in used)
-        yield ExperimentRow(key=key, from_=to_second(to_datetime(since)), until=to_second(to_datetime(until)))
+        used = enclosing_span(version.used for version in history.versions if version.contract.experiment_key == key)
+        since, until = (to_second(to_datetime(time)) for time in used) if used else (None, None)
+        yield ExperimentRow(key=key, from_=since, until=until)
 
 
 def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:

@@ -44,8 +44,9 @@ class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
     def units(self, observations: CallEvents, since: int) -> SlidingUnits:
         requests = self.requests(observations, since, needs_outcomes=False)
         rows = order_by_unit(requests.unit, requests.start)
-        columns = requests.start, requests.unit, requests.variation, self.is_harmed(requests).astype(float)
-        readings = RequestReadings(*(column.take(rows) for column in columns), end=requests.end.take(rows))
+        start, unit, variation = requests.start[rows], requests.unit[rows], requests.variation[rows]
+        harm = self.is_harmed(requests)[rows].astype(float)
+        readings = RequestReadings(start, unit, variation, harm, end=requests.end[rows])
         return SlidingUnits.of_readings(self.metric, readings)
 
     def request_log(self, units: SlidingUnits, variation: int, span: TimeSpan) -> RequestLog:
@@ -107,10 +108,9 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
         return "bool_or(fallback)::DOUBLE"
 
     def count_causes(self, observations: CallEvents, variation: int, since: int, until: int) -> SignalNumbers:
-        _, attempts = observations.attempts(since)
-        is_counted = (attempts.variation == variation) & (attempts.time < until)
-        count = int(np.count_nonzero(is_counted & CallMark.OTHER_MODEL.is_in(attempts.marks)))
-        return {_OTHER_MODELS: count} if count else {}
+        _, attempts = observations.attempts()
+        times = attempts.time[CallMark.OTHER_MODEL.is_in(attempts.marks) & (attempts.variation == variation)]
+        return {_OTHER_MODELS: int(np.count_nonzero((times >= since) & (times < until)))} if len(times) else {}
 
     def finding(self, signal: Signal) -> str:
         units = f"{self.describe_share(signal)} of {self.describe_units(signal)}"

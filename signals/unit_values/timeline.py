@@ -17,8 +17,8 @@ from signals.unit_values.readings import MetricReadings, UnitValues, deduplicate
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import unit_time_keys
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
-from unit_metrics.kernel.first_exposures import first_calls
 from unit_metrics.kernel.outages import OutageIntervals
+from unit_metrics.kernel.ranges import first_rows
 
 _MAX_REPEAT_SHARE: Final = 0.01
 """A metric counts as reported once per unit if at most this share of units has a second reading."""
@@ -176,7 +176,9 @@ def improves_with_events(metric: Metric, goal: Goal) -> bool:
 def _first_of_runs(exposures: EventArrays, *keys: Integers) -> EventArrays:
     """Return the first exposure of each group of consecutive rows with equal keys."""
     run = np.cumsum(is_run_start(*keys)) - 1
-    return exposures.at(first_calls(run, exposures.time, exposures.variation, exposures.label))
+    return exposures.at(
+        first_rows(run, int(run.max(initial=-1)) + 1, exposures.time, exposures.variation, exposures.label)
+    )
 
 
 def _is_bad_without_event(metric: Metric, goal: Goal) -> bool:

@@ -65,7 +65,7 @@ class DataHorizon:
     def read(cls, reader: SnapshotReader, history: ExperimentHistory) -> Self:
         """Read the time limits from the manifests, and from the tables of the experiment's metrics."""
         connection = reader.metadata
-        metrics = [metric for metric in history.contract.all_metrics if isinstance(metric, Metric)]
+        metrics = history.contract.plain_metrics
         tables: Mapping[str, _TableRows] = {}
         if table_metrics := [metric for metric in metrics if metric.table]:
             [tables] = reader.undivided.map(partial(_describe_tables, table_metrics), "Reading tables")

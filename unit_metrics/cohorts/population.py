@@ -5,8 +5,6 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
-import numpy as np
-
 from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY
 from contracts.flag_files import State
@@ -16,7 +14,7 @@ from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.unit_sets import EntrySet, UnitSet
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.history.history import ExperimentHistory, Phase
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan, is_during
 from unit_metrics.tasks.reader import SnapshotReader
 
 PHASE_SCOPE: Final = "phase"
@@ -118,9 +116,7 @@ class ExperimentPopulation:
     def traffic_of(self, candidate: str) -> Booleans:
         """Return which rows of the traffic are a candidate's attempts in the compared phase."""
         traffic = self.history.traffic
-        is_compared = np.zeros(len(traffic.calls), bool)
-        for span in self.history.spans_of_states([self.phase], self.candidates[candidate]):
-            is_compared |= span.contains(traffic.last)
+        is_compared = is_during(self.history.spans_of_states([self.phase], self.candidates[candidate]), traffic.last)
         return is_compared & traffic.is_variation(candidate) & ~traffic.is_evaluation
 
     def explain_no_entry(self, time: int) -> str:
@@ -144,7 +140,7 @@ class ExperimentPopulation:
             RELEASE_SCOPE: history.spans_of_states(["internal", *_PUBLIC_STATES]),
         }
 
-        # Recent traffic begins with the phase, so that a restarted test is not judged by its first attempt.
+        # Recent traffic begins with the phase, so that a restarted test is not judged by its earlier units.
         since = min((span.since for span in scopes[PHASE_SCOPE]), default=since)
         candidates_until = self._ran_until(self.candidates)
         both_until = min(self._ran_until([self.control]), candidates_until)

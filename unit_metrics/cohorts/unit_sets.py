@@ -12,7 +12,7 @@ from unit_metrics.entries.entries import EntryLayout, EntryTable, UnitGroup
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.entry_tasks import EntryPlan
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.history.traffic import TimeSpan, enclosing_span
 from unit_metrics.tasks.engine import Engine
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.scratch import ScratchBlocks
@@ -109,10 +109,7 @@ class UnitSet:
 
 def entry_span(unit_sets: Iterable[UnitSet]) -> TimeSpan | None:
     """Return the span from the first to the last entry; None without units."""
-    spans = [units.span for units in unit_sets if units.span]
-    if not spans:
-        return None
-    return TimeSpan(min(span.since for span in spans), max(span.until for span in spans))
+    return enclosing_span(units.span for units in unit_sets)
 
 
 def _summarise_blocks(function: Callable[[EntryTable], _Result], blocks: ScratchBlocks[EntryTable]) -> _Result:

@@ -15,7 +15,6 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.errors import StorageUnavailable
-from contracts.flags import Metric
 from contracts.windows import MetricWindow
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
@@ -173,11 +172,7 @@ class EntryPlan:
     def _sources(self) -> list[MetricGroup]:
         """The metrics of the query's kind of unit, grouped by source. The first group reads the lake's events."""
         unit = self.query.unit
-        metrics = {
-            metric.name: metric
-            for metric in self.history.contract.all_metrics
-            if isinstance(metric, Metric) and metric.unit == unit
-        }
+        metrics = {metric.name: metric for metric in self.history.contract.plain_metrics if metric.unit == unit}
         sources = group_by_source(metrics, self.history.contracts, self.query.flagless_events)
         unit_sources = [source for source in sources if source.unit == unit]
         events = next(

@@ -2,7 +2,8 @@
 
 import codecs
 import io
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -21,31 +22,34 @@ _CP1252_FALLBACK: Final = "evidence-cp1252"
 
 def read_lines(file: DataFile) -> Generator[str, None, None]:
     """Yield the lines, each ending in a line feed except perhaps the last."""
-    with file.open() as stream, _decode(file.name, stream) as text:
-        try:
-            for number, line in enumerate(iter(partial(text.readline, MAX_LINE_LENGTH + 1), ""), 1):
-                if len(line) > MAX_LINE_LENGTH:
-                    raise UnreadableTable(
-                        f"{file.name}:{number}: the line has over {MAX_LINE_LENGTH:,} characters; shorten it"
-                    )
-                yield line.removeprefix("\ufeff")  # concatenated files have several byte order marks
-        except UnicodeError:
-            raise UnreadableTable(f"{file.name} is not valid {text.encoding.upper()}; save it as UTF-8") from None
+    with _open_text(file) as text:
+        for number, line in enumerate(iter(partial(text.readline, MAX_LINE_LENGTH + 1), ""), 1):
+            if len(line) > MAX_LINE_LENGTH:
+                raise UnreadableTable(
+                    f"{file.name}:{number}: the line has over {MAX_LINE_LENGTH:,} characters; shorten it"
+                )
+            yield line.removeprefix("\ufeff")  # concatenated files have several byte order marks
 
 
 def read_pieces(file: DataFile) -> Generator[str, None, None]:
     """Yield the text in pieces of any length, for formats that have no lines."""
-    with file.open() as stream, _decode(file.name, stream) as text:
-        try:
-            yield text.read(1).removeprefix("\ufeff")
-            yield from iter(partial(text.read, MAX_LINE_LENGTH), "")
-        except UnicodeError:
-            raise UnreadableTable(f"{file.name} is not valid {text.encoding.upper()}; save it as UTF-8") from None
+    with _open_text(file) as text:
+        yield text.read(1).removeprefix("\ufeff")
+        yield from iter(partial(text.read, MAX_LINE_LENGTH), "")
 
 
 def cite(value: object) -> str:
     """Return a value for an error message: quoted, escaped and short."""
     return shorten(repr(str(value)), MAX_QUOTED_LENGTH)
+
+
+@contextmanager
+def _open_text(file: DataFile) -> Iterator[io.TextIOWrapper]:
+    with file.open() as stream, _decode(file.name, stream) as text:
+        try:
+            yield text
+        except UnicodeError:
+            raise UnreadableTable(f"{file.name} is not valid {text.encoding.upper()}; save it as UTF-8") from None
 
 
 def _decode(name: str, stream: Any) -> io.TextIOWrapper:  # noqa: ANN401 - a file of Python, fsspec or Arrow

@@ -20,7 +20,7 @@ from contracts.flags import Contract, Route, unit_kind
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.formats.arrays import Booleans
 from unit_metrics.history.survey import FlagSurvey
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan, TrafficCounts
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan, TrafficCounts, enclosing_span
 from unit_metrics.tasks.reader import SnapshotReader
 
 Phase = Literal["internal", "canary", "ab"]
@@ -200,7 +200,7 @@ class ExperimentHistory:
             if version.contract != self.contract and not _was_in_test(version):
                 used = None
             if allocations and allocations[-1].shares == shares:
-                used = _enclosing_span(allocations.pop().used, used)
+                used = enclosing_span([allocations.pop().used, used])
             if shares:
                 allocations.append(DeclaredSplit(shares, used))
         return allocations
@@ -363,9 +363,3 @@ def _was_in_test(version: FlagVersion) -> bool:
 def _read_under(traffic: TrafficCounts, contracts: Collection[Contract]) -> Booleans:
     versions = {contract.version for contract in contracts}
     return traffic.version.where(versions.__contains__)
-
-
-def _enclosing_span(first: TimeSpan | None, second: TimeSpan | None) -> TimeSpan | None:
-    if first is None or second is None:
-        return first or second
-    return TimeSpan(min(first.since, second.since), max(first.until, second.until))

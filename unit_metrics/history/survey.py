@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY
-from contracts.flags import Contract, Metric
+from contracts.flags import Contract
 from contracts.relay_markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.history.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
@@ -82,7 +82,7 @@ class FlagSurvey:
         parts = reader.map(partial(_survey_part, traffic_query, contract.attributes is None), "Reading traffic")
 
         events = merge_all(part.events for part in parts)
-        tables = [metric.table for metric in contract.all_metrics if isinstance(metric, Metric) and metric.table]
+        tables = [metric.table for metric in contract.plain_metrics if metric.table]
         has_versions = any(counts.versioned for counts in events.values())
         return cls(
             traffic=traffic_query.merge(part.traffic for part in parts),

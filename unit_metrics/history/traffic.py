@@ -60,6 +60,12 @@ class TimeSpan(NamedTuple):
 ALL_TIME: Final = TimeSpan(0, NEVER)
 
 
+def enclosing_span(spans: Iterable[TimeSpan | None]) -> TimeSpan | None:
+    """Return the span from the first start to the last end; None without any span."""
+    known = [*filter(None, spans)]
+    return TimeSpan(min(span.since for span in known), max(span.until for span in known)) if known else None
+
+
 def is_during(spans: Iterable[TimeSpan], times: Integers) -> Booleans:
     """Return which times are in any of the spans."""
     is_contained = np.zeros(len(times), bool)

@@ -52,7 +52,7 @@ CALL_COLUMNS: Final = frozenset(
 
 @dataclass
 class CallEvents(Attempts, CallOutcomes):
-    """Exposures and outcomes in one table, with their duplicates. A row uses the columns of its kind."""
+    """Exposures and outcomes in one table, with duplicates and flag evaluations. A row uses its kind's columns."""
 
     is_exposure: Booleans
     name: Codes

@@ -13,16 +13,9 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from sinks.formats.arrays import Integers, is_run_start
-from unit_metrics.kernel.ranges import UnitEvents, first_rows
+from unit_metrics.kernel.ranges import UnitEvents
 
 _ENTRY_COLUMN: Final = re.compile(r"unit|variation|partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id")
-
-
-def first_calls(
-    groups: Integers, time: Integers, variation: npt.NDArray[np.integer], key: npt.NDArray[np.integer]
-) -> Integers:
-    """Return the row of each group's first call, in order of groups. The order of arrival has no effect."""
-    return first_rows(groups, int(groups.max(initial=-1)) + 1, time, variation, key)
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ the files below each view at once: with 3,000 files and 100 flags that takes 20 
 import glob
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from string import Template
@@ -69,69 +70,56 @@ _ACCOUNT: Final = _template("account.sql").substitute(
 )
 
 
-def connect_to_snapshot(
-    location: str,
-    snapshot: LakeSnapshot,
-    checkpoints: Mapping[int, int] | None = None,
-    *,
-    flag_views: bool = False,
-) -> duckdb.DuckDBPyConnection:
-    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains the options."""
-    connection = connect_to_tables(location, snapshot, checkpoints)
-    with closed_on_error(connection, location):
+@dataclass(frozen=True)
+class LakeSource:
+    """What a connection reads. It names no credentials: each machine uses its own."""
+
+    location: str
+    snapshot: LakeSnapshot
+    checkpoints: Mapping[int, int] | None = None
+    """Facts that were published after these checkpoints are left out."""
+    new_metrics: Sequence[Metric] = ()
+    """The metrics of a flag file that the lake does not have yet. They may name further tables."""
+
+    @property
+    def table_metrics(self) -> list[Metric]:
+        """The stored and the new metrics that read a warehouse table."""
+        stored = (metric for contract in self.snapshot.contracts for metric in contract.plain_metrics)
+        return [metric for metric in (*stored, *self.new_metrics) if metric.table]
+
+
+def connect_to_snapshot(source: LakeSource, *, flag_views: bool = False) -> duckdb.DuckDBPyConnection:
+    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains `flag_views`."""
+    connection = connect_to_tables(source)
+    with closed_on_error(connection, source.location):
         for view in _TABLE_VIEWS.values():  # report an unreadable table now: users' queries raise DuckDB's errors
             connection.table(view)
-        open_events = OpenEvents(open_storage(location), snapshot, _decided_reader(connection, location, snapshot), {})
-        create_views(connection, location, snapshot, open_events, checkpoints, with_flag_views=flag_views)
+        read_decided = _decided_reader(connection, source.location, source.snapshot)
+        create_views(connection, source, OpenEvents(open_storage(source.location), source.snapshot, read_decided, {}))
+        if flag_views:
+            _create_flag_views(connection, source.snapshot, with_unit_events=source.checkpoints is None)
     return connection
 
 
-def connect_to_tables(
-    location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None = None
-) -> duckdb.DuckDBPyConnection:
-    """Return a connection that has only the tables, such as `events` and `source.facts`; close it after use.
-
-    `create_views` adds the rest.
-    """
-    connection = _open_database(location, snapshot)
-    with closed_on_error(connection, location):
+def connect_to_tables(source: LakeSource) -> duckdb.DuckDBPyConnection:
+    """Return a connection that has only the tables, such as `events` and `source.facts`; close it after use."""
+    connection = _open_database(source.location, source.snapshot)
+    with closed_on_error(connection, source.location):
         connection.execute("CREATE SCHEMA source")
-        for table, query in _table_queries(location, snapshot, checkpoints).items():
+        for table, query in _table_queries(source.location, source.snapshot, source.checkpoints).items():
             connection.execute(f"CREATE VIEW {_TABLE_VIEWS[table]} WITH (defer_binding) AS {query}")
     return connection
 
 
-def create_views(  # noqa: PLR0913 - the lake, and the arguments of `connect`
-    connection: duckdb.DuckDBPyConnection,
-    location: str,
-    snapshot: LakeSnapshot,
-    open_events: OpenEvents,
-    checkpoints: Mapping[int, int] | None,
-    *,
-    new_metrics: Sequence[Metric] = (),
-    with_flag_views: bool = False,
-) -> None:
-    """Add the views to a connection from `connect_to_tables`.
-
-    `new_metrics` are those of a flag file that the lake does not have yet. Their tables are added too.
-    """
-    storage = open_storage(location)
-
-    _create_segments(connection, open_events, snapshot.flag)
+def create_views(connection: duckdb.DuckDBPyConnection, source: LakeSource, open_events: OpenEvents) -> None:
+    """Add the views to a connection from `connect_to_tables`, except those of single flags."""
+    storage = open_storage(source.location)
+    _create_segments(connection, open_events, source.snapshot.flag)
     connection.execute(_VIEWS)
-    _fill_tables(connection, storage, snapshot)
-    if snapshot.flag is None:  # otherwise the records of other flags would seem lost
-        _create_account(connection, storage, snapshot)
-
-    add_tables(connection, location, table_metrics(snapshot, new_metrics))
-    if with_flag_views:
-        _create_flag_views(connection, snapshot, with_unit_events=checkpoints is None)
-
-
-def table_metrics(snapshot: LakeSnapshot, new_metrics: Iterable[Metric]) -> list[Metric]:
-    """Return the metrics that read a warehouse table, among the stored and the new metrics."""
-    metrics = [*(metric for contract in snapshot.contracts for metric in contract.all_metrics), *new_metrics]
-    return [metric for metric in metrics if isinstance(metric, Metric) and metric.table]
+    _fill_tables(connection, storage, source.snapshot)
+    if source.snapshot.flag is None:  # otherwise the records of other flags would seem lost
+        _create_account(connection, storage, source.snapshot)
+    add_tables(connection, source.location, source.table_metrics)
 
 
 def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
-from contracts.flags import Contract, Metric
+from contracts.flags import Contract
 from sinks.formats.tables import FACTS
 from sinks.sql_text import literal, quote_identifier
 from unit_metrics.lake.metrics import EventName
@@ -45,12 +45,7 @@ def flag_views(flags: Mapping[str, Sequence[Contract]], flagless_events: Collect
     """
     for flag_key, versions in sorted(flags.items()):
         in_facts = {metric.name: metric for contract in versions for metric in contract.fact_metrics}
-        measured = {
-            metric.name: metric
-            for contract in versions
-            for metric in contract.all_metrics
-            if isinstance(metric, Metric)
-        }
+        measured = {metric.name: metric for contract in versions for metric in contract.plain_metrics}
         columns = metric_columns(measured)
         values = "".join(f", metrics[{literal(name)}] AS {quote_identifier(columns[name])}" for name in in_facts)
         yield (

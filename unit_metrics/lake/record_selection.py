@@ -63,14 +63,7 @@ class RecordSelection:
 
 
 def _is_any_of(column: pa.Array, texts: Collection[str]) -> Booleans:
-    """Return which rows have one of a few texts. The column must have no nulls."""
-    coded = column.dictionary_encode()
-    codes = coded.indices.to_numpy()
-    is_listed = np.zeros(len(column), bool)
-    for code, text in enumerate(coded.dictionary.to_pylist()):
-        if text in texts:
-            is_listed |= codes == code
-    return is_listed
+    return DictionaryColumn.encode(column).where(texts.__contains__)
 
 
 def _copy_keys(events: pa.RecordBatch) -> Hashes:

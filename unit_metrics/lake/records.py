@@ -3,7 +3,7 @@
 DuckDB evaluates an expression once per row. With dictionary codes, a readout evaluates it once per distinct value.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -12,17 +12,15 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
-from contracts.flags import Metric
 from contracts.relay_markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, map_lookup, to_mask
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.query_streams import stream_batches
-from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import quote_identifier
 from sinks.storage import open_storage
 from unit_metrics.files.session import configure_for_entries
 from unit_metrics.lake.batches import BATCH_ROWS, combine_batches, filter_batch
-from unit_metrics.lake.connection import connect_to_tables, create_views, table_query
+from unit_metrics.lake.connection import LakeSource, connect_to_tables, create_views, table_query
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.lake.open_events import OpenEvents
@@ -45,14 +43,9 @@ class RecordIndex:
 
 
 @dataclass(frozen=True)
-class LakeRecords:
+class LakeRecords(LakeSource):
     """A reader of the records of a snapshot. It connects to DuckDB only if that is needed. Close it after use."""
 
-    location: str
-    snapshot: LakeSnapshot
-    checkpoints: Mapping[int, int] | None = None
-    new_metrics: Sequence[Metric] = ()
-    """`checkpoints` and `new_metrics` are passed to `create_views`."""
     index: RecordIndex = field(default_factory=RecordIndex)
     concurrent_readers: int = 1
     """How many readers share the machine's cores."""
@@ -64,7 +57,7 @@ class LakeRecords:
     @cached_property
     def tables(self) -> duckdb.DuckDBPyConnection:
         """A connection from `connect_to_tables`."""
-        connection = self._opened.enter_context(connect_to_tables(self.location, self.snapshot, self.checkpoints))
+        connection = self._opened.enter_context(connect_to_tables(self))
         configure_for_entries(connection, self.concurrent_readers)
         return connection
 
@@ -73,8 +66,7 @@ class LakeRecords:
         """The connection `tables`, with all views added."""
         with translated_file_errors(self.location):
             self._open_events.mark_all()  # that may need the connection, which is busy when a view reads open events
-        arguments = (self.location, self.snapshot, self._open_events, self.checkpoints)
-        create_views(self.tables, *arguments, new_metrics=self.new_metrics)
+        create_views(self.tables, self, self._open_events)
         return self.tables
 
     @cached_property
@@ -121,7 +113,9 @@ class LakeRecords:
         return OpenEvents(open_storage(self.location), self.snapshot, self._read_decided, self.index.is_open)
 
     def _read_decided(self) -> DecidedOffsets:
-        positions = (rows for table in DECIDED_TABLES for rows in self._read_table(table, {None: POSITION_COLUMNS}))
+        since = min(segment.min_event_time for _, segment in self.snapshot.segments)
+        columns: ColumnsByKind = {None: POSITION_COLUMNS}
+        positions = (rows for table in DECIDED_TABLES for rows in self._read_table(table, columns, since))
         return DecidedOffsets(positions, self.snapshot)
 
     def _may_lack_keys(self) -> bool:
@@ -152,9 +146,11 @@ class LakeRecords:
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
             yield _without_duplicates(rows), "event_time"
 
-    def _read_table(self, table: str, by_kind: ColumnsByKind) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of a table. They may include other flags and kinds of event."""
-        files = [file for file in self.snapshot.files if file.table == table]
+    def _read_table(self, table: str, by_kind: ColumnsByKind, since: int = 0) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a table. They may include other flags, other kinds of event, and events before `since`."""
+        files = [
+            file for file in self.snapshot.files if file.table == table and (file.max_event_time or since) >= since
+        ]
         small = [file for file in files if file.rows < SMALL_FILE_ROWS]
         if len(small) > MAX_SMALL_FILES:
             query = table_query(self.location, table, replace(self.snapshot, files=small))

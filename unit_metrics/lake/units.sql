@@ -67,7 +67,7 @@ late AS MATERIALIZED (
 ),
 entering_exposures AS (
     -- A row is a decided exposure in the test that belongs to none of these facts. It was late, or it falls into a window
-    -- from before the test, as when a user of the canary or of a failed attempt returns.
+    -- from before the test, as when a user of the canary or from before a restart returns.
     FROM late
     WHERE kind = 'exposure' AND {{ is_in_test("event_time") }} AND NOT EXISTS (
         FROM closed

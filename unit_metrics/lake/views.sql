@@ -1,6 +1,6 @@
 -- The relations that analysts see, and in the schema `source` the relations behind them. They are created for each
--- connection. view_tables.py fills the tables, from manifests and contracts; views.py creates the views over the lake's
--- files: source.facts, events, unjoined, refused, unit_events, and source.segments.
+-- connection. view_tables.py fills the tables, from manifests and contracts; connection.py creates the views over the
+-- lake's files: source.facts, events, unjoined, refused, unit_events, and source.segments.
 --
 -- A row of source.segments is a record in a file of open events, and source.open_events has the records that are not
 -- decided yet. Both have lists of entries instead of maps, which is much faster. `partition` is the partition that will

@@ -18,7 +18,7 @@ _UNREAD = pa.schema([("relation", pa.string()), ("problem", pa.string())])
 _TRACED = """
     CREATE VIEW {name} WITH (defer_binding) AS
     WITH traces AS (
-        -- A row is a trace with its first call. A request may have several calls, as when it is retried.
+        -- A row is a trace with its first call. A request may have several attempts, as when it is retried.
         SELECT trace_id, arg_min(unit_id, (event_time, unit_id)) AS unit_id, min(event_time) AS event_time
         FROM source.records
         WHERE flag_key = {flag_key} AND kind = 'exposure' AND trace_id IS NOT NULL

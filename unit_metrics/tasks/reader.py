@@ -9,10 +9,9 @@ from typing import Any, Final, Self, TypeVar
 import duckdb
 
 from contracts.errors import FilesReplaced
-from contracts.flags import Metric
 from sinks.snapshot import LakeSnapshot, group_partitions, with_newer_files
 from sinks.storage import open_storage
-from unit_metrics.lake.connection import table_metrics, translated_errors
+from unit_metrics.lake.connection import LakeSource, translated_errors
 from unit_metrics.lake.records import LakeRecords, RecordIndex
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import Closable, Engine, OpenEngine
@@ -33,15 +32,9 @@ _HAS_EARLIER_GENERATION: Final = """
 
 
 @dataclass(frozen=True)
-class LakePart:
-    """The files of some partitions in a snapshot. It names no credentials: each machine uses its own."""
+class LakePart(LakeSource):
+    """The files of some partitions in a snapshot."""
 
-    location: str
-    snapshot: LakeSnapshot
-    checkpoints: Mapping[int, int] | None = None
-    """Facts that were published after these checkpoints are left out."""
-    new_metrics: Sequence[Metric] = ()
-    """The metrics of a flag file that the lake does not have yet. They may name further tables."""
     table_files: TableFiles = field(default_factory=dict)
     """The files of warehouse tables that each task must find."""
     opened: LakeRecords | None = field(default=None, compare=False)
@@ -88,7 +81,7 @@ class SnapshotReader:
     def open(cls, whole: LakePart, open_engine: OpenEngine, progress: Progress = no_progress) -> Iterator[Self]:
         """Yield a reader of a snapshot. Raises the errors of `translate_query_error`, also for the block."""
         snapshot = whole.snapshot
-        whole = replace(whole, table_files=list_table_files(whole.location, table_metrics(snapshot, whole.new_metrics)))
+        whole = replace(whole, table_files=list_table_files(whole.location, whole.table_metrics))
 
         is_small = snapshot.rows < ROWS_PER_PART
         described = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))

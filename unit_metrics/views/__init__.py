@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import duckdb
 
-from contracts.flags import Contract, Metric
+from contracts.flags import Contract
 from sinks.committing.lineage import read_lake_id
 from sinks.snapshot import (
     LakeSnapshot,
@@ -63,14 +63,11 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     there is no lake at the path, `DamagedFile` if a file has changed, and `StorageUnavailable` if the lake cannot be
     read.
     """
-    location = location_of(lake)
-    storage = open_storage(location)
-    read_lake_id(storage)
+    location, storage = _open_lake(lake)
 
     def attempt() -> duckdb.DuckDBPyConnection:
-        snapshot = _take_snapshot(storage, flag, longest_window, since)
-        connection = connect_to_snapshot(location, snapshot, checkpoints, flag_views=flag_views)
-        whole = LakePart(location, snapshot, checkpoints)
+        whole = LakePart(location, _take_snapshot(storage, flag, longest_window, since), checkpoints)
+        connection = connect_to_snapshot(whole, flag_views=flag_views)
         with closed_on_error(connection, location):
             if flag_views:
                 create_comparison_views(connection, whole)
@@ -87,15 +84,12 @@ def count_unaccounted(connection: duckdb.DuckDBPyConnection) -> int:
 
 
 @contextmanager
-def read_with_retries(  # noqa: PLR0913 - the options of `connect`
+def read_with_retries(
     lake: str | Path,
     read: Callable[[duckdb.DuckDBPyConnection], _T],
-    checkpoints: Mapping[int, int] | None = None,
     *,
     flag: str | None = None,
     flag_views: bool = True,
-    longest_window: int = 0,
-    since: int = 0,
     add_views: AddViews | None = None,
 ) -> Iterator[_T]:
     """Yield the result of `read` on a connection to the lake, which is closed after the block.
@@ -104,15 +98,7 @@ def read_with_retries(  # noqa: PLR0913 - the options of `connect`
     """
 
     def attempt() -> tuple[duckdb.DuckDBPyConnection, _T]:
-        connection = connect(
-            lake,
-            checkpoints,
-            flag=flag,
-            flag_views=flag_views,
-            longest_window=longest_window,
-            since=since,
-            add_views=add_views,
-        )
+        connection = connect(lake, flag=flag, flag_views=flag_views, add_views=add_views)
         with closed_on_error(connection, lake):
             return connection, read(connection)
 
@@ -135,10 +121,8 @@ def read_in_tasks(  # noqa: PLR0913 - options
 
     `newer` is a flag file that no worker has read yet. Raises the errors of `read_with_retries`.
     """
-    location = location_of(lake)
-    storage = open_storage(location)
-    read_lake_id(storage)
-    new_metrics = [metric for metric in newer.all_metrics if isinstance(metric, Metric)] if newer else []
+    location, storage = _open_lake(lake)
+    new_metrics = newer.plain_metrics if newer else []
 
     def attempt() -> _T:
         snapshot = _take_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
@@ -151,9 +135,7 @@ def read_in_tasks(  # noqa: PLR0913 - options
 
 def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], selection: TableSelection) -> _T:
     """Return the result of `read` on a connection that has only the selected tables. Retries after a compaction."""
-    location = location_of(lake)
-    storage = open_storage(location)
-    read_lake_id(storage)
+    location, storage = _open_lake(lake)
 
     return retry_on_compaction(
         lambda: query_snapshot_tables(location, select_tables(storage, selection), selection.tables, read)
@@ -165,16 +147,22 @@ def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T]
 
     Retries after a compaction.
     """
-    location = location_of(lake)
-    storage = open_storage(location)
-    read_lake_id(storage)
+    location, storage = _open_lake(lake)
 
     def attempt() -> _T:
-        connection = connect_to_snapshot(location, snapshot_of_unit(storage, unit))
+        connection = connect_to_snapshot(LakePart(location, snapshot_of_unit(storage, unit)))
         with closing(connection), closed_on_error(connection, location):
             return read(connection)
 
     return retry_on_compaction(attempt)
+
+
+def _open_lake(lake: str | Path) -> tuple[str, Storage]:
+    """Return a lake's location and storage. Raises LakeError if there is no lake."""
+    location = location_of(lake)
+    storage = open_storage(location)
+    read_lake_id(storage)
+    return location, storage
 
 
 def _take_snapshot(storage: Storage, flag: str | None, longest_window: int, since: int = 0) -> LakeSnapshot:

@@ -130,7 +130,7 @@ def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
     connection = records.connection
     events = sorted({metric.event for metric in _outcome_metrics(contract) if metric.unit is None})
     connection.execute(
-        render("views/calls.sql", flag_key=contract.flag_key, window_us=contract.window_us, metric_events=events)
+        render("views/calls.sql", flag_key=contract.flag_key, window_us=contract.window.maximum, metric_events=events)
     )
     _create_requests(connection, contract)
     values = connection.sql('SELECT DISTINCT event, unnest("values").key FROM call_outcomes').fetchall()
@@ -204,7 +204,7 @@ def _store(content: bytes, file: Path) -> str:
 
 
 def _outcome_metrics(contract: Contract) -> list[Metric]:
-    return [metric for metric in contract.all_metrics if isinstance(metric, Metric) and metric.reads == "outcome"]
+    return [metric for metric in contract.plain_metrics if metric.reads == "outcome"]
 
 
 def _part_column(value: _Value) -> str:

@@ -142,7 +142,7 @@ def _quantile_of_lists(values: list[float | None], weights: list[float], quantil
 
 
 def _metrics(versions: Sequence[Contract]) -> list[Metric]:
-    return [metric for contract in versions for metric in contract.all_metrics if isinstance(metric, Metric)]
+    return [metric for contract in versions for metric in contract.plain_metrics]
 
 
 def _read_rows(lake: LakePart, versions: Sequence[Contract]) -> Iterator[pa.RecordBatch]:

@@ -2,6 +2,7 @@
 
 import json
 import random
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -423,3 +424,12 @@ def test_only_candidate_traffic_is_reported_before_the_first_live_state() -> Non
     assert "early_traffic" in found(healthy(), contracts=offline)
     assert "early_traffic" not in found(map(to("", lost, "candidate"), healthy()), contracts=offline)
     assert found(healthy(), contracts=[replace(CONTRACT, states=(("ab", 0), ("offline", 1)))]) == []
+
+
+def test_cancelled_requests_are_reported_as_such_and_not_as_missing_outcomes() -> None:
+    def cancel(sent: Sent) -> Sent | None:
+        if sent.body["variation"] != "candidate" or zlib.crc32(sent.key) % 5 >= 2:
+            return sent
+        return sent.with_body(cancelled=True) if sent.kind == "exposure" else None
+
+    assert found(map(cancel, healthy())) == ["failures_differ"]
