@@ -150,9 +150,10 @@ def fill(lake: Path, units: int, days: int, *, closes: bool) -> None:
 LAKES: Final[Mapping[str, Lake]] = {
     "open-units": Lake(CONTRACT.flag_key, partial(fill, units=1_000_000, days=1, closes=False)),
     "facts": Lake(CONTRACT.flag_key, partial(fill, units=10_000_000, days=14, closes=True)),
-    "300-users": Lake(CHAT.flag_key, partial(fill_with_users, users=300, partitions=12)),
-    "70000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=70_000, partitions=12)),
-    "700000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=700_000, partitions=12)),
+    **{
+        f"{users}-users": Lake(CHAT.flag_key, partial(fill_with_users, users=users, partitions=12))
+        for users in (300, 30_000, 300_000)
+    },
     "3000000-users": Lake(CHAT.flag_key, partial(fill_with_users, users=3_000_000, partitions=48)),
 }
 
