@@ -46,7 +46,8 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
     """Only the rules for this harm fire, and the query returns the same numbers as the rule."""
     lake = written(tmp_path / "lake", harm)
     fired = {each["name"]: each["fired"] for each in replayed(lake)["rules"] if each["fired"]}
-    assert fired.keys() == ({"unanswered_requests", "gross_harm"} if harm == "failures" else {rule})
+    others = {"failures": ["unanswered_requests", "gross_harm"], "latency": ["gross_harm"]}
+    assert fired.keys() == {rule, *others.get(harm, ())}
     [signal] = map(Signal.model_validate, fired[rule])
     assert (signal.rule, signal.variation) == (rule, "candidate")
     assert 0 < signal.time - HARM < 12 * MINUTE
