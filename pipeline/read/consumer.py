@@ -1,6 +1,6 @@
-"""The worker's Kafka consumer: Faust manages the group, and each of its messages is a whole fetch.
+"""The worker's Kafka consumer: Faust manages the group, and each of its messages is a list of whole fetches.
 
-Faust spends about 100 µs on each message. With a fetch as the message, a core reads 1,000,000 records/s instead of
+Faust spends about 100 µs on each message. With whole fetches as messages, a core reads 1,000,000 records/s instead of
 9,000. This module uses private members of Faust and aiokafka, and tests/pipeline/read/test_consumer.py fails when an
 upgrade moves one:
 
@@ -14,7 +14,7 @@ upgrade moves one:
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -36,8 +36,11 @@ from pipeline.runtime.kafka.failover import failover_consumer
 from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from pipeline.runtime.settings import Settings
 
+MESSAGE_BYTES: Final = 2**20
+"""The fetches of several partitions share a message up to this size. So a live response is usually one message."""
+
 STREAM_BUFFER: Final = 16
-"""How many fetches, of up to 1 MiB each, may wait to be read. A longer queue would only use more memory."""
+"""How many messages may wait to be read. A longer queue would only use more memory."""
 
 FETCH_WAIT_MS: Final = 500
 """How long the broker may wait for new records before it responds. `at_end` and a stop can be delayed by this long."""
@@ -57,7 +60,7 @@ COMMIT_S: Final = 10.0
 END_REPORT_INTERVAL_MS: Final = 2000
 """How often the consumer tells the worker that an idle topic is still fully read.
 
-Each message costs 100 µs, and the watermark relies on it for 10 s.
+The watermark relies on each report for 10 s.
 """
 
 _DAY_S: Final = 86_400.0
@@ -122,7 +125,8 @@ def make_app(
 
     async def read_all(stream: StreamT[Any]) -> None:
         async for event in stream.events():
-            await on_fetch(event.message.topic, event.message.partition, event.message.value)
+            for fetch in event.message.value:
+                await on_fetch(*fetch.topic_partition, fetch)
 
     async def rebalanced(*_: object, **__: object) -> None:
         if not app.consumer.assignment():  # then Faust seeks nothing, and asks for no offsets
@@ -264,7 +268,7 @@ class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
         return False
 
     async def getmany(self, timeout: float) -> AsyncIterator[tuple[TP, ConsumerMessage]]:  # noqa: ASYNC109
-        """Yield one message for each partition of the next fetch, until a rebalance begins."""
+        """Yield the fetches of the next response as messages, until a rebalance begins."""
         try:
             fetches, active = await self._wait_next_records(timeout)
         except (GroupAuthorizationFailedError, TopicAuthorizationFailedError) as error:  # Faust would log a traceback
@@ -280,29 +284,47 @@ class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
             except Exception as error:  # noqa: BLE001 - a seek that fails in a rebalance is repeated after it
                 self.log.info("seek while the flow is stopped: %s", error)
             return
-        for tp, fetch in fetches.items():
+        wanted = [tp for tp in fetches if active is None or tp in active or tp in self._buffered_partitions]
+        for group in group_fetches(fetches[tp] for tp in wanted):
             if not self.flow_active or self.app.consumer_generation_id != generation:
                 return
-            if active is None or tp in active or tp in self._buffered_partitions:
-                yield (
-                    tp,
-                    ConsumerMessage(
-                        tp.topic,
-                        tp.partition,
-                        offset=fetch.next_offset,  # Faust drops a message whose offset is below the previous one's
-                        generation_id=generation,  # Faust drops messages of another group generation
-                        value=fetch,
-                        timestamp=0.0,
-                        timestamp_type=0,
-                        headers=(),
-                        key=None,
-                        checksum=None,
-                        serialized_value_size=0,
-                    ),
-                )
+            message = _to_message(group, generation)
+            yield message.tp, message
 
 
 class WholeFetchTransport(driver.Transport):  # type: ignore[misc]
     """Faust's aiokafka transport with `WholeFetchConsumer`."""
 
     Consumer = WholeFetchConsumer
+
+
+def group_fetches(fetches: Iterable[PartitionFetch]) -> Iterator[list[PartitionFetch]]:
+    """Yield the fetches in groups of at most `MESSAGE_BYTES`. A larger fetch is a group of its own."""
+    group: list[PartitionFetch] = []
+    group_bytes = 0
+    for fetch in fetches:
+        size = sum(len(batch) for batch in fetch.batches if isinstance(batch, memoryview))
+        if group and group_bytes + size > MESSAGE_BYTES:
+            yield group
+            group = []
+            group_bytes = 0
+        group.append(fetch)
+        group_bytes += size
+    if group:
+        yield group
+
+
+def _to_message(fetches: Sequence[PartitionFetch], generation: int) -> ConsumerMessage:
+    """Return a message of the first fetch's partition. If Faust drops it, each partition sees a gap and refetches."""
+    return ConsumerMessage(
+        *fetches[0].topic_partition,
+        offset=fetches[0].next_offset,  # Faust drops a message whose offset is below the previous one's
+        generation_id=generation,  # Faust drops messages of another group generation
+        value=fetches,
+        timestamp=0.0,
+        timestamp_type=0,
+        headers=(),
+        key=None,
+        checksum=None,
+        serialized_value_size=0,
+    )

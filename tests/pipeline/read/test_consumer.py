@@ -13,7 +13,7 @@ from faust.transport import consumer as faust_consumer
 from faust.types import TP
 
 from pipeline.read import consumer
-from pipeline.read.consumer import END_REPORT_INTERVAL_MS, make_app
+from pipeline.read.consumer import END_REPORT_INTERVAL_MS, MESSAGE_BYTES, group_fetches, make_app
 from pipeline.read.faust_driver import driver
 from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.runtime.settings import Settings
@@ -81,6 +81,18 @@ async def test_the_app_makes_a_consumer_that_starts_at_offsets_of_the_lake() -> 
     assert consumer._subscription is not None
     assert (consumer._auto_offset_reset, consumer._isolation_level) == ("none", "read_committed")
     await consumer.stop()
+
+
+@pytest.mark.parametrize(
+    ("sizes", "groups"),
+    [([], []), ([0, 1, MESSAGE_BYTES - 1, 1], [[0, 1, 2], [3]]), ([MESSAGE_BYTES + 1, 1, 1], [[0], [1, 2]])],
+)
+def test_small_fetches_share_a_message_of_limited_size(sizes: list[int], groups: list[list[int]]) -> None:
+    fetches = [
+        PartitionFetch(TP("exposures", number), 0, 9, [memoryview(bytes(size)), range(1, 9)], 9, at_end=False)
+        for number, size in enumerate(sizes)
+    ]
+    assert [[fetch.topic_partition[1] for fetch in group] for group in group_fetches(fetches)] == groups
 
 
 # reports
