@@ -2,8 +2,8 @@
 
 The topics have one partition. Start-up is measured on empty topics, and left out.
 
-python -m benchmarks.backlogs users [--users 15000]
-python -m benchmarks.backlogs spellings [--users 5000]
+python -m benchmarks.backlogs users [--users 10000]
+python -m benchmarks.backlogs spellings [--users 3000]
 """
 
 import argparse
@@ -34,9 +34,9 @@ def main() -> None:
     with start_testbed() as testbed:
         [start] = _work(testbed, _publish(testbed, "empty", ()))
         if options.by == "users":
-            _compare_sizes(testbed, options.users or 15_000, start)
+            _compare_sizes(testbed, options.users or 10_000, start)
         else:
-            _compare_spellings(testbed, options.users or 5_000, start)
+            _compare_spellings(testbed, options.users or 3_000, start)
 
 
 def _compare_sizes(testbed: Testbed, users: int, start: Usage) -> None:

@@ -4,7 +4,7 @@ The flag file and events are those of `first_release`, with one more rule: a sev
 until its signal is in Kafka. Finally, `evidence verify` audits the lake. `--mixed` publishes all spellings of `chat`
 instead, without the other consumer.
 
-python -m benchmarks.live [RATE ...] [--minutes 5] [--partitions 12] [--mixed]
+python -m benchmarks.live [RATE ...] [--minutes 2] [--partitions 12] [--mixed]
 """
 
 import argparse
@@ -24,6 +24,7 @@ from benchmarks.first_release import begin_test, flag_file, request
 from benchmarks.testbed import Run, Testbed, child_of, cpu_seconds, start_testbed
 from contracts.columns import KINDS
 from operations.publishing import SyntheticMessage
+from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from signals.signal import SIGNALS_TOPIC
 from tests.support.commands import run
 
@@ -32,7 +33,7 @@ HEAD: Final = """\
 |---:|---:|---:|---:|---:|---:|---|"""
 
 _SEVERE_RULE: Final = "    severe_quality_issue: {guardrails: [unsafe], confirmed: true}\n"
-_CLIENT_OPTIONS: Final = {"partitioner": "murmur2_random", "compression.type": "lz4", "linger.ms": 20}
+_CLIENT_OPTIONS: Final = {**RELIABLE_PRODUCER_OPTIONS, "compression.type": "lz4", "linger.ms": 20}
 _WARM_UP_S: Final = 20.0
 _SIGNAL_S: Final = 10.0  # how long to wait for a signal
 _AUDIT_S: Final = 1_800.0
@@ -79,7 +80,7 @@ def main() -> None:
     """Run the benchmark with the options of the command line."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.live", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("rates", nargs="*", type=int, default=[200, 2_000, 10_000], help="events per second")
-    parser.add_argument("--minutes", type=float, default=5, help="for each rate")
+    parser.add_argument("--minutes", type=float, default=2, help="for each rate")
     parser.add_argument("--partitions", type=int, default=12)
     parser.add_argument("--mixed", action="store_true", help="publish all documented spellings")
     options = parser.parse_args()
