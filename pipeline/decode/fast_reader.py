@@ -27,7 +27,7 @@ _MAX_VALUES: Final = 256
 # pydantic model.
 _MAX_METRICS: Final = 64
 
-_LEARNED_FIELDS: Final = (
+_LEARNED_FIELDS: Final[tuple[str, ...]] = (
     "event",
     "flag_key",
     "experiment_key",

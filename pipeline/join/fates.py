@@ -296,10 +296,10 @@ def _break_ties(rank: Integers, rows: Integers, key: pa.Array) -> Integers:
     rows = rows[order.to_numpy()]
     key = key.take(order)
 
-    old_rank = rank[rows]
+    old_rank: Integers = rank[rows]
     starts_group = is_run_start(old_rank)
     starts_group[1:] |= to_mask(pc.not_equal(key[1:], key[:-1]))
-    group = np.cumsum(starts_group)
+    group = np.cumsum(starts_group, dtype=np.int64)
     rank[rows] = old_rank + _run_starts(group) - _run_starts(old_rank)
     return np.sort(rows[equals_neighbour(group)])
 

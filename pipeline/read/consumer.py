@@ -126,7 +126,8 @@ def make_app(
     async def read_all(stream: StreamT[Any]) -> None:
         async for event in stream.events():
             for fetch in event.message.value:
-                await on_fetch(*fetch.topic_partition, fetch)
+                topic, partition = fetch.topic_partition
+                await on_fetch(topic, partition, fetch)
 
     async def rebalanced(*_: object, **__: object) -> None:
         if not app.consumer.assignment():  # then Faust seeks nothing, and asks for no offsets
