@@ -14,7 +14,8 @@ from tests.support.commands_page import commands_page
 from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
 from tests.support.readout.answer_lake import write_lake
 
-LEARNING_PATH: Final = re.findall(r"^\d\. \[.+?\]\(([\w-]+)\.md\)", docs("README"), re.MULTILINE)
+PATHS: Final = [re.findall(r"\(([\w-]+)\.md\)", steps) for steps in re.findall(r"(?:\n\d\. .+)+", docs("README"))]
+LEARNING_PATH: Final = PATHS[0]
 RELEASED_LINKS: Final = (ROOT / "tests" / "public_interface" / "links.txt").read_text().partition("\n\n")[2].split()
 PICTURE: Final = re.compile(r'[("/]([\w-]+\.(?:svg|png))[)"]')
 
@@ -25,10 +26,11 @@ def flag_file() -> str:
     return shown
 
 
-def test_each_page_of_the_learning_path_leads_to_the_next() -> None:
-    assert LEARNING_PATH[0] == "concepts"
-    for page, following in pairwise(LEARNING_PATH):
-        assert re.search(rf"\nNext: \[.+\]\({following}\.md\)\.\n$", docs(page)), page
+def test_each_page_of_a_path_leads_to_the_next() -> None:
+    assert [path[0] for path in PATHS] == ["concepts", "analysing", "operating"]
+    for path in PATHS:
+        for page, following in pairwise(path):
+            assert re.search(rf"\nNext: \[.+\]\({following}\.md\)\.\n$", docs(page)), page
 
 
 def test_the_learning_path_has_under_10_000_words() -> None:

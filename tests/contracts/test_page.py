@@ -1,4 +1,4 @@
-"""The pages on flag files have the shipped example, every field, and every rule of the check."""
+"""The pages on flag files link to the shipped example, and have every field and every rule of the check."""
 
 import re
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from contracts.changes import effect_of
 from contracts.checklist import RULES
 from contracts.flag_files import FlagFile
 from contracts.flags import load_contract
-from tests.support.pages import docs
+from tests.support.pages import ROOT, docs
 from tests.support.pipeline.records import EXAMPLE
 
 PAGE: Final = docs("flag-fields")
@@ -92,7 +92,8 @@ def test_every_flag_file_block_is_documented() -> None:
 
 
 def test_the_documented_example_equals_the_example_file() -> None:
-    assert f"```yaml\n{EXAMPLE}```" in PAGE
+    [linked] = re.findall(r"\]\(\.\./(examples/\S+\.yaml)\)", PAGE)
+    assert (ROOT / linked).read_text() == EXAMPLE
 
 
 def test_every_rule_is_on_the_page() -> None:

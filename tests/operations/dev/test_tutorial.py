@@ -1,4 +1,4 @@
-"""The tutorial leads from `evidence init` through a release to a verified rollback and a restart, in both languages."""
+"""The tutorial leads from `evidence init` to a verified rollback in both languages, and on to the next release."""
 
 import json
 import re
@@ -36,11 +36,29 @@ def service(language, broker):
         code = code.replace('"evidence-client"', json.dumps(str(CLIENT / "src" / "index.ts")))
         command = ["node", "service.mts"]
     Path(command[1]).write_text(code)
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
         try:
             yield
+            process.send_signal(signal.SIGINT)
+            _, errors = process.communicate(timeout=60)
+            assert process.returncode == 0, errors
+            assert "Traceback" not in errors
         finally:
             process.kill()
+
+
+def go_on_to_the_next_release(terminal, log):
+    assert "has reached finish" in terminal.type("set -e\n" + block("9. Finish the release", "sh"))
+    rewrite, start = exchanges("10. Begin the next release", PAGE)
+    rehearse(terminal, [rewrite])
+
+    flagd = json.loads(Path("flagd.json").read_text())
+    flagd["flags"]["answer"]["variants"]["v3"] = "gpt-4.1-mini"
+    Path("edited.json").write_text(json.dumps(flagd))
+    Path("edited.json").replace("flagd.json")
+    until(lambda: "Start the canary, with v3" in log.read_text(), 120, "the request for approval")
+    rehearse(terminal, [start])
+    until(lambda: "exposures of v3, answered by gpt-4.1-mini" in log.read_text(), 120, "the new candidate")
 
 
 @pytest.mark.embedded
@@ -80,6 +98,7 @@ def test_the_tutorial_ends_in_a_verified_rollback(language, tmp_path, monkeypatc
                 if language == "python":
                     until(lambda: "Start the canary again" in log.read_text(), 240, "the request for approval")
                     take("8. Repair and restart", "Step 4, canary: applied")
+                    go_on_to_the_next_release(terminal, log)
         finally:
             dev.send_signal(signal.SIGINT)
             assert dev.wait(60) == 0, log.read_text()
