@@ -55,11 +55,13 @@ def section(block: str) -> str:
 
 
 def table(model: type[BaseModel], path: tuple[str, ...]) -> Iterator[str]:
-    yield "| field | meaning | default | a change is |"
-    yield "|---|---|---|---|"
-    for field in model.model_fields.values():
-        effect = EFFECTS[effect_of((*path, str(field.alias)))]
-        yield f"| `{field.alias}` | {field.description} | {default(field)} | {effect} |"
+    """Yield the lines of a block's table. It has no column for changes if all of them are additive."""
+    fields = model.model_fields.values()
+    effects = [EFFECTS[effect_of((*path, str(field.alias)))] for field in fields]
+    yield "| field | meaning | default |" + " a change is |" * any(effects)
+    yield "|---|---|---|" + "---|" * any(effects)
+    for field, effect in zip(fields, effects, strict=True):
+        yield f"| `{field.alias}` | {field.description} | {default(field)} |" + f" {effect} |" * any(effects)
 
 
 def default(field: FieldInfo) -> str:
