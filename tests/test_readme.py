@@ -77,6 +77,7 @@ def test_json_on_kafka_becomes_a_fact_and_a_dead_letter_that_is_repaired(tmp_pat
         try:
             until(lambda: "All data is temporary" in log.read_text(), 120, "the start")
             terminal.type(re.search("export .+", log.read_text())[0])
+            assert Path(terminal.variables["EVIDENCE_FLAGS"]).samefile("flags")
             broker = terminal.variables["EVIDENCE_BOOTSTRAP_SERVERS"]
             Path("publish.py").write_text(script.text.replace("127.0.0.1:19092", broker))
             terminal.type(publish.text)

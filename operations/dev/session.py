@@ -115,7 +115,8 @@ class DevSession:
         self.show(f"Flag files  {flags}; edits apply at once")
         self.show(f"Lake        {settings.lake}")
         self.show("In another terminal:")
-        self.show(f"  export EVIDENCE_LAKE={shlex.quote(settings.lake)} EVIDENCE_BOOTSTRAP_SERVERS={broker}")
+        folders = f"EVIDENCE_LAKE={shlex.quote(settings.lake)} EVIDENCE_FLAGS={shlex.quote(str(flags.absolute()))}"
+        self.show(f"  export {folders} EVIDENCE_BOOTSTRAP_SERVERS={broker}")
         self.show('  evidence query "SELECT unit_id, variation, metrics, final_at FROM live_facts"')
         self.show("All data is temporary: Ctrl-C stops everything, and deletes it.")
         if sample:
