@@ -17,7 +17,6 @@ from contracts.times import format_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.format import trace_address
 from readout.show import signal_words as words
-from readout.show.live_words import RESTART
 from signals.backtest import Json
 from signals.responses import RollbackRecord
 from signals.signal import Signal
@@ -79,7 +78,7 @@ def render_explanation(
     action = signal["action"]
     next_action = {"To stop at once": action["immediate"] or "the flag file does not say (rollbackAction.immediate)"}
     if rollback and rollback.status != "still_exposed":
-        next_action = {"To restart": RESTART}
+        next_action = {"To restart": words.how_to_restart(signal["flagKey"])}
     rows = {
         "Other variations": words.describe_other_variations(rule, signal) if rule else None,
         "What was done": rollback.detail if rollback else None,

@@ -9,6 +9,8 @@ from typing import Any
 from contracts.durations import MINUTE, format_duration
 from contracts.formatting import amount, duration
 from readout import format as figures
+from readout.decide.explain.release_steps import command
+from readout.show.live_words import RESTART
 
 Json = Mapping[str, Any]
 
@@ -25,6 +27,11 @@ def describe_end(signal: Json, now: int) -> str:
         return "continues"
     first_day = figures.day(datetime.fromisoformat(signal["time"]))
     return f"ended {moment(ended).removeprefix(first_day).strip()}"
+
+
+def how_to_restart(flag_key: str) -> str:
+    """Name both ways to restart after a rollback, because a signal does not say whether its flag has a release plan."""
+    return f"With a release plan: Fix the cause, and run {command('advance', flag_key)}. Without a plan: {RESTART}"
 
 
 def headline(backtest: Json) -> str:

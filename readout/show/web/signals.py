@@ -7,7 +7,6 @@ from typing import Final
 from contracts.times import parse_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.show import signal_words as words
-from readout.show.live_words import RESTART
 from readout.show.web.axes import svg_path
 from readout.show.web.site import render
 from signals.backtest import Json
@@ -74,7 +73,7 @@ def signal_page(  # noqa: PLR0913 - the parts of the page
     """
     explanation = {} if isinstance(about, str) else about
     can_restart = rollback is not None and rollback.status != "still_exposed"
-    restart = f"{RESTART} With a release plan, run evidence release advance instead." if can_restart else None
+    restart = words.how_to_restart(signal.flag_key) if can_restart else None
     return render(
         "signal.html",
         "../",

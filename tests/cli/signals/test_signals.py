@@ -8,13 +8,16 @@ from typing import Final
 
 import pytest
 
+from cli.signals.terminal import render_explanation
 from operations.demo.traffic import HarmName
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.show import signal_words as words
 from readout.show.web.page import page
+from readout.show.web.signals import signal_page
 from signals.backtest import backtest, latest_contract, read_history
 from signals.explanation import explain_signal
+from signals.responses import RollbackRecord
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
@@ -23,6 +26,7 @@ from tests.support.pages import Terminal, docs, exchanges, rehearse
 from tests.support.readout import lakes as experiments
 from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import BEGIN, CONTRACT, DETECTORS, HARM, MINUTE, Json, history, replayed, written
+from tests.support.terminal import printed
 from tests.support.web_server import overview
 from unit_metrics.views import connect
 
@@ -179,3 +183,16 @@ def test_a_signal_is_explained_after_its_rule_has_changed_kind(healthy: Path) ->
     evidence = SIGNAL.evidence.model_copy(update={"since": HARM - 15 * MINUTE, "until": HARM, "bound": 0.3})
     about = {"flag_key": CONTRACT.flag_key, "rule": "telemetry_missing", "time": HARM, "evidence": evidence}
     assert explain_signal(healthy, SIGNAL.model_copy(update=about))["rule"]["limit"] == 10
+
+
+def test_a_signal_that_was_rolled_back_names_the_command_that_restarts_a_plan() -> None:
+    at = datetime(2026, 6, 10, tzinfo=UTC)
+    rollback = RollbackRecord(
+        signal_id=SIGNAL.id, variation="candidate", changed_at=at, status="rolled_back", status_at=at, detail=""
+    )
+    about = dict.fromkeys(("owner", "rule", "query", "incidents"))
+    about |= {"signal": SIGNAL.model_dump(mode="json", by_alias=True), "traces": []}
+
+    on_terminal = " ".join(printed(render_explanation(about, SIGNAL.time, rollback=rollback)))
+    for shown in (on_terminal, signal_page(SIGNAL, None, SIGNAL.time, about, rollback=rollback)):
+        assert f"evidence release advance {SIGNAL.flag_key}" in " ".join(shown.split())
