@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
-from contracts.flags import Contract, Metric
+from contracts.flags import Contract
 from contracts.partitioners import murmur2_partition
 from contracts.times import to_datetime
 from sinks.committing.archives import ARCHIVE_SCHEMAS, file_list
@@ -190,7 +190,7 @@ def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str
 
 def longest_window_of(contract: Contract) -> int:
     """Return the longest metric window of a flag file in µs, including metrics that facts do not carry."""
-    windows = [metric.window_us for metric in contract.all_metrics if isinstance(metric, Metric)]
+    windows = [metric.window_us for metric in contract.plain_metrics]
     return max([contract.window_us, *windows])
 
 

@@ -18,7 +18,7 @@ from contracts.columns import Kind
 from contracts.dead_letters import DeadLetter, RecordRefusal, read_problems, wrong_field
 from contracts.durations import HOUR, MINUTE
 from contracts.events import MODELS
-from contracts.flags import Contract, ContractBook, Metric
+from contracts.flags import Contract, ContractBook
 from contracts.lookalikes import closest_name
 from contracts.records import Record
 from contracts.times import MAX_TIME, to_microseconds
@@ -247,7 +247,7 @@ def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract
     """
     if kind != "outcome":
         return [kind]
-    metrics = [metric for contract in contracts for metric in contract.all_metrics if isinstance(metric, Metric)]
+    metrics = [metric for contract in contracts for metric in contract.plain_metrics]
     return sorted({metric.event for metric in metrics if metric.reads == "outcome" and metric.field in fields})
 
 

@@ -170,7 +170,7 @@ class EventFactory:
         """Return a random value that suits the metric: a success, a rare mishap, a latency or a cost."""
         rng = self._rng
         quality = self._quality(variation)
-        if metric.kind != "quantile" and metric.goal == "increase":
+        if _is_success(metric):
             return rng.random() < (_HARD_RESOLVED if _traits(unit).is_hard else quality.easy_resolved)
         if metric.kind == "proportion":
             return rng.random() < _MISHAP_SHARE
@@ -298,9 +298,7 @@ class LiveTraffic:
         attribute, harmed_value = _HARMED_SEGMENT
         is_in_harmed_segment = harm == "segment" and _traits(unit).attributes[attribute] == harmed_value
         if harm == "quality" or is_in_harmed_segment:
-            success_fields = [
-                field for field, metric in metrics if metric.kind == "proportion" and metric.goal == "increase"
-            ]
+            success_fields = [field for field, metric in metrics if _is_success(metric)]
             body |= {field: self._rng.random() < _POORLY_RESOLVED for field in success_fields}
         return "outcome", body
 
@@ -324,3 +322,7 @@ def _watched_guardrail(contract: Contract) -> str:
     """Return the name of a guardrail event that a rule of the flag file watches."""
     rules = contract.rollback_rules.values()
     return next((rule.guardrails[0] for rule in rules if isinstance(rule, GuardrailRule)), "unsafe_answer")
+
+
+def _is_success(metric: Metric) -> bool:
+    return metric.kind != "quantile" and metric.goal == "increase"

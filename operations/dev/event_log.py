@@ -92,4 +92,4 @@ class EventLog:
     def _metrics_of(self, flag_key: str) -> Iterator[Metric]:
         """Yield the metrics of a flag, or of all flags if `flag_key` is empty."""
         for contract in [self.book.flags[flag_key]] if flag_key else self.book:
-            yield from (metric for metric in contract.all_metrics if isinstance(metric, Metric))
+            yield from contract.plain_metrics

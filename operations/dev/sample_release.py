@@ -120,11 +120,12 @@ class SampleRelease:
         It understands only the targeting that the responder writes: rules by attribute, and then a split.
         """
         flag = json.loads(self.flagd_file.read_bytes())["flags"][self._contract.flag_key]
-        targeting = flag.get("targeting") or {"fractional": [(flag["defaultVariant"], 1)]}
+        targeting = flag.get("targeting") or {"fractional": [[flag["defaultVariant"], 1]]}
         # `if` has the form [condition, variation, …, split]. Without rules, the targeting is just the split.
         *rules, split = targeting.get("if", [targeting])
         for condition, variation in zip(rules[::2], rules[1::2], strict=True):
             variable, values = condition["in"]
             if attributes.get(variable["var"]) in values:
                 return [(variation, 1)]
-        return [(name, weight) for name, weight in split["fractional"]]
+        buckets = [bucket for bucket in split["fractional"] if isinstance(bucket, list)]  # a later release adds a seed
+        return [(name, weight) for name, weight in buckets]

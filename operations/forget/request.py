@@ -22,7 +22,6 @@ from typing import Final
 import msgspec
 
 from contracts.errors import DamagedFile, Fenced
-from contracts.flags import Metric
 from operations.forget.subjects import Attribute, units_with_attributes
 from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
@@ -84,9 +83,7 @@ class ErasureRequest:
         self._tombstones = TombstoneStore(self._storage, lake_id)
         self._manifests = newest_manifests(self._storage)
         self._contracts = stored_contracts(self._storage, self._manifests)
-        self.metrics = [
-            metric for contract in self._contracts for metric in contract.all_metrics if isinstance(metric, Metric)
-        ]
+        self.metrics = [metric for contract in self._contracts for metric in contract.plain_metrics]
         """The metrics of all flag files in the lake."""
 
         self._requested_ids = {*self.ids, *(value for _, value in self.attributes)}

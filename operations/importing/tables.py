@@ -37,7 +37,7 @@ Skip = Callable[[SkippedRow], None]
 
 
 def outcome_metrics(contract: Contract) -> list[Metric]:
-    return [metric for metric in contract.all_metrics if isinstance(metric, Metric) and metric.reads == "outcome"]
+    return [metric for metric in contract.plain_metrics if metric.reads == "outcome"]
 
 
 @dataclass(frozen=True)

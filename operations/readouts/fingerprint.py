@@ -6,7 +6,7 @@ from typing import Self
 
 from contracts.durations import DAY
 from contracts.errors import LakeError, UnreadableTable
-from contracts.flags import Contract, Metric
+from contracts.flags import Contract
 from contracts.times import to_datetime
 from operations.readouts.inputs import MAX_AGE, ReadoutInputsReader
 from readout.observe.live.protection import running_responders
@@ -81,7 +81,7 @@ def _relevant_watermarks(snapshot: LakeSnapshot, flag_key: str) -> list[int]:
 
 def _table_versions(lake: str, contracts: Iterable[Contract]) -> Iterator[object]:
     """Yield the name, size and time of each file of the metrics' warehouse tables, or why a table cannot be listed."""
-    metrics = [metric for contract in contracts for metric in contract.all_metrics if isinstance(metric, Metric)]
+    metrics = [metric for contract in contracts for metric in contract.plain_metrics]
     for table in dict.fromkeys(metric.table for metric in metrics if metric.table):
         try:
             yield [(file.name, file.version()) for file in find_table_files(table, lake)]

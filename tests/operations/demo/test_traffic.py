@@ -5,14 +5,17 @@ import random
 from collections import Counter
 from collections.abc import Iterable
 from itertools import pairwise
+from statistics import fmean
 from typing import Final
 
 import pytest
 
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
+from contracts.times import to_datetime
 from operations.demo.demo import EXAMPLE
 from operations.demo.traffic import EventFactory, HarmName, LiveTraffic, PlantedHarm, encode
+from operations.dev.starter import StarterFlag
 from operations.publishing import SyntheticMessage
 from pipeline.decode.decoder import BatchDecoder
 
@@ -184,3 +187,16 @@ def test_a_harm_affects_only_the_candidate_and_only_after_its_start(harm: HarmNa
     assert seen(before, "candidate")[harm] == pytest.approx(HEALTHY[harm], abs=0.1)
     assert seen(after, "candidate")[harm] == pytest.approx(share, rel=0.3)
     assert seen(after, "control")[harm] == pytest.approx(HEALTHY[harm] if harm != "silence" else -1, abs=0.1)
+
+
+@pytest.mark.parametrize(
+    ("harm", "field", "ratio"),
+    [("quality", "solved", 0.46), ("latency", "latencyMs", 3), ("cost", "estimatedCost", 1.5)],
+)
+def test_harms_reach_the_metrics_of_the_starter_file(tmp_path, harm, field, ratio):
+    contract = StarterFlag("answer", "old", "new").save(tmp_path, to_datetime(NOW))
+    live = LiveTraffic(random.Random(1), [contract], PlantedHarm(harm, NOW))  # noqa: S311 - a simulation
+    texts = [message.value for second in range(3_000) for message in live.messages_at(NOW + second * SECOND)]
+    bodies = [json.loads(text) for text in texts if field.encode() in text and text.endswith(b"}")]
+    means = {name: fmean(body[field] for body in bodies if body["variation"] == name) for name in contract.variations}
+    assert means["candidate"] / means["control"] == pytest.approx(ratio, rel=0.2)

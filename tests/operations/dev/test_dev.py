@@ -104,6 +104,13 @@ def test_the_sample_outage_ends_when_its_flag_is_rolled_back(contract, tmp_path)
     assert failures() == {("control", False)}
 
 
+def test_the_sample_service_reads_the_seeded_split_of_a_later_release(contract, tmp_path):
+    release = SampleRelease(contract, tmp_path / "flagd.json")
+    split = {"fractional": [{"cat": ["release-1", {"var": "targetingKey"}]}, ["candidate", 100]]}
+    release.flagd_file.write_text(json.dumps({"flags": {contract.flag_key: {"targeting": split}}}))
+    assert json.loads(next(release.request("ada", NOON, is_outage=False)).value)["variation"] == "candidate"
+
+
 def test_a_broker_port_that_is_in_use_is_refused(contract, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other:
         options = DevOptions(tmp_path, other.getsockname()[1], 0, traffic=False, responder_options=())
