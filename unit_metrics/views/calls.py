@@ -65,11 +65,10 @@ _REQUEST_COLUMNS: Final = (
 )
 
 _EVENTS_OF_SLICE: Final = f"""
-    SELECT call, {", ".join(map(quote_identifier, CALL_COLUMNS - {"checksum"}))},
+    SELECT call, copy, {", ".join(map(quote_identifier, CALL_COLUMNS - {"checksum"}))},
         call AS checksum  -- no duplicates are left
     FROM (SELECT rowid AS call, * FROM flag_exposures UNION ALL BY NAME SELECT rowid AS call, * FROM flag_outcomes)
     WHERE copy IS NOT NULL AND hash(unit_id) % $slices = $slice
-    ORDER BY copy  -- so that each export breaks ties alike
 """
 
 
@@ -180,11 +179,13 @@ def _create_requests(connection: duckdb.DuckDBPyConnection, contract: Contract) 
 def _request_rows(contract: Contract, events: pa.Table) -> pa.Table:
     calls = CallEvents.of(contract, events)
     calls.unit = DictionaryColumn.encode(events["unit_id"]).codes  # among this many units, some hashes are equal
-    requests = calls.requests()
+    order = np.argsort(events["copy"].to_numpy())  # so that each export breaks ties alike
+    requests = calls.at(order).requests()
+    last_attempts = events["call"].take(order[requests.last_attempt])
 
     endings = pa.array([ending.name.lower() for ending in Ending]).take(requests.ending)
     latency, cost = (pa.array(values, mask=np.isnan(values)) for values in (requests.latency, requests.cost))
-    columns = [events["call"].take(requests.last_attempt), endings, requests.attempts, requests.fallback, latency, cost]
+    columns = [last_attempts, endings, requests.attempts, requests.fallback, latency, cost]
     return pa.table(columns, ["last_attempt", *_REQUEST_COLUMNS])
 
 
