@@ -61,14 +61,14 @@ docs: venv ## regenerate docs/commands.md from the help texts
 	$(BIN)/python -m tests.support.commands_page
 
 bench: venv ## measure speed and memory for benchmarks/README.md; run it on an idle machine
-	$(BIN)/python -m benchmarks.live
+	$(BIN)/python -m benchmarks.live 200 2000
 	$(BIN)/python -m benchmarks.outages
 	$(BIN)/python -m benchmarks.backlogs users
 	$(BIN)/python -m benchmarks.backlogs spellings
-	$(BIN)/python -m benchmarks.end_to_end --rounds 1
-	$(BIN)/python -m benchmarks.soak --units 100000 --hours 240 --minutes 4
+	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 200000
+	$(BIN)/python -m benchmarks.soak --units 20000 --hours 240 --minutes 3
 	$(BIN)/python -m benchmarks.client_latency 5
-	$(BIN)/python -m benchmarks.relay --records 400000
+	$(BIN)/python -m benchmarks.relay --records 200000
 	$(BIN)/python -m benchmarks.importing 200000
 	$(BIN)/python -m benchmarks.readout_size 300-users 70000-users 700000-users
 	$(BIN)/python -m benchmarks.many_flags
