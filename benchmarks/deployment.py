@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from benchmarks.testbed import start_testbed
+from benchmarks.testbed import cpu_seconds, start_testbed
 from operations.demo.broker import free_port
 from tests.support.chaos.shipped import Processes, Product, flag_file
 from tests.support.deployment.deployment import Deployment
@@ -81,16 +81,22 @@ def _measure(deployment, minio, options):
 
 
 def _is_idle(responder):
-    """Return whether the responder has no child process for five seconds."""
-    for _ in range(10):
-        if any(file.read_text() for file in Path(f"/proc/{responder.pid}/task").glob("*/children")):
-            return False
-        time.sleep(0.5)
-    return True
+    """Return whether the responder's child process, which computes its readouts, has rested for five seconds."""
+    before = _cpu_of_children(responder)
+    time.sleep(5)
+    return _cpu_of_children(responder) - before < 0.1
+
+
+def _cpu_of_children(process):
+    """Return the CPU seconds of a process's running and finished children."""
+    folder = Path(f"/proc/{process.pid}")
+    running = [pid for file in folder.glob("task/*/children") for pid in file.read_text().split()]
+    fields = (folder / "stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK") + sum(map(cpu_seconds, running))
 
 
 def read_usage(processes, minio):
-    """Return the totals so far: of the bucket, and the CPU seconds of each process with its finished children."""
+    """Return the totals so far: of the bucket, and the CPU seconds of each process with its children."""
     usage = Counter()
     page = get(f"{minio.endpoint}/minio/v2/metrics/cluster").text
     for api, count in re.findall(r'^minio_s3_requests_total\{api="(\w+)".* (\S+)$', page, re.MULTILINE):
@@ -98,8 +104,7 @@ def read_usage(processes, minio):
         usage["dollars"] += float(count) * sum(price for kind, price in PRICES.items() if api.startswith(kind))
     usage["bytes"] = float(re.search(r"^minio_s3_traffic_sent_bytes.* (\S+)$", page, re.MULTILINE)[1])
     for name, process in processes.running.items():
-        fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-        usage[name] = sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+        usage[name] = cpu_seconds(process.pid) + _cpu_of_children(process)
     return usage
 
 
