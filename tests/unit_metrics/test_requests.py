@@ -84,6 +84,12 @@ def test_the_highest_version_of_an_outcome_counts():
     assert requests_of(attempt(0, event_id="7"), *versions).cost.tolist() == [3]
 
 
+def test_the_clients_faults_count_if_the_call_event_reports_none():
+    of_client = outcome(1, "7.call", "ai_model_call", latencyMs=1_000, refused=1)
+    requests = requests_of(attempt(0, event_id="7"), of_client, outcome(2, latencyMs=2_000))
+    assert (requests.ending.tolist(), requests.latency.tolist()) == ([Ending.REFUSED], [2_000])
+
+
 def test_without_the_call_event_latency_comes_from_the_outcome_that_a_metric_reads():
     metric = "{event: answer, field: latencyMs, kind: mean, aggregate: mean, window: 1h, goal: decrease}"
     rows = attempt(0), outcome(1, name="answer", latencyMs=1_000), outcome(15, name="task_done", latencyMs=15_000)

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import HOUR
+from contracts.flag_files import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts, is_set, order_by_unit, unit_time_keys
@@ -42,8 +43,10 @@ class Preference(IntEnum):
     NONE = 0
     OTHER_NAME = 1
     """It has a latency or cost. Its faults never count, since it may be about a search that was `empty`."""
-    READ_BY_METRIC = 2
-    CALL_EVENT = 3
+    DEFAULT_NAME = 2
+    """The clients' outcome, although the flag file names another outcome, which may lack the faults."""
+    READ_BY_METRIC = 3
+    CALL_EVENT = 4
 
 
 @dataclass
@@ -83,10 +86,14 @@ class CallOutcomes(EventRows):
 
 
 def outcome_preferences(contract: Contract, call_event: str) -> dict[str, Preference]:
-    """Return the preference of each outcome that the flag file names as a source of latency or cost."""
+    """Return the preference of the clients' outcome, and of the flag file's sources of latency or cost."""
     parts = (part for metric in contract.all_metrics for part in metric.parts if part.reads == "outcome")
     read_by_metrics = {part.event for part in parts if part.field in {LATENCY_FIELD, COST_FIELD} and not part.table}
-    return dict.fromkeys(sorted(read_by_metrics), Preference.READ_BY_METRIC) | {call_event: Preference.CALL_EVENT}
+    return {
+        DEFAULT_CALL_EVENT: Preference.DEFAULT_NAME,
+        **dict.fromkeys(sorted(read_by_metrics), Preference.READ_BY_METRIC),
+        call_event: Preference.CALL_EVENT,
+    }
 
 
 def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, Preference]) -> dict[str, Any]:
