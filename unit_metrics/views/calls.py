@@ -118,10 +118,12 @@ class CallFiles:
         """Write the calls of some days as one Parquet file, oldest first. All such files have the same columns."""
         files = [*self._schemas, *(name for day in days for name in self._files[day])]
         values = [f"{_part_column(value)} AS {quote_identifier(name)}" for value, name in self._columns.items()]
+        field_names = {name.lower() for name in self._columns.values()}  # users' queries already rely on these
+        requests = [f"{name} AS evidence_{name}" if name in field_names else name for name in _REQUEST_COLUMNS]
         with closing(open_database()) as connection:
             limit_memory(connection, _SORT_MB)
             rows = connection.read_parquet([*map(glob.escape, files)], union_by_name=True, hive_partitioning=False)
-            rows = rows.project(", ".join([*_COLUMNS, *values, *_REQUEST_COLUMNS])).order("called_at, unit_id")
+            rows = rows.project(", ".join([*_COLUMNS, *values, *requests])).order("called_at, unit_id")
             rows.write_parquet(str(file), compression="zstd")
 
 
@@ -231,5 +233,5 @@ def _value_columns(values: Iterable[_Value], of_metrics: Collection[_Value]) -> 
                 name += "_"
             names[value] = name
 
-    columns = metric_columns([*names.values()], taken=[*_COLUMNS, *_REQUEST_COLUMNS])
+    columns = metric_columns([*names.values()], taken=_COLUMNS)
     return {value: columns[name] for value, name in names.items()}

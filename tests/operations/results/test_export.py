@@ -117,9 +117,10 @@ def test_concurrent_calls_of_the_client_keep_their_own_costs(tmp_path):
 
 @pytest.mark.slow
 def test_exported_values_with_colliding_names_are_all_kept(tmp_path):
-    outcomes = [event(1, "done", cost=1, failed=2, **{'a"b': 3}), event(1, "summary", cost=4)]
+    outcomes = [event(1, "done", cost=1, failed=2, **{'a"b': 3}), event(1, "summary", cost=4, request_cost=5)]
     lake = joined(tmp_path / "lake", lab_with([call(0, "b")], outcomes))
-    assert calls_in(lake, "failed", "cost", "metric_failed", 'a"b', "summary.cost") == [(False, 1, 2, 3, 4)]
+    columns = "failed", "cost", "metric_failed", 'a"b', "summary.cost", "request_cost", "evidence_request_cost"
+    assert calls_in(lake, *columns) == [(False, 1, 2, 3, 4, 5, None)]
 
 
 @pytest.mark.slow
