@@ -1,6 +1,7 @@
 """Formats the rows, times and names of a readout, the same on the terminal and on the page."""
 
 import math
+import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import Final, NamedTuple
@@ -33,7 +34,9 @@ def capitalize_first(text: str) -> str:
 def unit_name(unit: str | None) -> str:
     """Return the assignment unit as a plural noun: `user_id` gives `users`, and None gives `units`."""
     noun = (unit or "unit").removesuffix("_id").removesuffix("Id").replace("_", " ").lower()
-    return noun[:-1] + "ies" if noun.endswith("y") else noun + "s"
+    if re.search("[^aeou]y$", noun):
+        return noun[:-1] + "ies"
+    return noun + ("es" if noun.endswith(("ss", "x", "ch", "sh")) else "s")
 
 
 def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:

@@ -1,5 +1,6 @@
 """The findings of an audit: one line per check, with counts, examples and the fix."""
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -68,7 +69,8 @@ class AuditCheck:
 
     def lines(self) -> Iterator[str]:
         """Yield the check's line of the report: name, status and counts. Faults add lines with examples and the fix."""
-        counts = [f"{count:,} {label}" for label, count in (*self.wrong.items(), *self.counts.items())]
+        counts = [f"{count:,} {fault}" for fault, count in self.wrong.items()]
+        counts += [_describe_count(count, label) for label, count in self.counts.items()]
         status = "not done" if self.obstacles else "ok"
         if self.wrong:
             status = "WRONG"
@@ -161,3 +163,9 @@ class AuditReport:
         kept_since = {table: format_time(since) for table, since in self.kept_since.items()}
         about = {"lake_id": self.lake_id, "partitions": self.partitions, "clean": self.clean}
         return {**about, "kept_since": kept_since, "gaps": [*map(dict, self.gaps)], "checks": checks}
+
+
+def _describe_count(count: int, label: str) -> str:
+    """Return a count with its label, whose noun is a regular plural: `2 table files`, `1 unit left out`."""
+    singular = re.sub(r"s\b", "", label)
+    return f"{count:,} {singular if count == 1 else label}"

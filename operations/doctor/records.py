@@ -9,6 +9,7 @@ import pyarrow as pa
 
 from contracts.events import MODELS
 from contracts.flags import ContractBook
+from contracts.formatting import count_of
 from contracts.lookalikes import closest_name
 from contracts.partitioners import crc32_partition, fnv1a_partition, murmur2_partition
 from contracts.text import safe_bytes, shorten
@@ -57,7 +58,7 @@ def check_topics(sample: TopicsSample) -> Iterator[CheckResult]:
         numbers = ", ".join(f"{name} has {count}" for name, count in counts.items())
         yield DoctorFinding("unequal_partitions", f"The topics differ in their number of partitions: {numbers}.")
     elif len(counts) == len(sample.topics):
-        yield PassedCheck(f"all three topics exist, with {sample.exposures.partitions} partitions each")
+        yield PassedCheck(f"all three topics exist, with {count_of(sample.exposures.partitions, 'partition')} each")
 
 
 def check_settings(sample: TopicsSample) -> Iterator[CheckResult]:

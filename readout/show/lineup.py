@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from contracts.formatting import share
+from contracts.formatting import count_of, share
 from readout.format import unit_name
 from readout.result import BaseReadout
 
@@ -42,7 +42,7 @@ def _observed_shares(readout: BaseReadout) -> tuple[dict[str, float], str]:
     """
     last_hour = readout.right_now.variations if readout.right_now else {}
     counts = {name: summary.requests for name, summary in last_hour.items()}
-    total_name = f"the last hour's {sum(counts.values()):,} requests"
+    total_name = f"the last hour's {count_of(sum(counts.values()), 'request')}"
     if not any(counts.values()):
         counts = dict(readout.units)
         total_name = unit_name(readout.unit)

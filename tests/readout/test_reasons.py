@@ -5,7 +5,7 @@ from msgspec import structs
 from rich.console import Console
 
 from readout.decide.explain import explanation
-from readout.format import change, interval
+from readout.format import change, interval, unit_name
 from readout.show import words
 from readout.show.terminal import render_readout
 from readout.show.undecided_words import margins, undecided_metrics
@@ -178,3 +178,8 @@ def test_a_tiny_significant_change_is_not_rounded_to_zero():
     assert (solved.verdict, change(solved), interval(solved)) == ("better", "+0.03 points", "+0.02 to +0.04")
     assert change(unchanged) == "0.000 points"
     assert change(structs.replace(solved, kind="mean")) == "+0.05%"
+
+
+def test_units_are_named_in_the_plural():
+    units = ["user_id", "company", "api_key", "searchId", "business_id"]
+    assert [*map(unit_name, units)] == ["users", "companies", "api keys", "searches", "businesses"]

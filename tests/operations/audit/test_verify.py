@@ -549,3 +549,10 @@ def test_control_before_the_first_state_may_have_the_mark_of_earlier_releases() 
     rewrite(lab, "facts", lambda rows: [row | marked for row in rows])
     [example] = check_of(audited(lab), "facts").examples
     assert "in the test" in example
+
+
+def test_a_count_of_one_is_singular_in_text_only():
+    check = AuditCheck("files")
+    check.counts.update({"manifests": 1, "units left out": 1, "table files": 2})
+    assert next(check.lines()).endswith("1 manifest, 1 unit left out, 2 table files")
+    assert check.as_json()["counts"]["manifests"] == 1
