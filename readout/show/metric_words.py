@@ -27,7 +27,6 @@ VERDICTS: Final = {
     "unfit": "not comparable",
 }
 
-_ROLES: Final = {"primary": "primary", "guardrail": "guardrail"}
 
 _DAY_S: Final = 86_400
 
@@ -48,8 +47,7 @@ def verdict(readout: FullReadout, row: EffectRow) -> str:
 
 
 def _describe_verdict(readout: FullReadout, row: EffectRow) -> str:
-    goal = row.goal if isinstance(row, MetricRow) else readout.metrics[0].goal  # segments are of the first metric
-    if readout.compared_state == "canary" and row.verdict == "open" and shown_difference(row, goal) == "worse":
+    if readout.compared_state == "canary" and row.verdict == "open" and shown_difference(row, row.goal) == "worse":
         return "worse, maybe within margin"
     if readout.compared_state == "canary" and row.verdict == "open" and row.effect is not None:
         return "no harm shown"
@@ -85,7 +83,7 @@ def own_control(row: MetricRow, first_row: MetricRow) -> str:
 
 def notes(row: MetricRow) -> str:
     """Return short notes on a metric, such as its role and its unit. The text is often empty."""
-    parts = [_ROLES[row.role]] if row.role in _ROLES else []
+    parts: list[str] = [] if row.role == "other" else [row.role]
     if row.unit:
         parts.append(f"by {row.unit}")
     if row.window > _DAY_S and not row.is_provisional:

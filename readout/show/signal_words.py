@@ -7,7 +7,7 @@ from pathlib import PurePath
 from typing import Any
 
 from contracts.durations import MINUTE, format_duration
-from contracts.formatting import amount, duration
+from contracts.formatting import amount, count_of, duration
 from readout import format as figures
 from readout.decide.explain.release_steps import command
 from readout.show.live_words import RESTART
@@ -81,7 +81,7 @@ def verdict(rule: Json) -> str:
         return strictest
 
     first, *later = rule["fired"]
-    later_note = f" There would have been {len(later)} more signal{'s' if len(later) > 1 else ''}." if later else ""
+    later_note = f" There would have been {count_of(len(later), 'more signal')}." if later else ""
     return f"{moment(first['time'])}: {first['summary']}.{later_note} {strictest}".rstrip()
 
 
@@ -132,9 +132,7 @@ def describe_other_variations(rule: Json, signal: Json) -> str:
 
 def incidents(counts: Json) -> str:
     """Say how often a severe issue was reported, as in "3 incidents in 2 units"."""
-    reports = counts["reports"]
-    units = counts["units"]
-    return f"{reports:,} incident{'s' * (reports != 1)} in {units:,} unit{'s' * (units != 1)}"
+    return f"{count_of(counts['reports'], 'incident')} in {count_of(counts['units'], 'unit')}"
 
 
 def strictest_quiet_threshold(rule: Json, separator: str = ", ") -> str:

@@ -58,11 +58,6 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
     return from_template("page.html", **variables)
 
 
-def message(title: str, text: str) -> str:
-    """Return a page with a single message."""
-    return from_template("message.html", title=title, text=text)
-
-
 def from_template(template: str, **values: object) -> str:
     """Render a template of this package with these values."""
     style = Markup(_read_resource("page.css"))  # noqa: S704 - our own file
