@@ -91,6 +91,11 @@ class ImportHistory:
         return None
 
 
+def distinct_files(paths: Sequence[str]) -> list[DataFile]:
+    """Return each file of these paths once, even if both a relative and an absolute path name it."""
+    return [*{_absolute_name(file): file for path in paths for file in find_files(path)}.values()]
+
+
 def file_digests(files: Sequence[DataFile]) -> dict[str, str]:
     """Return the SHA-256 of each file, by its absolute path or URL."""
     digests = {}
@@ -99,13 +104,17 @@ def file_digests(files: Sequence[DataFile]) -> dict[str, str]:
         with file.open() as stream:
             while piece := stream.read(4 * 2**20):
                 digest.update(piece)
-        digests[file.name if file.bucket else str(Path(file.name).absolute())] = digest.hexdigest()
+        digests[_absolute_name(file)] = digest.hexdigest()
     return digests
 
 
 def choices_of(record: ImportRecord) -> ImportChoices:
     """Return the options with which an earlier import was made."""
     return msgspec.convert(record.options, ImportChoices)
+
+
+def _absolute_name(file: DataFile) -> str:
+    return file.name if file.bucket else str(Path(file.name).absolute())
 
 
 def _is_unchanged(name: str, digest: str) -> bool:

@@ -62,7 +62,7 @@ class ImportInputs:
 
     def _map(self, files: Sequence[DataFile], mapping: SourceMapping, digests: Sequence[str]) -> None:
         """Map the records of the files to events with a source file. A file's digest makes its events' IDs unique."""
-        for file, digest in zip(files, digests, strict=False):
+        for file, digest in zip(files, digests, strict=True):
             self._note(f"Reading {file.name} with a source file")
             self._events.map(file.name, self._records(file), mapping, digest[:16])
 

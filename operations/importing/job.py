@@ -20,7 +20,7 @@ from operations.importing import replacing
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, choices_per_answer
 from operations.importing.destinations import KafkaDestination, LocalLake
 from operations.importing.flag_choice import FlagChooser
-from operations.importing.history import ImportHistory, choices_of, file_digests
+from operations.importing.history import ImportHistory, choices_of, distinct_files, file_digests
 from operations.importing.inputs import ImportInputs
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
@@ -31,7 +31,6 @@ from sinks.committing.contract_store import ContractStore
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import
 from sinks.storage import open_storage
 from unit_metrics.files.delimited import BadRow
-from unit_metrics.files.listing import find_files
 from unit_metrics.files.sheets import scratch_database
 
 _SCRATCH_MEMORY_LIMIT: Final = "300MB"
@@ -106,7 +105,7 @@ class ImportJob:
         if request.local:
             replacing.finish_replacement(settings.lake)
 
-        self._files = [*dict.fromkeys(file for path in request.paths for file in find_files(path))]
+        self._files = distinct_files(request.paths)
         self._lake = LocalLake(settings) if request.local else None
         self._destination = self._lake or KafkaDestination(settings)
         records = read_imports(self._lake.storage) if self._lake else []
