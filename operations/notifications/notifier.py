@@ -5,7 +5,6 @@ import re
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 
 from contracts.errors import SettingsError
@@ -34,7 +33,7 @@ class Notification(NamedTuple):
 
 
 class Notifier:
-    """Delivers to each channel independently, with retries."""
+    """Delivers to each channel independently, with retries. An exit waits for a running attempt, but for no retry."""
 
     def __init__(self, urls: Sequence[str]) -> None:
         """Raise SettingsError for a URL that Apprise does not understand."""
@@ -44,15 +43,20 @@ class Notifier:
 
     def send(self, notification: Notification, on_finished: Callable[[], None] = lambda: None) -> None:
         """Deliver to all channels in the background. `on_finished` is called once each has succeeded or given up."""
+        deliveries = [
+            threading.Thread(target=self._deliver, args=(channel, number, notification), daemon=False)
+            for number, channel in enumerate(self._channels, 1)
+        ]
+        for delivery in deliveries:
+            delivery.start()
 
-        def deliver_to_all() -> None:
-            with ThreadPoolExecutor(len(self._channels)) as pool:
-                for number, channel in enumerate(self._channels, 1):
-                    pool.submit(self._deliver, channel, number, notification)
+        def await_deliveries() -> None:
+            for delivery in deliveries:
+                delivery.join()
             on_finished()
 
-        if self._channels:
-            threading.Thread(target=deliver_to_all, daemon=True).start()
+        if deliveries:
+            threading.Thread(target=await_deliveries, daemon=True).start()
         else:
             on_finished()
 
@@ -61,7 +65,8 @@ class Notifier:
         body = "\n".join([*map(neutralize, notification.lines), notification.link])
         kind = "failure" if notification.needs_action else "warning"
         for attempt, pause in enumerate(_PAUSES_S, 1):
-            time.sleep(pause)
+            if pause and _exits_within(pause):
+                return
             if notify(title=neutralize(notification.title), body=body, notify_type=kind, body_format="text"):
                 self.failed_at[channel_number] = 0
                 return
@@ -72,6 +77,12 @@ class Notifier:
                 attempt,
                 len(_PAUSES_S),
             )
+
+
+def _exits_within(seconds: float) -> bool:
+    """Wait for a time, and return True as soon as the program begins to exit."""
+    threading.main_thread().join(seconds)
+    return not threading.main_thread().is_alive()
 
 
 def neutralize(text: str) -> str:
