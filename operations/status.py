@@ -284,13 +284,14 @@ def _has_stopped(rollback: RollbackRecord, signal: Signal) -> bool:
 
 
 def _is_restarted(storage: Storage, contract: Contract | None, rollback: RollbackRecord, now: int) -> bool:
-    """Return whether a variation has had requests in the last hour, after its rollback was verified."""
+    """Return whether a stopped variation has had requests in the last hour, after its rollback was verified."""
     from readout.observe.live.activity import ActivityReader  # noqa: PLC0415 - loads the readout, which is rarely needed
 
     if contract is None:
         return False
     steps = [step for step in ActivityReader(storage, contract).read(now).steps if step.at > rollback.status_at]
-    summaries = (step.variations.get(str(rollback.variation)) for step in steps)
+    stopped = [rollback.variation] if rollback.variation else contract.candidates
+    summaries = (step.variations.get(variation) for step in steps for variation in stopped)
     return any(summary.requests for summary in summaries if summary)
 
 

@@ -294,14 +294,15 @@ def test_a_full_disk_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, f
 
 
 @pytest.mark.slow
-def test_a_verified_rollback_ends_the_harm_until_the_variation_is_restarted(manifest: Manifest, tmp_path: Path) -> None:
+@pytest.mark.parametrize("variation", ["candidate", None])
+def test_a_verified_rollback_ends_the_harm_until_the_variation_is_restarted(manifest, tmp_path, variation):
     play = Play(tmp_path / "lake")
     (tmp_path / "route.yaml").write_text(play.contract().text)
-    SignalStore(play.storage).add(SIGNAL.model_copy(update={"time": to_microseconds(at(0))}))
+    SignalStore(play.storage).add(SIGNAL.model_copy(update={"time": to_microseconds(at(0)), "variation": variation}))
 
     def status_after(rollback_status, minute):
         times = {"changed_at": at(0), "status_at": at(minute / 1440)}
-        record = RollbackRecord(signal_id=SIGNAL.id, variation="candidate", status=rollback_status, detail="", **times)
+        record = RollbackRecord(signal_id=SIGNAL.id, variation=variation, status=rollback_status, detail="", **times)
         play.storage.replace(record.file_name, msgspec.json.encode(record))
         settings = Settings(bootstrap_servers="127.0.0.1:1", lake=play.root, flags=tmp_path / "route.yaml")
         found = read_status(settings, to_microseconds(at(0)) + 10 * MINUTE)
