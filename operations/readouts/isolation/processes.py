@@ -59,7 +59,7 @@ class ReadoutProcesses:
         self._idle = LifoQueue[_Child | None]()  # None is a place for a new child
         for _ in range(count):
             self._idle.put(None)
-        self._children: set[_Child] = set()
+        self._busy: set[_Child] = set()
         self._problems: dict[str, str] = {}
         self._is_stopped = False
         self.cpu_s = 0.0
@@ -112,19 +112,19 @@ class ReadoutProcesses:
         finally:
             if child and not reusable:
                 self._end(child)
+            self._busy -= {child}  # only now has a killed child freed its memory
             self._idle.put(reusable)
         return reply
 
     def _start(self) -> "_Child":
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
-        child = _Child(self._niceness)
-        self._children.add(child)
-        return child
+        return _Child(self._niceness)
 
     def _await_reply(self, child: "_Child", function: Callable[[], object]) -> Reply:
         """Send a function to a child, and return its reply. Raises ReadoutAborted if it dies or exceeds a limit."""
         deadline = time.monotonic() + _TIMEOUT_S
+        self._busy.add(child)
         try:
             child.connection.send(function)
             while not child.connection.poll(_CHECK_S):
@@ -137,11 +137,11 @@ class ReadoutProcesses:
         return Reply(*fields)
 
     def _check_limits(self, child: "_Child", deadline: float) -> None:
-        """Raise ReadoutAborted if a child must be killed. When memory is short, only the largest child is killed."""
+        """Raise ReadoutAborted if a child must be killed. When memory is short, that is the largest busy child."""
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
         if memory_left_in(self._container) < MEMORY_RESERVE:
-            largest = max(self._children.copy(), key=lambda other: memory_of(other.id))
+            largest = max(self._busy.copy(), key=lambda other: memory_of(other.id))
             if child is largest:
                 raise ReadoutAborted(
                     "the readout needs more memory than the container has; raise the container's memory limit"
@@ -156,7 +156,6 @@ class ReadoutProcesses:
 
     def _end(self, child: "_Child") -> None:
         self.cpu_s += child.close() - child.cpu_s
-        self._children.discard(child)
 
 
 class _Child:

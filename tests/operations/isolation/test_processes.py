@@ -145,3 +145,25 @@ def test_a_busy_child_does_not_outlive_a_killed_parent():
     ended = subprocess.run([sys.executable, "-c", code], capture_output=True, cwd=ROOT, timeout=60, check=False)
     assert ended.returncode == -signal.SIGKILL
     until(lambda: not [*Path(f"/proc/{int(ended.stdout)}/fd").glob("*")], 30, "the end of the child")
+
+
+def fill_container_when_told(container):
+    (container / "started").touch()
+    until((container / "go").exists)
+    limit_container(container, MEMORY_RESERVE - 1)
+    threading.Event().wait(60)
+
+
+def test_a_larger_idle_child_does_not_keep_a_readout_from_being_aborted(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    processes = ReadoutProcesses(2, disk_limit=None, container=tmp_path)
+    with ThreadPoolExecutor() as pool:
+        try:
+            busy = pool.submit(processes.run, "small", partial(fill_container_when_told, tmp_path))
+            until((tmp_path / "started").exists)
+            processes.run("large", partial(keep_memory, 50_000_000))
+            (tmp_path / "go").touch()
+            with pytest.raises(ReadoutAborted, match="more memory than the container has"):
+                busy.result()
+        finally:
+            processes.stop()
