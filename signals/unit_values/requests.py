@@ -23,6 +23,8 @@ _BACKLOG_SPEED: Final = 4
 _BACKLOG_INTERVAL: Final = 20 * SECOND
 """Requests are a backlog if they arrive four times as densely as they began, counted in intervals of this length."""
 
+_MOST_RETRIES: Final = 0.9
+
 
 @dataclass
 class RequestReadings(EventArrays):
@@ -41,7 +43,22 @@ def requests_under_way(events: CallEvents, since: int, *, needs_outcomes: bool =
     """Return the requests that ended at or after `since`, and all that began after the first of them."""
     first_start = events.time.min(initial=since, where=events.is_exposure & (events.arrival >= since))
     requests = events.requests(int(first_start), needs_outcomes=needs_outcomes)
-    return replace(requests, end=end_times(requests.start, requests.end))
+    return _await_retries(replace(requests, end=end_times(requests.start, requests.end)))
+
+
+def _await_retries(requests: Requests) -> Requests:
+    """End each unusable request only when a retry would have been published, and leave it out until then.
+
+    A gateway publishes a failed attempt while its retry is running. The flag's earlier retries show how long they take.
+    """
+    retried = requests.at(requests.was_retried & requests.is_usable)
+    if not len(retried.end):
+        return requests
+    # The first duration includes a delay in publishing, and the second includes the earlier attempts.
+    durations = np.fmin(retried.end - retried.start, retried.latency * 1_000).clip(min=0)
+    wait = int(np.quantile(durations, _MOST_RETRIES))
+    end = requests.end + wait * (~requests.is_usable & ~requests.cancelled)
+    return replace(requests, end=end).at(end <= requests.end.max())
 
 
 def end_times(starts: Integers, arrivals: Integers) -> Integers:

@@ -56,6 +56,8 @@ class Requests:
     end: Integers
     """When the last attempt was published."""
     attempts: Integers
+    was_retried: Booleans
+    """Whether an attempt before the last one failed, or gave an answer with a fault."""
     failed: Booleans
     cancelled: Booleans
     faults: Codes
@@ -93,6 +95,9 @@ class Requests:
         def has_any(requests: Integers) -> Booleans:
             return np.bincount(requests, minlength=count) > 0
 
+        went_wrong = CallMark.FAILED.is_in(attempts.marks)
+        went_wrong[attempt[outcomes.faults & ~REPORTS_FAULTS > 0]] = True
+
         has_cost = ~np.isnan(cost)
         fell_back = (CallMark.FALLBACK_USED | CallMark.OTHER_MODEL).is_in(attempts.marks)
         return cls(
@@ -102,6 +107,7 @@ class Requests:
             start=final.time,
             end=final.arrival,
             attempts=np.bincount(request_of_attempt, minlength=count),
+            was_retried=has_any(request_of_attempt[went_wrong & ~is_last]),
             failed=CallMark.FAILED.is_in(final.marks),
             cancelled=CallMark.CANCELLED.is_in(final.marks),
             faults=_latest_faults(outcomes.at(tells_faults), request[tells_faults], count),
