@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.canaries.traffic import ZERO, Requests
+from benchmarks.canaries.traffic import ZERO
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import ContractError
 from contracts.flags import load_contract
@@ -16,45 +16,13 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.statistics.gross_harm import normal_values
 from signals.unit_values.observations import concatenate
+from tests.support.steady_traffic import FLAG, harmed, steady
 from unit_metrics.kernel.requests import Ending
-
-FLAG = """\
-flag:
-  key: answer
-  type: string
-  variations: {control: a, candidate: b}
-  rollback: {defaultVariation: control}
-experiment:
-  key: test
-  states: [{state: STATE, from: 2020-01-01T00:00:00Z}]
-  rollbackWhen:
-    gross_harm: {unusable: true, OPTIONS}
-"""
 
 
 def detector(options="", state="canary"):
     [found] = detectors_of(load_contract(FLAG.replace("OPTIONS", options).replace("STATE", state), "answer.yaml"))
     return found
-
-
-def steady(apart=1.0, since=-900, until=300, control_apart=0.25):
-    """Return requests of one second and one cent, each by another user. `luck` goes round in twentieths."""
-    starts = [np.arange(since, until, gap) for gap in (apart, control_apart)]
-    count = sum(map(len, starts))
-    return Requests(
-        start=np.concatenate(starts),
-        user=np.arange(count),
-        is_candidate=np.arange(count) < len(starts[0]),
-        seconds=np.ones(count),
-        cost=np.full(count, 0.01),
-        ending=np.zeros(count, int),
-        luck=np.arange(count) * 7 % 20 / 20 + np.arange(count) * 1e-9,
-        is_harmed=np.zeros(count, bool),
-    )
-
-
-def harmed(requests, share=1.0, since=0, until=np.inf, **values):
-    return requests.changed(requests.is_candidate & requests.during(since, until) & (requests.luck < share), **values)
 
 
 def signals_of(requests, rule=None):

@@ -14,7 +14,7 @@ from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
 from signals.unit_values.observations import concatenate
-from tests.signals.test_gross_harm import FLAG, harmed, steady
+from tests.support.steady_traffic import FLAG, harmed, steady
 from unit_metrics.kernel.requests import Ending
 
 RULES = ["{unusable: true}", "{failed: true, above: 0.1, window: 15m}"]
