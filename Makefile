@@ -70,7 +70,7 @@ bench: venv ## measure speed and memory for benchmarks/README.md; run it on an i
 	$(BIN)/python -m benchmarks.client_latency 5
 	$(BIN)/python -m benchmarks.relay --records 200000
 	$(BIN)/python -m benchmarks.importing 200000
-	$(BIN)/python -m benchmarks.readout_size 300-users 70000-users 700000-users
+	$(BIN)/python -m benchmarks.readout_size 300-users 30000-users 300000-users
 	$(BIN)/python -m benchmarks.many_flags
 	$(BIN)/python -m benchmarks.planned_flags
 

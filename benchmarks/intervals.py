@@ -136,7 +136,7 @@ def small_test_errors(
 
     def draw(count: int, factor: float = 1) -> MetricSample:
         singles = factor * (_lognormal(rng, (count, 1)) * _lognormal(rng, (count, calls))) ** 0.5**0.5
-        lists = pa.ListArray.from_arrays(np.arange(count + 1) * calls, singles.ravel())
+        lists = pa.ListViewArray.from_arrays(np.arange(count) * calls, np.full(count, calls), singles.ravel())
         everyone = np.ones(count, bool)
         values = GroupValues(everyone, everyone, singles.sum(axis=1), np.full(count, float(calls)), lists)
         return sample_of(values, np.ones(count), quantile)

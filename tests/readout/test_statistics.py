@@ -7,8 +7,8 @@ import pyarrow as pa
 import pytest
 
 from benchmarks.decisions import total_errors
-from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, units_for_power
-from contracts.comparison import SummaryStats, half_width, sequential_boundary
+from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, small_test_errors, units_for_power
+from contracts.comparison import ControlAndCandidate, SummaryStats, half_width, sequential_boundary
 from readout.statistics import (
     CandidateEffect,
     ErrorBudget,
@@ -247,3 +247,9 @@ def test_healthy_experiments_raise_few_false_alarms(kind, split: float) -> None:
 @pytest.mark.parametrize(("name", "experiments"), [("proportion, 50%", 2_000), ("mean, heavy tail", 300), ("p95", 300)])
 def test_a_guardrail_that_is_worse_by_its_margin_seldom_passes(name: str, experiments: int) -> None:
     assert 0 < false_passes(KINDS[name], 0.5, experiments=experiments, units=4_000, looks=5) <= 0.05
+
+
+@pytest.mark.slow
+def test_a_quantile_of_few_units_with_many_calls_keeps_its_error_rates():
+    rates = small_test_errors(0.95, 25, ControlAndCandidate(30, 30), experiments=500)
+    assert all(0 < rate <= 0.05 for rate in rates)
