@@ -93,7 +93,9 @@ class ImportHistory:
 
 def distinct_files(paths: Sequence[str]) -> list[DataFile]:
     """Return each file of these paths once, even if both a relative and an absolute path name it."""
-    return [*{_absolute_name(file): file for path in paths for file in find_files(path)}.values()]
+    files = [file for path in paths for file in find_files(path)]
+    by_absolute_name = {_absolute_name(file): file for file in files}
+    return [*by_absolute_name.values()]
 
 
 def file_digests(files: Sequence[DataFile]) -> dict[str, str]:

@@ -110,7 +110,10 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
     def count_causes(self, observations: CallEvents, variation: int, since: int, until: int) -> SignalNumbers:
         _, attempts = observations.attempts()
         times = attempts.time[CallMark.OTHER_MODEL.is_in(attempts.marks) & (attempts.variation == variation)]
-        return {_OTHER_MODELS: int(np.count_nonzero((times >= since) & (times < until)))} if len(times) else {}
+        if not len(times):
+            return {}
+        is_in_window = (times >= since) & (times < until)
+        return {_OTHER_MODELS: int(np.count_nonzero(is_in_window))}
 
     def finding(self, signal: Signal) -> str:
         units = f"{self.describe_share(signal)} of {self.describe_units(signal)}"

@@ -23,7 +23,8 @@ _BACKLOG_SPEED: Final = 4
 _BACKLOG_INTERVAL: Final = 20 * SECOND
 """Requests are a backlog if they arrive four times as densely as they began, counted in intervals of this length."""
 
-_MOST_RETRIES: Final = 0.9
+_RETRY_QUANTILE: Final = 0.9
+"""An unusable request is left out for as long as this share of the retries takes."""
 
 
 @dataclass
@@ -56,9 +57,11 @@ def _await_retries(requests: Requests) -> Requests:
         return requests
     # The first duration includes a delay in publishing, and the second includes the earlier attempts.
     durations = np.fmin(retried.end - retried.start, retried.latency * 1_000).clip(min=0)
-    wait = int(np.quantile(durations, _MOST_RETRIES))
-    end = requests.end + wait * (~requests.is_usable & ~requests.cancelled)
-    return replace(requests, end=end).at(end <= requests.end.max())
+    wait = int(np.quantile(durations, _RETRY_QUANTILE))
+    may_be_retried = ~requests.is_usable & ~requests.cancelled
+    end = requests.end + wait * may_be_retried
+    has_ended = end <= requests.end.max()
+    return replace(requests, end=end).at(has_ended)
 
 
 def end_times(starts: Integers, arrivals: Integers) -> Integers:

@@ -176,9 +176,8 @@ def improves_with_events(metric: Metric, goal: Goal) -> bool:
 def _first_of_runs(exposures: EventArrays, *keys: Integers) -> EventArrays:
     """Return the first exposure of each group of consecutive rows with equal keys."""
     run = np.cumsum(is_run_start(*keys)) - 1
-    return exposures.at(
-        first_rows(run, int(run.max(initial=-1)) + 1, exposures.time, exposures.variation, exposures.label)
-    )
+    run_count = int(run.max(initial=-1)) + 1
+    return exposures.at(first_rows(run, run_count, exposures.time, exposures.variation, exposures.label))
 
 
 def _is_bad_without_event(metric: Metric, goal: Goal) -> bool:

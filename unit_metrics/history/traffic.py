@@ -62,8 +62,12 @@ ALL_TIME: Final = TimeSpan(0, NEVER)
 
 def enclosing_span(spans: Iterable[TimeSpan | None]) -> TimeSpan | None:
     """Return the span from the first start to the last end; None without any span."""
-    known = [*filter(None, spans)]
-    return TimeSpan(min(span.since for span in known), max(span.until for span in known)) if known else None
+    known = [span for span in spans if span is not None]
+    if not known:
+        return None
+    first_start = min(span.since for span in known)
+    last_end = max(span.until for span in known)
+    return TimeSpan(first_start, last_end)
 
 
 def is_during(spans: Iterable[TimeSpan], times: Integers) -> Booleans:
