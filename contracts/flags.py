@@ -339,6 +339,11 @@ class Contract:
         return [metric for metric in self.all_metrics if isinstance(metric, Metric)]
 
     @property
+    def outcome_metrics(self) -> list[Metric]:
+        """The plain metrics that read outcomes."""
+        return [metric for metric in self.plain_metrics if metric.reads == "outcome"]
+
+    @property
     def call_event(self) -> str:
         """The name of the outcome with each call's latency, cost and faults."""
         of_rules = (rule.event for rule in self.rollback_rules.values() if isinstance(rule, GrossHarmRule))

@@ -247,8 +247,8 @@ def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract
     """
     if kind != "outcome":
         return [kind]
-    metrics = [metric for contract in contracts for metric in contract.plain_metrics]
-    return sorted({metric.event for metric in metrics if metric.reads == "outcome" and metric.field in fields})
+    metrics = [metric for contract in contracts for metric in contract.outcome_metrics]
+    return sorted({metric.event for metric in metrics if metric.field in fields})
 
 
 def _is_optional(kind: Kind, name: str) -> bool:

@@ -16,7 +16,7 @@ from operations.importing.columns import TableLayout, check_filter, find_layout,
 from operations.importing.differences import ColumnDifferences
 from operations.importing.shape import TableShape
 from operations.importing.starter import FieldProfile, FlagProfile, StarterFile, generate_starter
-from operations.importing.tables import IMPORTED_OUTCOME, TableImport, outcome_metrics
+from operations.importing.tables import IMPORTED_OUTCOME, TableImport
 from operations.importing.variations import (
     count_variations,
     match_variations,
@@ -49,7 +49,7 @@ class ImportPlan:
 
 def interpret_tables(sheets: Sequence[DataSheet], contract: Contract, choices: ImportChoices) -> list[TableImport]:
     """Find the layout of each table, and match its variations to those of an existing flag file."""
-    fields = [metric.field or metric.name for metric in outcome_metrics(contract)]
+    fields = [metric.field or metric.name for metric in contract.outcome_metrics]
     layouts = [find_layout(sheet, choices, fields, contract.variations) for sheet in sheets]
     return [TableImport(layout, contract, match_variations(layout, contract), choices.attributes) for layout in layouts]
 

@@ -36,10 +36,6 @@ _UNDATED: Final = parse_time("2026-01-01T00:00:00Z")  # fixed, so that a repeate
 Skip = Callable[[SkippedRow], None]
 
 
-def outcome_metrics(contract: Contract) -> list[Metric]:
-    return [metric for metric in contract.plain_metrics if metric.reads == "outcome"]
-
-
 @dataclass(frozen=True)
 class TableImport:
     """The events of one table under one flag file."""
@@ -63,13 +59,13 @@ class TableImport:
     @cached_property
     def metric_columns(self) -> set[str]:
         """The names of the numeric columns that metrics read."""
-        return set(filter(None, map(self._column_of, outcome_metrics(self.contract))))
+        return set(filter(None, map(self._column_of, self.contract.outcome_metrics)))
 
     @cached_property
     def attribute_columns(self) -> dict[str, SheetColumn]:
         """The columns that become attributes, by name: those that --attribute or the flag file refers to."""
         units = filter(None, (metric.unit for metric in self.contract.all_metrics))
-        conditions = (condition.field for metric in outcome_metrics(self.contract) for condition in metric.where)
+        conditions = (condition.field for metric in self.contract.outcome_metrics for condition in metric.where)
         names = {
             snake_case(name): name
             for name in (*self.attributes, *units, *conditions, *(self.contract.attributes or ()))
@@ -103,7 +99,7 @@ class TableImport:
             yield f"  variations: {shorten(', '.join(respelt), MAX_MESSAGE_LENGTH)}"
         if unused := [column.title for column in self.unused_columns if column.title]:
             yield f"  unused columns (--metric, --attribute): {shorten(', '.join(unused), MAX_MESSAGE_LENGTH)}"
-        without_column = [metric.name for metric in outcome_metrics(self.contract) if self._column_of(metric) is None]
+        without_column = [metric.name for metric in self.contract.outcome_metrics if self._column_of(metric) is None]
         if without_column:
             yield f"  no column for the metrics: {', '.join(without_column)}"
 
@@ -256,7 +252,7 @@ class TableImport:
     def _outcome_fields(self) -> dict[str, dict[str, str]]:
         """Return the numeric fields of each outcome event. Unused columns are kept for metrics that are added later."""
         events: dict[str, dict[str, str]] = {}
-        for metric in outcome_metrics(self.contract):
+        for metric in self.contract.outcome_metrics:
             if name := self._column_of(metric):
                 events.setdefault(metric.event, {})[metric.field or metric.name] = self._number_columns[name]
         for name, cell in self._number_columns.items():
@@ -266,7 +262,7 @@ class TableImport:
 
     def _condition_fields(self, event: str) -> dict[str, str]:
         """Return the columns that the conditions of an outcome's metrics read, as its attributes."""
-        metrics = [metric for metric in outcome_metrics(self.contract) if metric.event == event]
+        metrics = [metric for metric in self.contract.outcome_metrics if metric.event == event]
         named = {condition.field for metric in metrics for condition in metric.where}
         return {
             f"{ATTRIBUTE_PREFIX}{name}": f"a{index}"
@@ -279,7 +275,7 @@ class TableImport:
 
         If a metric counts the event's occurrences, a row with 0 in that metric's column produces no event.
         """
-        for metric in outcome_metrics(self.contract):
+        for metric in self.contract.outcome_metrics:
             if metric.event == event and metric.field is None and metric.name in fields:
                 return f"{fields[metric.name]} > 0"
         return f"coalesce({', '.join(fields.values())}) IS NOT NULL"

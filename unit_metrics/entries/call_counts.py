@@ -11,7 +11,12 @@ from contracts.durations import DAY, SECOND
 from contracts.flags import Contract
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, is_run_start
-from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, REPORTS_FAULTS, CallOutcomes, outcome_preferences
+from unit_metrics.kernel.call_outcomes import (
+    ANSWER_FAULTS,
+    CallOutcomes,
+    has_any_fault,
+    outcome_preferences,
+)
 from unit_metrics.kernel.calls import Attempts, CallMark
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents, first_rows
@@ -79,7 +84,7 @@ def describe_calls(
         "return_days": _count_return_days(entering, grows_until),
         "requests": ranges.count(roles.is_last),
         "reported_answers": ranges.count(roles.faults > 0),
-        "unusable_answers": ranges.count(roles.faults & ~REPORTS_FAULTS > 0),
+        "unusable_answers": ranges.count(has_any_fault(roles.faults)),
         **{f"{fault}_answers": ranges.count(roles.faults & bit > 0) for fault, bit in ANSWER_FAULTS.items()},
         "unanswered": ranges.count(roles.is_last & ~roles.is_answered),
         "fallbacks": fallbacks,

@@ -85,6 +85,11 @@ class CallOutcomes(EventRows):
         return rows
 
 
+def has_any_fault(faults: Codes) -> Booleans:
+    """Return where any bit of `ANSWER_FAULTS` is set."""
+    return faults & ~REPORTS_FAULTS > 0
+
+
 def outcome_preferences(contract: Contract, call_event: str) -> dict[str, Preference]:
     """Return the preference of the clients' outcome, and of the flag file's sources of latency or cost."""
     parts = (part for metric in contract.all_metrics for part in metric.parts if part.reads == "outcome")

@@ -21,7 +21,7 @@ import numpy as np
 from contracts.durations import MINUTE, SECOND
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows, unit_time_keys
-from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, REPORTS_FAULTS, CallOutcomes, durations
+from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, REPORTS_FAULTS, CallOutcomes, durations, has_any_fault
 from unit_metrics.kernel.calls import NO_TRACE, Attempts, CallMark, Codes
 from unit_metrics.kernel.duplicates import find_repeated
 
@@ -96,7 +96,7 @@ class Requests:
             return np.bincount(requests, minlength=count) > 0
 
         went_wrong = CallMark.FAILED.is_in(attempts.marks)
-        went_wrong[attempt[outcomes.faults & ~REPORTS_FAULTS > 0]] = True
+        went_wrong[attempt[has_any_fault(outcomes.faults)]] = True
 
         has_cost = ~np.isnan(cost)
         fell_back = (CallMark.FALLBACK_USED | CallMark.OTHER_MODEL).is_in(attempts.marks)

@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from contracts.durations import DAY
-from contracts.flags import Contract, Metric, Route
+from contracts.flags import Contract, Route
 from contracts.relay_markers import MARKER_PREFIX
 from sinks.formats.arrays import DictionaryColumn
 from sinks.sql_text import literal, quote_identifier
@@ -99,7 +99,7 @@ class CallFiles:
             for day, content in part.days.items():
                 self._files[day].append(_store(content, directory / f"{number}-{day}.parquet"))
 
-        of_metrics = {(metric.event, metric.field or "") for metric in _outcome_metrics(contract)}
+        of_metrics = {(metric.event, metric.field or "") for metric in contract.outcome_metrics}
         self._columns = _value_columns(sorted(values, key=lambda value: value[::-1]), of_metrics)
 
     @property
@@ -129,7 +129,7 @@ class CallFiles:
 def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
     """Return a row for each call of the contract's flag. Creates temporary tables in the connection."""
     connection = records.connection
-    events = sorted({metric.event for metric in _outcome_metrics(contract) if metric.unit is None})
+    events = sorted({metric.event for metric in contract.outcome_metrics if metric.unit is None})
     connection.execute(
         render("views/calls.sql", flag_key=contract.flag_key, window_us=contract.window.maximum, metric_events=events)
     )
@@ -204,10 +204,6 @@ def _store(content: bytes, file: Path) -> str:
     with translate_temporary_file_errors():
         file.write_bytes(content)
     return str(file)
-
-
-def _outcome_metrics(contract: Contract) -> list[Metric]:
-    return [metric for metric in contract.plain_metrics if metric.reads == "outcome"]
 
 
 def _part_column(value: _Value) -> str:
