@@ -16,6 +16,7 @@ COPY examples examples
 COPY operations operations
 COPY pipeline pipeline
 COPY readout readout
+COPY responder responder
 COPY signals signals
 COPY sinks sinks
 COPY unit_metrics unit_metrics

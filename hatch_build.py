@@ -20,7 +20,17 @@ from typing import Any, Final
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 PARENT: Final = "evidence_pipeline"
-PACKAGES: Final = ("cli", "contracts", "operations", "pipeline", "readout", "signals", "sinks", "unit_metrics")
+PACKAGES: Final = (
+    "cli",
+    "contracts",
+    "operations",
+    "pipeline",
+    "readout",
+    "responder",
+    "signals",
+    "sinks",
+    "unit_metrics",
+)
 
 RELEASED_MODULES: Final = ("contracts.events", "sinks.views")
 """Users' programs import these names. Their folders get no `__init__.py`, so a user's package of the same name wins."""

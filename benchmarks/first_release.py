@@ -18,7 +18,7 @@ from contracts.planned_flags import PlannedFlag
 from contracts.times import format_time
 from operations.dev.starter import StarterFlag
 from operations.publishing import SyntheticMessage
-from operations.release.approvals import new_step
+from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 

@@ -15,7 +15,7 @@ from benchmarks.deployment import DEFAULTS, MONTH_MINUTES, read_usage
 from benchmarks.testbed import start_testbed
 from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
-from operations.release.approvals import new_step
+from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import open_storage
 from tests.support.chaos.shipped import Processes

@@ -12,7 +12,7 @@ from contracts.errors import SettingsError
 from contracts.text import safe_text
 from operations.dev.session import DevOptions, DevSession
 from operations.dev.starter import BROKER_PORT
-from operations.flag_services import ServiceName
+from responder.flag_services import ServiceName
 
 
 def dev(  # noqa: PLR0913 - the options of the command

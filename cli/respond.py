@@ -12,20 +12,20 @@ from cli.console import JsonOption, print_live, stop_on_signals
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe_text
-from operations.flag_services import SERVICE_NAMES, ServiceName, flag_service
-from operations.flag_services.rollback import FlagService
-from operations.notifications.notifier import Notifier
-from operations.notifications.updates import STATUS_TITLES, ReleaseUpdate, StepChange, Update
 from operations.readouts.compute import compute_in_child
 from operations.readouts.isolation.processes import ReadoutProcesses
-from operations.release.policy import ResponsePolicy
-from operations.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
-from operations.respond.process import ResponderConnections, ResponderProcess
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure
 from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import load
+from responder.flag_services import SERVICE_NAMES, ServiceName, flag_service
+from responder.flag_services.rollback import FlagService
+from responder.notifications.notifier import Notifier
+from responder.notifications.updates import STATUS_TITLES, ReleaseUpdate, StepChange, Update
+from responder.release.policy import ResponsePolicy
+from responder.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
+from responder.respond.process import ResponderConnections, ResponderProcess
 from sinks.storage import open_storage
 
 

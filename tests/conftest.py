@@ -38,7 +38,7 @@ LONG_FILES = (
     "tests/integration/test_compose.py",
     "tests/operations/audit/test_verify.py",
     "tests/operations/dev/test_tutorial.py",
-    "tests/operations/release/test_whole_releases.py",
+    "tests/responder/release/test_whole_releases.py",
     "tests/operations/topics/test_random_changes.py",
     "tests/readout/test_on_dask.py",
     "tests/readout/test_slices.py",

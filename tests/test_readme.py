@@ -19,8 +19,8 @@ from evidence_pipeline import open_lake
 from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker
 from operations.dev.starter import StarterFlag
-from operations.release.approvals import new_step
 from pipeline.runtime.settings import Settings
+from responder.release.approvals import new_step
 from tests.support.client.topics import Topics
 from tests.support.commands import running
 from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
@@ -200,6 +200,7 @@ def test_pages_that_the_product_names_exist() -> None:
         "operations",
         "pipeline",
         "readout",
+        "responder",
         "signals",
         "sinks",
         "unit_metrics",

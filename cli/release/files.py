@@ -13,12 +13,12 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import ReleaseGoal
 from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
-from operations.release.approvals import (
-    StepNotPossible,
-)
-from operations.release.next_file import NextRelease, next_flag_file
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import routes_to_keep
+from responder.release.approvals import (
+    StepNotPossible,
+)
+from responder.release.next_file import NextRelease, next_flag_file
 
 PrintOption = Annotated[bool, typer.Option("--print", help="Print the new flag file, and write nothing.")]
 

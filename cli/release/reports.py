@@ -19,10 +19,10 @@ from contracts.release_plan import Milestone
 from contracts.release_steps import Step
 from contracts.text import safe_text
 from operations.readouts.compute import compute_readout
-from operations.release.desk import ReleaseDesk
-from operations.release.waiting import WaitAnswer, answer_from_log, answer_from_readout
 from pipeline.runtime.settings import load
 from readout.show import release_words as words
+from responder.release.desk import ReleaseDesk
+from responder.release.waiting import WaitAnswer, answer_from_log, answer_from_readout
 
 _EXIT_CODES: Final = {"reached": 0, "stopped": 5, "needs_person": 6, "not_yet": 7}
 _POLL_S: Final = 2

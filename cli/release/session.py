@@ -10,14 +10,14 @@ from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
 from operations.readouts.compute import compute_readout
-from operations.release.approvals import (
-    StepNotPossible,
-)
-from operations.release.desk import ReleaseDesk
 from pipeline.flag_directory import read_flag_files
 from pipeline.runtime.settings import load
 from readout.release_result import ReleaseProgress
 from readout.result import BaseReadout
+from responder.release.approvals import (
+    StepNotPossible,
+)
+from responder.release.desk import ReleaseDesk
 from sinks.storage import open_storage
 
 FlagArgument = Annotated[str, typer.Argument(help="The key of the flag.")]

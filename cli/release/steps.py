@@ -16,7 +16,9 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import Milestone, read_share
 from contracts.release_steps import Split, Step
 from contracts.text import safe_text
-from operations.release.approvals import (
+from readout.decide.release.ending import describe_cleanup
+from readout.show import release_words as words
+from responder.release.approvals import (
     StepNotPossible,
     adoption,
     approve,
@@ -25,9 +27,7 @@ from operations.release.approvals import (
     step_to_advance,
     verify_by_traffic,
 )
-from operations.release.desk import ReleaseDesk
-from readout.decide.release.ending import describe_cleanup
-from readout.show import release_words as words
+from responder.release.desk import ReleaseDesk
 from signals.responses import read_presences
 
 STOP_TIMEOUT_S: Final = 30

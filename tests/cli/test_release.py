@@ -107,7 +107,7 @@ def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
     release.flag.set_by_hand(0.5)
     release.respond(1)
     release.process.presence.step()
-    monkeypatch.setattr("operations.release.desk.sleep", lambda _: release.process.conduct())
+    monkeypatch.setattr("responder.release.desk.sleep", lambda _: release.process.conduct())
     flags = release.flag.file.read_text()
     release.flag.file.write_text("{")
     assert "not taken effect" in run(release, "stop", exit_code=4)

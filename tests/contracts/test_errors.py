@@ -6,7 +6,7 @@ import pickle
 import pytest
 
 from contracts import errors
-from operations.flag_services.rollback import DryRun
+from responder.flag_services.rollback import DryRun
 
 ERROR_TYPES = [DryRun, *(found for found in vars(errors).values() if inspect.isclass(found))]
 

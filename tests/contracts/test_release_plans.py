@@ -11,7 +11,7 @@ from contracts.exclusions import AttributeValue
 from contracts.flags import ContractBook, load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_microseconds
-from operations.release.approvals import new_step
+from responder.release.approvals import new_step
 from tests.support.rehearsal import PLAN
 
 START = datetime(2026, 6, 7, 9, tzinfo=UTC)

@@ -9,14 +9,14 @@ import pytest
 
 from contracts.durations import MINUTE
 from evidence_client import Evidence, KafkaPublisher
-from operations.flag_services import SERVICE_NAMES, flag_service
-from operations.flag_services.api import ApiClient
-from operations.flag_services.rollback import RollbackRefused, RollbackRequest
-from operations.notifications.notifier import Notifier
-from operations.release.policy import ResponsePolicy
-from operations.respond.responder import Responder
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
+from responder.flag_services import SERVICE_NAMES, flag_service
+from responder.flag_services.api import ApiClient
+from responder.flag_services.rollback import RollbackRefused, RollbackRequest
+from responder.notifications.notifier import Notifier
+from responder.release.policy import ResponsePolicy
+from responder.respond.responder import Responder
 from tests.support.flag_services import sdks
 from tests.support.pipeline.lab import FLAG
 from tests.support.signals.example import SIGNAL

@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from operations.demo.broker import free_port
-from operations.respond.metrics import PORT as RESPONDER_PORT
 from pipeline.runtime.settings import Settings
+from responder.respond.metrics import PORT as RESPONDER_PORT
 from sinks.storage import open_storage
 from tests.support.commands import environment, run, running
 from tests.support.deployment.kubernetes import assert_valid

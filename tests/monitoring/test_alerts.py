@@ -8,9 +8,9 @@ import pytest
 import yaml
 
 from operations.relay.metrics import RELAY_METRICS
-from operations.respond.metrics import RESPONDER_METRICS
 from pipeline.telemetry.metrics import METRICS
 from readout.show.web.manual import manual_page
+from responder.respond.metrics import RESPONDER_METRICS
 from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, promtool, sixty_times_faster
 from tests.support.pages import docs
 from tests.support.requirements import missing

@@ -12,9 +12,9 @@ import pytest
 from cli.console import ExitCode
 from cli.main import COMMANDS, load_command, main
 from contracts.dead_letters import REASONS, DeadLetter
-from operations.respond.metrics import RESPONDER_METRICS
 from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
+from responder.respond.metrics import RESPONDER_METRICS
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.kafka.brokers import ApacheKafka

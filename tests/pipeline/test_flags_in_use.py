@@ -10,8 +10,8 @@ from contracts.errors import ContractError, DamagedFile, SettingsError, StorageU
 from contracts.flags import ContractBook, load_contract
 from contracts.planned_flags import PlannedFlag
 from operations.dev.starter import StarterFlag
-from operations.release.approvals import new_step
 from pipeline.flags_in_use import FlagsInUse, known_flags
+from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import FLAG, NOON

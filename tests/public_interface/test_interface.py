@@ -22,10 +22,10 @@ from contracts.events import json_schema
 from contracts.schemas import flag_file_schema
 from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.relay.metrics import RELAY_METRICS
-from operations.respond.metrics import RESPONDER_METRICS
 from operations.results.export import ExportDestination, FlagExport
 from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
+from responder.respond.metrics import RESPONDER_METRICS
 from signals.backtest import backtest, read_history
 from signals.explanation import explain_signal
 from signals.rules.kinds import detectors_of

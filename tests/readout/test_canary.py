@@ -6,13 +6,13 @@ import pytest
 
 from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.times import to_microseconds
-from operations.notifications.notifier import Notifier
-from operations.respond.next_steps import NextStepAnnouncer
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observed import CurrentSplit, MetricSample, MetricStats, RequestStats
 from readout.show.web.overview import summarize
 from readout.show.web.page import page
+from responder.notifications.notifier import Notifier
+from responder.respond.next_steps import NextStepAnnouncer
 from sinks.storage import LocalStorage
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.observations import EQUAL, in_state, with_candidate, with_metric

@@ -11,11 +11,6 @@ from contracts.durations import HOUR, MINUTE
 from contracts.errors import EvidenceError
 from contracts.times import format_time, to_datetime
 from operations.readouts.compute import ComputedReadout
-from operations.release.approvals import new_step, split_without, step_to_advance
-from operations.release.desk import ReleaseDesk
-from operations.release.policy import ResponsePolicy
-from operations.respond.metrics import ResponderHealth
-from operations.respond.process import ResponderConnections, ResponderProcess
 from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
@@ -24,6 +19,11 @@ from readout.observe.lake import observe
 from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
+from responder.release.approvals import new_step, split_without, step_to_advance
+from responder.release.desk import ReleaseDesk
+from responder.release.policy import ResponsePolicy
+from responder.respond.metrics import ResponderHealth
+from responder.respond.process import ResponderConnections, ResponderProcess
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

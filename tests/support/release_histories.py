@@ -26,17 +26,17 @@ from contracts.exclusions import AttributeValue
 from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.times import format_time, parse_time, to_datetime, to_microseconds
-from operations.flag_services.api import Forbidden
-from operations.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable
 from operations.readouts.schedule import ScheduledReadout
-from operations.release.approvals import adoption, new_step, split_without, step_to_advance
-from operations.release.desk import ReleaseDesk
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import release_progress
 from readout.observe.release_checks import read_check
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.release_result import ObservedPlan, SplitTraffic
+from responder.flag_services.api import Forbidden
+from responder.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable
+from responder.release.approvals import adoption, new_step, split_without, step_to_advance
+from responder.release.desk import ReleaseDesk
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractRelease, ContractStore
 from sinks.committing.lineage import open_lake

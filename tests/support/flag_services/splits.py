@@ -18,8 +18,8 @@ from openfeature.evaluation_context import EvaluationContext
 from yggdrasil_engine.engine import UnleashEngine
 
 from contracts.times import format_time
-from operations.flag_services import flag_service
-from operations.flag_services.api import ApiClient
+from responder.flag_services import flag_service
+from responder.flag_services.api import ApiClient
 from tests.support.flag_services.apis import Double, PatchTestFailed, apply_patch
 
 NAMES = ["control", "candidate"]

@@ -1,0 +1,109 @@
+"""Calls the JSON API of a flag service. Errors never contain the URL or the token, since both can be secret."""
+
+import json
+import threading
+import time
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from http.client import HTTPException
+from typing import Any, Final
+from urllib.error import HTTPError
+from urllib.request import HTTPRedirectHandler, Request, build_opener
+
+from responder.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable, RollbackRefused
+
+_TIMEOUT_S: Final = 10
+_MAX_RETRY_AFTER_S: Final = 900
+_RETRIED: Final = {HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS}
+_FIXES: Final = {
+    401: "check the token",
+    403: "check the token's permissions, and whether changes need approval",
+    404: "check the URL, the project, the environment and the flag key",
+    405: "changes of this flag need approval; let the token bypass approvals",
+}
+
+
+class _NoRedirects(HTTPRedirectHandler):
+    """A redirect usually leads to a login page, whose 200 would look like success."""
+
+    def redirect_request(self, *_: object, **__: object) -> None:
+        return None
+
+
+class NotFound(RollbackRefused):
+    """The service has nothing at this path."""
+
+
+class Forbidden(RollbackRefused):
+    """The token may not make this request."""
+
+
+class BadRequest(RollbackRefused):
+    """The service has rejected the content of a request."""
+
+
+_REFUSALS: Final[Mapping[int, type[RollbackRefused]]] = {400: BadRequest, 403: Forbidden, 404: NotFound}
+
+
+@dataclass(slots=True)
+class ApiClient:
+    """A rate-limited HTTP client for one base URL."""
+
+    url: str = field(repr=False)
+    headers: Mapping[str, str] = field(repr=False)
+    retried: frozenset[int] = frozenset()
+    """Additional statuses that mean a transient problem in this service."""
+    pause_s: float = 0.0
+    """The minimum time between the starts of two requests, across all threads."""
+    _next_request_at: float = 0.0  # monotonic seconds
+    _limited_until: float = 0.0  # monotonic seconds
+    _rate_limit_lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
+        """Send a GET request, and return the parsed JSON of the response."""
+        return json.loads(self.send("GET", path))
+
+    def send(self, method: str, path: str, body: object = None, content_type: str = "application/json") -> bytes:
+        """Send a request with a JSON body, and return the body of the successful response.
+
+        Raises RollbackRefused if a retry would not help, and otherwise FlagServiceUnavailable. A change that gets no
+        clear answer raises the subclass ChangeUnconfirmed, because the service may have applied it.
+        """
+        data = None if body is None else json.dumps(body).encode()
+        headers = {"Content-Type": content_type, "User-Agent": "evidence-pipeline", **self.headers}
+        request = Request(self.url + path, data, headers, method=method)  # noqa: S310 - the scheme was checked
+        outage_error = FlagServiceUnavailable if method == "GET" else ChangeUnconfirmed
+        self._wait_for_rate_limit()
+        try:
+            with build_opener(_NoRedirects).open(request, timeout=_TIMEOUT_S) as response:
+                return bytes(response.read())
+        except HTTPError as error:
+            error.close()
+            if (seconds := error.headers.get("Retry-After", "")).isdecimal():
+                self._limited_until = time.monotonic() + min(int(seconds), _MAX_RETRY_AFTER_S)
+            if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise outage_error(f"the flag service answered HTTP {error.code}") from None
+            raise _error_for_status(error.code, _RETRIED | self.retried) from None
+        except (OSError, HTTPException) as error:
+            cause = type(getattr(error, "reason", error)).__name__
+            raise outage_error(f"the flag service cannot be reached ({cause})") from None
+
+    def _wait_for_rate_limit(self) -> None:
+        """Sleep until `pause_s` after the last request. Raises FlagServiceUnavailable during a Retry-After pause."""
+        if time.monotonic() < self._limited_until:
+            raise FlagServiceUnavailable("the flag service has asked for a pause (Retry-After)")
+        with self._rate_limit_lock:
+            time.sleep(max(self._next_request_at - time.monotonic(), 0))
+            self._next_request_at = time.monotonic() + self.pause_s
+
+
+def _error_for_status(status: int, retried: Collection[int]) -> Exception:
+    """Return the error for an HTTP status below 500. Only the statuses in `retried` count as transient."""
+    problem = f"the flag service answered HTTP {status}"
+    if status in retried:
+        return FlagServiceUnavailable(problem)
+    if status < HTTPStatus.BAD_REQUEST:
+        return RollbackRefused(f"{problem}, a redirect; use a URL that needs no login")
+    refusal = _REFUSALS.get(status, RollbackRefused)
+    return refusal(f"{problem}; {_FIXES.get(status, 'check whether changes need approval')}")

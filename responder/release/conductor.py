@@ -1,0 +1,232 @@
+"""The control loop of releases: visits each flag, reads its situation, and does what `decision` says. Times are µs.
+
+It runs beside the responder's loop for signals, in a thread and with connections of its own.
+"""
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from contracts.durations import MINUTE
+from contracts.errors import EvidenceError
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
+from contracts.times import to_datetime, to_microseconds
+from operations.retrying import ErrorLog
+from readout.observe.release_checks import write_check
+from readout.release_result import ReleaseCheck, ReleaseProblem
+from readout.show import release_words as words
+from responder.flag_services.rollback import (
+    FlagService,
+    FlagServiceUnavailable,
+    RollbackRefused,
+    malformed_answers_as_outage,
+    roll_back,
+)
+from responder.flag_services.splits import SplitService
+from responder.notifications.notifier import Notification, Notifier
+from responder.notifications.outbox import Outbox
+from responder.notifications.updates import IncidentUpdate, ReleaseUpdate, Update, flag_link
+from responder.release.approvals import lost_stop
+from responder.release.decision import applied_record, decide, needs_rollback
+from responder.release.notices import ReleaseNotice, problems_directory, requests_to_act, step_notice
+from responder.release.problems import find_problems, sentence
+from responder.release.rollbacks import rollback_request
+from responder.release.situation import ReleaseSituation, RollbackAttempt
+from responder.release.witnesses import ReleaseWitnesses
+
+PASS_TIME: Final = 2_000_000
+"""The pause between two passes. After this time, a pass also begins no further visit, so a new stop comes first."""
+
+_MIN_ROUTINE_INTERVAL: Final = 15_000_000
+_TIME_PER_FLAG: Final = 1_200_000
+"""Up to 50 flags cause 50 routine visits per minute at most. That leaves most of a rate limit to rollbacks."""
+
+_PASSES_PER_ROUND: Final = 20
+"""Visits that are due together are spread over this many passes."""
+
+
+@dataclass(slots=True)
+class _Visit:
+    """The last visit of a flag."""
+
+    flag: PlannedFlag
+    next_at: int = 0
+    problems: Sequence[ReleaseProblem] | None = None
+    """None until a visit has ended."""
+
+
+class ReleaseConductor:
+    """Follows the flags that have a release plan. Any number of conductors may share a lake."""
+
+    def __init__(self, witnesses: ReleaseWitnesses, notifier: Notifier, show: Callable[[Update], None]) -> None:
+        self._witnesses = witnesses
+        self._policy = witnesses.policy
+        self._tracker = witnesses.tracker
+        self._outbox = Outbox(witnesses.storage, notifier)
+        self._show = show
+        self._errors = ErrorLog()
+        self._visits: dict[str, _Visit] = {}
+        self.failed_at: dict[str, int] = {}
+        """By flag: when a stop last failed."""
+        self.is_lake_readable = True
+
+    def problems_of(self, flag_key: str) -> Sequence[ReleaseProblem]:
+        """Return the problems that the last visit of a flag has found. Any thread may call it."""
+        visit = self._visits.get(flag_key)
+        return (visit.problems if visit else None) or ()
+
+    def step(self, clock: Callable[[], int]) -> None:
+        """Make one pass: visit each flag with a stop that is due, and then some of the other flags that are due."""
+        began = clock()
+        is_lake_readable = False
+        with self._errors.catching("the plans and steps in the lake"):
+            self._witnesses.refresh(began)
+            is_lake_readable = True
+        self.is_lake_readable = is_lake_readable
+        self._outbox.flush(began)
+
+        flags = self._tracker.flags()
+        due = sorted((flag for flag in flags if self._due_at(flag) <= began), key=self._due_at)
+        for flag in filter(_has_pending_stop, due):
+            self._visit(flag, len(flags), clock)
+
+        deadline = clock() + PASS_TIME
+        others = [flag for flag in due if not _has_pending_stop(flag)]
+        for flag in others[: math.ceil(len(flags) / _PASSES_PER_ROUND)]:
+            if clock() < deadline:
+                self._visit(flag, len(flags), clock)
+
+    def _due_at(self, flag: PlannedFlag) -> int:
+        """Return when to visit a flag: at once if its file or its log has changed."""
+        visit = self._visits.get(flag.file.flag_key)
+        return visit.next_at if visit and visit.flag == flag else 0
+
+    def _visit(self, flag: PlannedFlag, flag_count: int, clock: Callable[[], int]) -> None:
+        """Conduct a release, and schedule its next visit. Visits are frequent after an approval, and then slow down."""
+        flag_key = flag.file.flag_key
+        visit = self._visits.setdefault(flag_key, _Visit(flag))
+        with self._errors.catching(f"the release of {flag_key}"):
+            self._conduct(visit, clock)
+
+        last = visit.flag.history.last
+        age = clock() - (to_microseconds(last.approved_at) if last else 0)
+        routine_interval = min(max(flag_count * _TIME_PER_FLAG, _MIN_ROUTINE_INTERVAL), MINUTE)
+        visit.next_at = clock() + min(age // 4, routine_interval)
+
+    def _conduct(self, visit: _Visit, clock: Callable[[], int]) -> None:
+        """Record and carry out decisions until there is nothing left to do, and then tell people what remains."""
+        attempts: dict[int, RollbackAttempt] = {}  # by the number of the stop; a visit tries each stop once
+        while flag := self._tracker.flag(visit.flag.file.flag_key):
+            if stop := lost_stop(visit.flag, flag):
+                self._append(flag, stop)
+                continue
+            visit.flag = flag
+            situation = self._read(visit, attempts, clock)
+            if situation is None:
+                continue
+
+            stop = flag.history.open_stop
+            if stop and self._policy.service and needs_rollback(situation) and stop.number not in attempts:
+                attempts[stop.number] = self._roll_back(self._policy.service, situation, stop)
+                continue
+            step = decide(situation)
+            if step is None or step.number == flag.history.next_number:  # the last step has got as far as it can
+                self._send(situation, filter(None, [step_notice(situation)]))
+            if step is None:
+                self._report(visit, situation)
+                return
+            if self._append(flag, step) and step.status == "applying" and self._policy.splits:
+                with self._errors.catching(f"step {step.number} of {step.flag_key}"):
+                    self._set_split(self._policy.splits, situation, step, clock)
+
+    def _read(
+        self, visit: _Visit, attempts: dict[int, RollbackAttempt], clock: Callable[[], int]
+    ) -> ReleaseSituation | None:
+        """Return the situation of a flag, confirmed if it calls for action; None if the flag has changed meanwhile."""
+        stop = visit.flag.history.open_stop
+        situation = replace(self._witnesses.read(visit.flag, clock), rollback=attempts.get(stop.number if stop else 0))
+        if situation.rollback is None and _has_pending_stop(visit.flag):
+            with suppress(EvidenceError):  # a stop does not wait for the lake
+                return self._witnesses.confirm(situation, clock())
+            return situation
+        has_work = needs_rollback(situation) or decide(situation)
+        is_routine = not has_work and find_problems(situation) == visit.problems
+        return situation if is_routine else self._witnesses.confirm(situation, clock())
+
+    def _roll_back(self, service: FlagService, situation: ReleaseSituation, stop: Step) -> RollbackAttempt:
+        recommendation = situation.readout.result.next_step if situation.readout else None
+        request = rollback_request(self._witnesses.as_stopped(situation.flag), stop, recommendation, situation.now)
+        try:
+            change = roll_back(service, request)
+        except (FlagServiceUnavailable, RollbackRefused) as error:
+            self.failed_at[stop.flag_key] = request.signal.time
+            return RollbackAttempt(problem=str(error), needs_person=isinstance(error, RollbackRefused))
+        self.failed_at.pop(stop.flag_key, None)
+        self._show(IncidentUpdate(request.signal, "changed", f"{change}."))
+        return RollbackAttempt(change)
+
+    def _set_split(
+        self, service: SplitService, situation: ReleaseSituation, step: Step, clock: Callable[[], int]
+    ) -> None:
+        """Change the flag. The step stays `applying` until the service is seen to have its split."""
+        flag = PlannedFlag(situation.flag.file, (*situation.flag.records, step))
+        try:
+            with malformed_answers_as_outage():
+                service.set_split(flag, step, situation.service.split)
+        except RollbackRefused as error:
+            self._append(flag, step.settled("refused", to_datetime(clock()), sentence(str(error))))
+            return
+        if situation.service.split is None:  # the service cannot be read, like a webhook
+            self._append(flag, applied_record(step, None, to_datetime(clock())))
+
+    def _append(self, flag: PlannedFlag, step: Step) -> bool:
+        """Add a record to the release's log, and print it. Return False if another process added a record first."""
+        is_added = self._tracker.steps.append(step, flag.records)
+        if is_added and step.status != "applying":
+            link = flag_link(self._policy.pages_url, step.flag_key)
+            self._show(ReleaseUpdate(step.flag_key, words.describe_record(step), link))
+        return is_added
+
+    def _report(self, visit: _Visit, situation: ReleaseSituation) -> None:
+        """Publish a release's problems in the metrics, in notifications and in the lake."""
+        flag_key = situation.flag.file.flag_key
+        problems = find_problems(situation)
+        notices = [*requests_to_act(situation, problems)]
+        self._send(situation, notices)
+        if situation.service.outage:  # it is unknown whether earlier problems of the flag are solved
+            codes = {problem.code for problem in problems}
+            problems += [known for known in visit.problems or () if known.code in {"unapproved", "halted"} - codes]
+        elif problems != visit.problems:
+            directory = self._policy.directory
+            unsolved = [f"{directory}/{notice.name}" for notice in notices]
+            self._outbox.forget(f"{directory}/{problems_directory(flag_key)}", keep=unsolved)
+
+        visit.problems = problems
+        if self._policy.apply:
+            check = ReleaseCheck(situation.served, tuple(problems), situation.flag.file.version)
+            write_check(self._witnesses.storage, flag_key, check)
+
+    def _send(self, situation: ReleaseSituation, notices: Iterable[ReleaseNotice]) -> None:
+        flag_key = situation.flag.file.flag_key
+        link = flag_link(self._policy.pages_url, flag_key)
+        for notice in notices:
+            notification = Notification(notice.title, notice.lines, link, notice.needs_action)
+            name = f"{self._policy.directory}/{notice.name}"
+            self._outbox.send(
+                name, notification, to_microseconds(situation.now), partial(self._print, flag_key, notice)
+            )
+
+    def _print(self, flag_key: str, notice: ReleaseNotice) -> None:
+        """Print a notice, unless it only repeats a record."""
+        if notice.update:
+            self._show(notice.update)
+        elif notice.needs_action:
+            self._show(ReleaseUpdate(flag_key, " ".join(notice.lines), flag_link(self._policy.pages_url, flag_key)))
+
+
+def _has_pending_stop(flag: PlannedFlag) -> bool:
+    return flag.history.pending_stop is not None

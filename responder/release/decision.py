@@ -1,0 +1,215 @@
+"""Decides what a responder does next about a release, by comparing what is served with what is allowed. Pure.
+
+    served                               the responder
+    as allowed                           verifies the step; the next step may follow
+    less, and a step is approved         applies it, if a readout with all records up to the approval still agrees
+    less, because a person reduced it    leaves it
+    more, by a split that we set         takes it back with a stop, and retries until the traffic agrees
+    more, for another reason             leaves it, unless the plan's automatic stop applies
+
+Whatever it leaves is a problem that people are told about: see `problems`.
+
+The intent is recorded before a change. After a crash, the step is finished if the service has the new split, tried
+again if it has the old split, and refused otherwise.
+"""
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from msgspec.structs import replace
+
+from contracts.release_plan import REDUCTIONS
+from contracts.release_steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step
+from readout.decide.explain.release_steps import UNAPPROVED, WITHDRAWN
+from readout.release_result import ReleaseProgress
+from readout.result import STOP_STEPS
+from responder.flag_services.splits import ServiceSplit
+from responder.release.approvals import approve, new_stop, verify_by_traffic
+from responder.release.problems import STAGE_DEADLINE, find_problems, sentence
+from responder.release.situation import ReleaseSituation
+
+_MAX_RETRY_PAUSE: Final = timedelta(minutes=5)
+
+
+def needs_rollback(situation: ReleaseSituation) -> bool:
+    """Return whether to ask the flag service now to take the candidate away: for a new stop, or once more."""
+    history = situation.history
+    stop = history.open_stop
+    if stop is None or not situation.rolls_back:
+        return False
+    if history.pending or stop.is_legacy:
+        return stop.is_pending
+    return situation.served.serves_candidate if situation.served else situation.traffic.outlasts_stop
+
+
+def decide(situation: ReleaseSituation) -> Step | None:
+    """Return the next record for the release's log; None if there is nothing to do.
+
+    After adding a record that is `applying`, the caller sets its split.
+    """
+    history = situation.history
+    pending = history.pending
+    if stop := history.enforced_stop:
+        return _continue_stop(situation, stop)
+    if pending and (service := situation.service.split) and service.has_taken(situation.flag, pending):
+        return applied_record(pending, service, situation.now)
+    if not history.is_control_retired and (stop := _take_back(situation) or _stop_unapproved(situation)):
+        return stop
+
+    record = _continue_step(situation, pending) if pending else _verify(situation)
+    return record or _approve_automatically(situation)
+
+
+def applied_record(step: Step, service: ServiceSplit | None, now: datetime) -> Step:
+    """Return the record of a step whose split the service has; `service` is None if it cannot be read."""
+    step = replace(step.settled("applied", now, ""), since=step.begun_at or now)
+    if service is None:
+        return step
+    own_rules = " and ".join(str(segment) for segment in service.split.excluded if segment not in step.split.excluded)
+    detail = f"The flag's own rules also leave out {own_rules}; add that to exclusions." if own_rules else ""
+    return replace(step, revision=service.targeting.revision, other_rules=service.other_rules, detail=detail)
+
+
+def _continue_stop(situation: ReleaseSituation, stop: Step) -> Step | None:
+    """Return the next record of a stop. It is never dropped or refused, and stays open while a witness disagrees."""
+    now = situation.now
+    attempt = situation.rollback
+    served = situation.served
+    verdict = situation.traffic.stop_verdict
+    if served is None or not served.serves_candidate:
+        if stop.is_pending and attempt and (attempt.change or served):
+            return stop.settled("applied", now, sentence(attempt.change or "the flag serves the candidate to nobody"))
+        if verdict and verdict.status == "rolled_back":
+            return (
+                stop.settled("verified", now, "Set by hand.") if stop.is_pending else replace(stop, status="verified")
+            )
+        if verified := _verify(situation):
+            return verified
+
+    if stop.is_pending and attempt:
+        problem = attempt.problem or "the flag service has accepted the change, but still serves the candidate"
+        failure = replace(stop, detail=sentence(problem))
+        return None if failure in situation.flag.records else failure
+    return None
+
+
+def _take_back(situation: ReleaseSituation) -> Step | None:
+    """Return a stop if a split that a responder has set gives the candidate to more users than are allowed now."""
+    flag = situation.flag
+    history = situation.history
+    service = situation.service.split
+    if not situation.sets_splits:
+        return None
+
+    # The approval was for another route. Version 0.6.0 allowed that, and an upgrade must not move users.
+    last = history.last_taken
+    if last and last.terms and not last.is_legacy and last.split.serves_candidate and not history.covers(last):
+        is_still_set = service is None or (situation.service_exceeds and not service.served.exceeds(last.split))
+        if is_still_set and last.terms.candidate == flag.candidate:
+            why = f"Step {last.number} was approved for another route of {flag.candidate}"
+            stop = new_stop(flag, situation.now, by=BY_RESPONDER, why=why)
+            return replace(stop, experiment_key=last.experiment_key, terms=last.terms)  # it ends that route's attempt
+
+    # A write has reached the service after it was given up.
+    for step in history.unconfirmed_writes if situation.has_excess else ():
+        if service is None or service.serves(step.split) or service.serves(step.split.without(history.split.excluded)):
+            why = f"A change of step {step.number} has reached the flag too late"
+            return new_stop(flag, situation.now, by=BY_RESPONDER, why=why)
+    return None
+
+
+def _stop_unapproved(situation: ReleaseSituation) -> Step | None:
+    """Return the plan's automatic stop, if unapproved users get a candidate that was stopped, or that is harmful."""
+    stop = situation.history.stop
+    is_known_as_bad = (stop and not stop.is_legacy) or situation.recommendation == "roll_back"
+    if situation.has_excess and is_known_as_bad and "stop" in situation.flag.plan.automatic:
+        return new_stop(situation.flag, situation.now, by=BY_PLAN, why="Users got the candidate without an approval")
+    return None
+
+
+def _verify(situation: ReleaseSituation) -> Step | None:
+    progress = situation.progress
+    if progress is None or situation.has_excess:
+        return None
+    return verify_by_traffic(situation.history, progress, situation.now)
+
+
+def _approve_automatically(situation: ReleaseSituation) -> Step | None:
+    """Return the approval of the ready step, if the plan makes it automatic. Any doubt holds back a stage."""
+    proposed = situation.ready_step
+    if proposed is None or not proposed.is_automatic:
+        return None
+    if proposed.kind not in REDUCTIONS and (situation.has_open_signal or find_problems(situation)):
+        return None
+    return approve(situation.flag, proposed, situation.now, by=BY_PLAN, readout=situation.recommendation)
+
+
+def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
+    """Return the next record of a pending step that the service has not taken. None means wait."""
+    now = situation.now
+    # If the flag service cannot be read, only the traffic can show that a person has applied the step.
+    if situation.service.split is None and (verified := _verify(situation)):
+        return verified
+    if step.begun_at and now < step.begun_at + WRITE_TIME:
+        return None  # another responder may be writing
+
+    takeover = situation.describe_takeover(step.split)
+    if refusal := situation.service.refusal or (takeover and f"a person has taken over: {takeover}"):
+        return step.settled("refused", now, sentence(refusal))
+    if step.kind != "exclude" and (objection := _objection(situation, step)):
+        return step.settled("dropped", now, objection)
+
+    # Each attempt adds a record, so the pause grows while the service keeps failing.
+    is_paused = step.begun_at and now - step.begun_at < min((step.begun_at - step.approved_at) / 4, _MAX_RETRY_PAUSE)
+    has_evidence = not _needs_readout(situation, step) or situation.progress_through(step)
+    if situation.sets_splits and has_evidence and not is_paused and not situation.service.outage:
+        return replace(step, status="applying", begun_at=now)
+    return None
+
+
+def _needs_readout(situation: ReleaseSituation, step: Step) -> bool:
+    """Return whether a step waits for the lake. Every stage does, except a fresh order to undo a rollback."""
+    is_urgent = step.why and situation.traffic.failing
+    undoes_rollback = situation.history.stop and (step.kind != situation.flag.next_stage or is_urgent)
+    return step.stage is not None and not (undoes_rollback and situation.now < step.approved_at + _MAX_RETRY_PAUSE)
+
+
+def _objection(situation: ReleaseSituation, step: Step) -> str | None:
+    """Return why an approved stage must be dropped; None if there is no reason so far."""
+    history = situation.history
+    is_for_this_release = history.covers(step) and step.experiment_key == history.experiment_key
+    # A person who sets the split by hand may take days, so only an edit of the candidate drops such a step.
+    is_edited = step.version != situation.flag.file.version if situation.sets_splits else not is_for_this_release
+    needs_readout = _needs_readout(situation, step)
+    objections = {
+        "The flag file was changed after the approval.": is_edited,
+        "A rollback rule has fired.": situation.has_open_signal and (needs_readout or not step.why),
+        WITHDRAWN: situation.is_withdrawn,
+        f"{UNAPPROVED}.": situation.sets_splits and situation.traffic.excess,
+    }
+    for objection, applies in objections.items():
+        if applies:
+            return objection
+    progress = situation.progress_through(step)
+    return (
+        _readout_objection(situation, step, progress) if progress and needs_readout and situation.sets_splits else None
+    )
+
+
+def _readout_objection(situation: ReleaseSituation, step: Step, progress: ReleaseProgress) -> str | None:
+    """Return why an up-to-date readout speaks against an approved stage."""
+    stage = progress.stage_step(step.kind)
+    if stage is None or stage.split != step.split:
+        return "It is no longer the next step."
+
+    # A restored lake may have the approval of a start, but lack the stop that followed it.
+    is_start = not situation.history.split.serves_candidate
+    has_run_since = is_start and progress.candidate_seen_at and progress.candidate_seen_at > step.approved_at
+    has_fresh_reason = step.why and situation.now < step.approved_at + STAGE_DEADLINE
+    if (has_run_since and not has_fresh_reason) or (step.by == BY_PLAN and not stage.is_automatic):
+        return "Users have had the candidate without a step for that. To go ahead anyway, approve it with --why."
+
+    # A person may take a stage before the readout proposes it, but the reason covers only harm that was known.
+    has_new_harm = situation.recommendation in STOP_STEPS and situation.recommendation != step.readout
+    is_overruled = stage.status == "early" and step.why and not has_new_harm
+    return None if stage.status == "ready" or is_overruled else f"The readout no longer agrees: {stage.waits_for}"

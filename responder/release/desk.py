@@ -1,0 +1,91 @@
+"""Reads a release and records a person's approvals, for `evidence release`. It never changes a flag."""
+
+from dataclasses import dataclass
+from datetime import datetime
+from time import monotonic, sleep
+
+from contracts.errors import EvidenceError, UnknownFlag
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
+from contracts.release_summaries import ReleaseSummary, summarize_releases
+from readout.observe.live.protection import running_responders
+from responder.release.approvals import StepNotPossible, new_stop
+from signals.responses import ResponderPresence, read_presences
+from sinks.committing.contract_store import ContractRelease, ContractStore, planned_flag, releases_of
+from sinks.committing.lineage import read_lake_id
+from sinks.storage import Storage
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseDesk:
+    """One flag's release in a lake."""
+
+    storage: Storage
+    flag_key: str
+
+    def read(self) -> PlannedFlag:
+        """Return the flag file that workers use, with its steps. Raises EvidenceError if it has no plan."""
+        flag = planned_flag(self.storage, self._published_file())
+        if flag is None:
+            fix = "replace states and decisionDate by a line such as release: {canary: 5%, test: 14d}"
+            raise EvidenceError(f"the flag file of {self.flag_key} has no release plan; {fix}")
+        return flag
+
+    def find(self) -> PlannedFlag | None:
+        """Like `read`, but return None while the workers have no plan of this flag."""
+        try:
+            return planned_flag(self.storage, self._published_file())
+        except UnknownFlag:
+            return None
+
+    def releases(self) -> list[ReleaseSummary]:
+        """Return all releases of the flag, even if its file no longer has a plan."""
+        store = ContractStore(self.storage)
+        file = store.load(self._published_file().version)
+        return summarize_releases(store.steps.read(self.flag_key), file.experiment_key)
+
+    def record(self, flag: PlannedFlag, step: Step) -> None:
+        """Add a step to the release's log. Raises StepNotPossible if another step came after `flag` was read."""
+        while not ContractStore(self.storage).steps.append(step, flag.records):
+            # Another writer was first. Try again if its record has not added, taken or abandoned a step.
+            known_steps = flag.history.steps
+            flag = self.read()
+            if not flag.history.has_same_outcomes(known_steps):
+                raise StepNotPossible("the release has just taken another step, so nothing was recorded; look again")
+
+    def stop(self, now: datetime, by: str, why: str | None) -> Step:
+        """Record and return the approval of a rollback. A pending rollback is kept, unless it has failed before."""
+        while True:
+            flag = self.read()
+            if flag.rollback_target == flag.candidate:
+                fix = "name an emergency route in rollback.defaultVariation, or change the flag by hand"
+                raise StepNotPossible(f"{flag.control} is retired, so a rollback has no route to serve; {fix}")
+            stop = flag.history.pending_stop
+            if stop and not stop.detail:
+                return stop
+            step = new_stop(flag, now, by=by, why=why)
+            if ContractStore(self.storage).steps.append(step, flag.records):
+                return step
+
+    def responders(self, now: datetime) -> list[ResponderPresence]:
+        return running_responders(read_presences(self.storage), now)
+
+    def await_attempt(self, step: Step, timeout_s: float) -> Step:
+        """Return the step's newest record, as soon as a responder has tried to apply it or the time is over."""
+        steps = ContractStore(self.storage).steps
+        deadline = monotonic() + timeout_s
+        while True:
+            # A later stop may have replaced this stop.
+            records = steps.read(self.flag_key)
+            since = [record for record in records if record.number >= step.number and record.kind == step.kind]
+            newest = since[-1] if since else step
+            if newest.is_taken or newest.detail or monotonic() >= deadline:
+                return newest
+            sleep(0.5)
+
+    def _published_file(self) -> ContractRelease:
+        read_lake_id(self.storage)  # raises if there is no lake
+        releases = releases_of(self.storage, self.flag_key)
+        if not releases:
+            raise UnknownFlag(f"the lake has no flag {self.flag_key}; check its key, and that a worker has its file")
+        return releases[-1]

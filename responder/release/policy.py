@@ -1,0 +1,34 @@
+"""The options of `evidence respond` that rollbacks and releases share. Times are µs."""
+
+from dataclasses import dataclass
+
+from responder.flag_services.rollback import FlagService
+from responder.flag_services.splits import SplitService
+from responder.traffic.rollbacks import VerificationTimes
+
+
+@dataclass(frozen=True, slots=True)
+class ResponsePolicy:
+    """What a responder may change, and how it verifies a change."""
+
+    service: FlagService | None
+    apply: bool
+    quiet: int
+    """The minimum time without an exposure of the variation that verifies a rollback."""
+    grace: int
+    """How long a change may take to reach all services."""
+    pages_url: str
+
+    @property
+    def splits(self) -> SplitService | None:
+        """The flag service, if the responder may and can set splits in it."""
+        return self.service if self.apply and isinstance(self.service, SplitService) else None
+
+    @property
+    def verification(self) -> VerificationTimes:
+        return VerificationTimes(self.quiet, self.grace)
+
+    @property
+    def directory(self) -> str:
+        """Where the lake records what was done and said. A dry run must not silence a real responder."""
+        return "responses" if self.apply else "responses/dry-run"

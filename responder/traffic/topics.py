@@ -1,0 +1,220 @@
+"""Follows the topics of signals, exposures and outcomes, without a consumer group. Times are µs."""
+
+import logging
+from collections import OrderedDict, defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+import pyarrow as pa
+from pydantic import ValidationError
+
+from contracts.durations import HOUR
+from contracts.errors import KafkaError
+from contracts.events import HEARTBEAT_UNIT_PREFIX, Outcome
+from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, ContractBook
+from contracts.records import Record
+from contracts.surrogates import replace_half_pairs
+from contracts.times import record_time
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.decode.validator import extract_names
+from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
+from pipeline.runtime.settings import Settings
+from responder.traffic.rollbacks import ReportedRoute, VariationTraffic
+from responder.traffic.shares import UnitExposure
+from signals.signal import Signal
+from sinks.formats.arrays import DictionaryColumn
+from unit_metrics.kernel.eligibility import find_excluded
+
+log = logging.getLogger(__name__)
+
+_LOOK_BACK: Final = 2_000  # past records to read per partition, to estimate the usual rate of exposures
+_MAX_TIMES: Final = 20  # the number of recent exposure times that are kept per variation
+_COLUMNS: Final = [
+    "flag_key",
+    "variation",
+    "unit_id",
+    "attributes",
+    "failed",
+    "cancelled",
+    "fallback_used",
+    *ROUTE_COLUMNS,
+]
+_MAX_UNITS: Final = 1_000  # the number of recent units that are kept per flag
+_MAX_REQUEST: Final = HOUR  # an event time that is older than this suggests a wrong time zone, not a long request
+
+
+class _Exposure(NamedTuple):
+    flag: str | None
+    variation: str | None
+    published_at: int
+    duration: int = 0
+    was_answered: bool = False
+    route: ReportedRoute | None = None
+    event_time: int = 0
+    unit_id: str | None = None
+    attributes: Sequence[tuple[str, str]] = ()
+    is_excluded: bool = False
+    has_failed: bool = False
+
+
+def read_signals(tail: TopicTail) -> list[Signal]:
+    """Return the new records of the signals topic, which report that a signal has begun or ended."""
+    signals = []
+    for _, records in tail.read():
+        for record in records:
+            try:
+                signals.append(Signal.model_validate_json(record.value or b"", extra="ignore"))
+            except ValidationError:
+                log.warning("skipped the record at offset %d: it is not a rollback signal", record.offset)
+    return signals
+
+
+class RecentExposures:
+    """Tracks each variation's latest exposures. Refused records count too, since their users also got the variation."""
+
+    def __init__(self, reader: TopicReader, settings: Settings) -> None:
+        self._settings = settings
+        self._topic = settings.exposures_topic
+        self._tail = TopicTail(reader, self._topic, _LOOK_BACK)
+        self._decoder = BatchDecoder(ContractBook(), settings.max_value_bytes, settings.max_future)
+        self._units = defaultdict[str | None, OrderedDict[str, UnitExposure]](OrderedDict)
+        self._traffic: dict[str | None, dict[str | None, VariationTraffic]] = defaultdict(dict)
+        self._is_following = False
+
+    def update(self, book: ContractBook, now: int, *, may_skip: bool = False) -> None:
+        """Read to the end of the topic; with `may_skip`, only its newest records.
+
+        New records are timed by our clock, since a producer's clock may be wrong.
+        """
+        if book != self._decoder.book:
+            self._decoder = BatchDecoder(book, self._settings.max_value_bytes, self._settings.max_future)
+        for _, records in self._tail.read(may_skip=may_skip):
+            for exposure in self._decode(records, now):
+                # The first call reads past records, for which only their own timestamps are known.
+                self._add(exposure, now if self._is_following else min(exposure.published_at, now))
+        self._is_following = True
+
+    def of(self, flag_key: str, experiment_key: str | None) -> dict[str | None, VariationTraffic]:
+        """Return the traffic of a flag, by variation."""
+        # Refused exposures of an unknown flag may be listed under their experiment key.
+        by_experiment = self._traffic[experiment_key] if experiment_key else {}
+        return by_experiment | self._traffic[flag_key]
+
+    def units_of(self, flag_key: str) -> list[UnitExposure]:
+        """Return the last exposure of each of a flag's latest units."""
+        return [*self._units[flag_key].values()]
+
+    def _add(self, exposure: _Exposure, arrived_at: int) -> None:
+        """Update the traffic of the exposure's variation: its latest arrivals, its last request and its last answer."""
+        traffic = self._traffic[exposure.flag].setdefault(exposure.variation, VariationTraffic())
+        traffic.arrivals = sorted([*traffic.arrivals, arrived_at])[-_MAX_TIMES:]
+        traffic.last_began_at = max(traffic.last_began_at, arrived_at - exposure.duration)
+        if exposure.was_answered:
+            traffic.last_answered_at = max(traffic.last_answered_at, arrived_at)
+            traffic.last_route = exposure.route or traffic.last_route
+
+        if exposure.unit_id and exposure.variation:
+            units = self._units[exposure.flag]
+            # A backlog or a replay of old events says nothing about who gets a variation now.
+            began_at = min(arrived_at, exposure.event_time)
+            units[exposure.unit_id] = UnitExposure(
+                began_at, exposure.variation, exposure.attributes, exposure.is_excluded, exposure.has_failed
+            )
+            units.move_to_end(exposure.unit_id)
+            if len(units) > _MAX_UNITS:
+                units.popitem(last=False)
+
+    def _decode(self, records: Sequence[Record], now: int) -> Iterator[_Exposure]:
+        """Yield an exposure for each record: first the valid events, then what can be read from refused records."""
+        decoded = self._decoder.decode("exposure", self._topic, records, now)
+        events = decoded.events
+        book = self._decoder.book
+        flags = DictionaryColumn.encode(events["flag_key"])
+        is_excluded = find_excluded(DictionaryColumn(flags.codes, [book.flags[key] for key in flags.values]), events)
+        rows = events.select(_COLUMNS).append_column("is_excluded", pa.array(is_excluded))
+        times = (events[name].cast(pa.int64()).to_pylist() for name in ("event_time", "record_time"))
+        for row, began_at, published_at in zip(rows.to_pylist(), *times, strict=True):
+            duration = published_at - began_at  # both are usually from the producer's clock, so its skew cancels out
+            is_plausible = 0 < duration < _MAX_REQUEST
+            reported_route = ReportedRoute(*(row[name] for name in ROUTE_COLUMNS))
+            route = None if row["fallback_used"] else reported_route
+            yield _Exposure(
+                row["flag_key"],
+                row["variation"],
+                published_at,
+                duration if is_plausible else 0,
+                was_answered=not (row["failed"] or row["cancelled"]),
+                route=route,
+                event_time=began_at,
+                unit_id=row["unit_id"],
+                attributes=row["attributes"] or (),
+                is_excluded=row["is_excluded"],
+                has_failed=bool(row["failed"]),
+            )
+
+        for refusal in decoded.refused:
+            names = extract_names(refusal.record, book)
+            flag_or_experiment = names.flag or ""
+            contract = book.flags.get(flag_or_experiment) or book.experiments.get(flag_or_experiment)
+            flag = contract.flag_key if contract else names.flag
+            yield _Exposure(
+                flag,
+                names.variation,
+                record_time(refusal.record.timestamp),
+                was_answered=_claims_answer(refusal.record),
+            )
+
+
+class RecentHeartbeats:
+    """Tracks heartbeats. A service sends them to report the route that answers requests without an assignment."""
+
+    def __init__(self, reader: TopicReader, topic: str) -> None:
+        self._tail = TopicTail(reader, topic, look_back=0)
+        self._seen_at: dict[bytes, dict[ReportedRoute, int]] = defaultdict(dict)  # by the record's key
+        self._has_warned = False
+        self._is_paused = False
+
+    def pause(self) -> None:
+        """Let the next update begin at the end of the topic."""
+        self._is_paused = True
+
+    def update(self, now: int) -> None:
+        """Read to the end of the topic. Exposures can verify a rollback too, so an error is only logged."""
+        prefix = HEARTBEAT_UNIT_PREFIX.encode()
+        try:
+            for _, records in self._tail.read(may_skip=self._is_paused):
+                for record in records:
+                    if record.key and record.key.startswith(prefix) and (route := _heartbeat_route(record)):
+                        self._seen_at[record.key][route] = now
+            self._is_paused = False
+        except KafkaError as error:
+            if not self._has_warned:
+                log.warning("cannot read heartbeats, so a disabled flag may stay unverified: %s", error)
+            self._has_warned = True
+
+    def of(self, flag_key: str, experiment_key: str | None) -> dict[ReportedRoute, int]:
+        """Return when each route last had a heartbeat for a flag."""
+        seen_at: dict[ReportedRoute, int] = {}
+        for name in filter(None, (experiment_key, flag_key)):
+            seen_at |= self._seen_at[f"{HEARTBEAT_UNIT_PREFIX}{name}".encode()]
+        return seen_at
+
+
+def _claims_answer(record: Record) -> bool:
+    """Return whether a refused exposure, such as that of a flag without a known file, reports an answered request."""
+    try:
+        fields = msgspec.json.decode(replace_half_pairs(record.value or b""), type=dict)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return False
+    return not (fields.get("failed") or fields.get("cancelled"))
+
+
+def _heartbeat_route(record: Record) -> ReportedRoute | None:
+    """Return the route in a heartbeat's attributes; None if the record is malformed."""
+    try:
+        attributes = Outcome.model_validate_json(record.value or b"").attributes or {}
+        msgspec.json.decode(attributes.get("settings", "{}"), type=dict[str, str])  # only validates
+    except (ValidationError, msgspec.DecodeError):
+        return None
+    return ReportedRoute(*(attributes.get(name) for name in (*ROUTE_DIMENSIONS.values(), "settings")))

@@ -1,0 +1,54 @@
+"""What always holds for a release also holds in random histories, and these histories notice faults."""
+
+import pytest
+
+from contracts.release_history import ReleaseHistory
+from contracts.release_steps import Step
+from responder.release import conductor, decision, problems
+from responder.release.situation import ServiceReport
+from responder.release.witnesses import ReleaseWitnesses
+from sinks.committing.withdrawals import PlanWithdrawals
+from tests.support.release_histories import History, violations_of
+
+pytestmark = pytest.mark.slow
+
+ASK_SERVICE = ReleaseWitnesses._ask_service  # noqa: SLF001 - a fault replaces it
+
+RARE_SEEDS = [1827, 1966, 2117, 2242, 4011]
+"""A retried write arrives after a stop, a restore loses a stop, or a rule fires again during a rollback."""
+
+FAULTS = {
+    "a stopped flag is not read": (
+        "1",
+        (ReleaseWitnesses, "_ask_service"),
+        lambda self, flag: ServiceReport() if flag.history.stop else ASK_SERVICE(self, flag),
+    ),
+    "a refused stop is not retried": (
+        "2",
+        (conductor, "needs_rollback"),
+        lambda situation: decision.needs_rollback(situation) and not situation.history.open_stop.detail,
+    ),
+    "an approval is for any route": ("13", (Step, "is_for"), lambda step, _, key: step.experiment_key == key),
+    "a deleted plan goes on": ("5", (PlanWithdrawals, "withdrawn"), lambda *_: set()),
+    "a step has no deadline": ("6", (problems, "_overdue_step"), lambda _: None),
+}
+"""For each fault: the statements that it breaks, and the code that it replaces."""
+
+
+def test_users_get_no_more_than_was_approved():
+    assert [*filter(None, map(violations_of, [*range(60), *RARE_SEEDS]))] == []
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_histories_find_a_fault(fault, monkeypatch):
+    statements, place, faulty = FAULTS[fault]
+    monkeypatch.setattr(*place, faulty)
+    assert any(violation[0] in statements for violation in filter(None, map(violations_of, range(300))))
+
+
+def test_histories_of_stops_and_edits_find_that_a_new_key_forgets_a_stop(monkeypatch):
+    actions = [History.stop, History.edit_file, History.wait]
+    with monkeypatch.context() as patch:
+        patch.setattr(ReleaseHistory, "is_first_attempt", property(lambda self: not self.attempt))
+        seed = next(seed for seed in range(100) if (violations_of(seed, actions) or "").startswith("5"))
+    assert violations_of(seed, actions) is None

@@ -1,0 +1,111 @@
+"""`evidence release next` changes only the roles in a flag file, and the check of CI passes that edit."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from contracts.changes import changes
+from contracts.errors import EvidenceError
+from contracts.exclusions import AttributeValue
+from contracts.flags import ContractBook, load_contract
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Split
+from responder.release.approvals import new_step
+from responder.release.next_file import NextRelease, next_flag_file
+
+FILE = """\
+# Answers in the help centre
+flag:
+  key: answer
+  type: string
+  variations:
+    v1: "gpt-4o"  # since May
+    v2: gpt-4.1
+  # In an emergency
+  rollback: {defaultVariation: v1}
+
+# The test
+experiment:
+  key: answer_test
+  control: v1
+  release: {canary: 5%, test: 14d}
+  allocation:
+    v1: 0.7  # most users
+    v2: 0.3
+  # Our metrics
+  metrics:
+    solved: &solved {event: done, field: solved, kind: proportion, aggregate: last, window: 1h, goal: increase}
+    liked: {<<: *solved, field: liked}
+"""
+NOW = datetime(2026, 6, 7, tzinfo=UTC)
+MODEL = NextRelease({"modelRoute": "gpt-5"})
+
+
+def ended(kind="expand", split=Split(1), text=FILE):  # noqa: B008 - frozen
+    flag = PlannedFlag(load_contract(text, "answer.yaml"))
+    return PlannedFlag(flag.file, (new_step(flag, kind, split, NOW, by="ada").settled("verified", NOW, ""),))
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_the_winner_becomes_control_and_everything_else_stays(newline):
+    expected = FILE
+    for old, new in {
+        "v2: gpt-4.1\n": "v2: gpt-4.1\n    v3: gpt-5\n",
+        "defaultVariation: v1}\n": "defaultVariation: v2}\n  retired: [v1]\n",
+        "answer_test\n  control: v1": "answer_test_2\n  control: v2",
+        "v2: 0.3": "v3: 0.3",
+        "v1: 0.7": "v2: 0.7",
+    }.items():
+        expected = expected.replace(old, new)
+    assert next_flag_file(ended(text=FILE.replace("\n", newline)), MODEL).text == expected.replace("\n", newline)
+
+
+def test_after_a_loss_control_stays_and_so_do_exclusions():
+    pro = AttributeValue("plan", "pro")
+    file = next_flag_file(ended("stop", Split.of(0, excluded=[pro])), NextRelease({"promptVersion": "2"}))
+    assert (file.control, file.candidates, file.flag.retired, file.exclusions) == ("v1", ["v3"], ("v2",), (pro,))
+    assert file.variations["v3"].parts == {"model_route": "gpt-4o", "prompt_version": "2"}
+
+
+@pytest.mark.parametrize("text", ["null", "1.10", "a: b #", "*x"])
+def test_a_model_stays_text(text):
+    assert next_flag_file(ended(), NextRelease({"modelRoute": text}, name=text)).variations[text].model_route == text
+
+
+@pytest.mark.parametrize(
+    ("flag", "request_", "problem"),
+    [
+        (ended("ab", Split(0.3)), MODEL, "has not ended"),
+        (ended(), NextRelease({"modelRoute": "gpt-4.1"}), "already runs that route"),
+        (ended(), NextRelease(MODEL.route, name="v1"), "was used before"),
+        (ended(), NextRelease(MODEL.route, experiment_key="answer_test"), "an earlier release had the key"),
+    ],
+)
+def test_a_wrong_request_is_refused(flag, request_, problem):
+    with pytest.raises(EvidenceError, match=problem):
+        next_flag_file(flag, request_)
+
+
+@pytest.mark.parametrize("request_", [MODEL, NextRelease({"promptVersion": "2"})])
+@pytest.mark.parametrize(("endings", "fails"), [({}, False), ({"answer": True}, False), ({"answer": False}, True)])
+def test_the_check_fails_only_if_the_release_is_known_to_run(request_, endings, fails):
+    flag = ended()
+    differences = changes(ContractBook([flag.file]), ContractBook([next_flag_file(flag, request_)]), 0, endings)
+    assert any(change.restarts or change.effect == "breaking" for change in differences) == fails
+
+
+def test_the_next_release_can_have_another_goal_and_no_test():
+    request = NextRelease({"promptVersion": "p2"}, plan={"goal": "as_good", "test": "none"})
+    fix = next_flag_file(ended(text=FILE + "  primaryMetric: liked\n"), request)
+    assert (fix.plan.goal, fix.plan.stages, str(fix.metric("liked").margin)) == (
+        "as_good",
+        ("canary", "expand"),
+        "0.03",
+    )
+    with pytest.raises(EvidenceError, match="liked would inherit"):
+        next_flag_file(ended(text=FILE + "  primaryMetric: solved\n"), request)
+
+
+def test_variations_may_be_named_by_numbers():
+    numbered = FILE.replace("v1", "1").replace("v2", "2")
+    assert next_flag_file(ended(text=numbered), MODEL).allocation == {"2": 0.7, "3": 0.3}

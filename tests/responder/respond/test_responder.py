@@ -1,0 +1,298 @@
+"""From signals to verified rollbacks and notifications, on a simulated clock."""
+
+import threading
+
+import pytest
+
+from contracts.durations import HOUR, MINUTE
+from contracts.times import format_time
+from evidence_client import Assignment, Evidence, MemoryPublisher
+from operations.demo.broker import free_port
+from pipeline.runtime.monitor import ProcessMonitor
+from pipeline.runtime.settings import Settings
+from responder.flag_services import flag_service
+from responder.notifications.notifier import Notifier
+from responder.release.policy import ResponsePolicy
+from responder.respond.metrics import RESPONDER_METRICS, ResponderHealth
+from responder.respond.process import ResponderConnections, ResponderProcess
+from signals.responses import RollbackReader
+from sinks.storage import open_storage
+from tests.support.flag_services.apis import growthbook, webhook
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import FLAG, exposure
+from tests.support.pipeline.records import a_record
+from tests.support.signals.example import DAY, SIGNAL
+from tests.support.waiting import until
+from tests.support.web_server import get
+
+pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it
+
+
+class Scene:
+    """A responder, its topics, and the webhook that rolls back."""
+
+    def __init__(self, folder, hook, url):
+        (folder / "route.yaml").write_text(FLAG)
+        self.settings = Settings(lake=str(folder / "lake"), flags=folder)
+        self.hook = hook
+        self.service = flag_service("webhook", url=url, token="", project="", environment="")
+        self.topics = MemoryReader({"rollback_signals": {0: []}, "exposures": {0: []}, "outcomes": {0: []}})
+        self.now = SIGNAL.time + 200 * DAY
+        self.statuses = []
+        self.start()
+
+    def start(self, *channels, apply=True, storage=None):
+        policy = ResponsePolicy(self.service, apply, MINUTE, 2 * MINUTE, "https://evidence.example.com/")
+        world = ResponderConnections(
+            storage=storage or open_storage(self.settings.lake),
+            open_reader=lambda: self.topics,
+            release_service=self.service,
+            compute=None,
+            notifier=Notifier(channels),
+            show=lambda update: self.statuses.append(update.status),
+            clock=lambda: self.now,
+        )
+        self.process = ResponderProcess(self.settings, policy, world)
+        self.responder = self.process.responder
+
+    def publish(self, topic, value, **fields):
+        log = self.topics.logs[topic][0]
+        log.append(a_record(value, len(log), timestamp=self.now // 1000, **fields))
+
+    def signal(self, **changes):
+        self.publish("rollback_signals", SIGNAL.model_copy(update={"time": self.now, **changes}).to_bytes())
+
+    def after(self, minutes, serving="control", **fields):
+        """Let time pass with traffic of one variation; return what was reported."""
+        self.statuses.clear()
+        for _ in range(round(minutes * 12)):
+            self.now += MINUTE // 12
+            if serving:
+                self.publish("exposures", exposure("conv_1", 0, serving, **fields))
+            self.responder.step(lambda: self.now)
+        return self.statuses
+
+
+@pytest.fixture
+def scene(tmp_path):
+    hook = webhook()
+    with hook.serving() as url:
+        yield Scene(tmp_path, hook, url)
+
+
+@pytest.mark.slow
+def test_harm_leads_to_one_change_and_one_notification_without_markup(scene):
+    chat = webhook()
+    with chat.serving() as url:
+        scene.start(url.replace("http", "json"))
+        scene.signal(summary="<!channel> @everyone [click](https://evil.example) *now*\n# _x_ snake_case")
+        scene.signal(id="second rule")
+        scene.publish("rollback_signals", b"not a signal")
+        assert scene.after(0.5, "candidate") == ["changed"]
+        assert scene.after(1.5) == ["rolled_back"]
+        scene.signal(id="slower rule")
+        assert scene.after(2) == ["rolled_back"]
+        until(lambda: chat.changes, what="the notification")
+
+    assert len(scene.hook.changes) == 1
+    [(_, _, sent)] = chat.changes
+    assert sent["title"] == "Rolled back: candidate of route"
+    hostile, _, done, link = sent["message"].splitlines()
+    assert not [markup for markup in (*"<>@[]*#", "://", "_x_") if markup in hostile]
+    assert "snake_case" in hostile
+    assert done == "Posted the signal to the webhook. No exposures for 1 minute."
+    assert link == f"https://evidence.example.com/signals/{SIGNAL.id}"
+
+
+@pytest.mark.parametrize("fields", [{}, {"failed": "perhaps"}], ids=["valid", "refused"])
+def test_exposures_that_continue_are_escalated_once(scene, fields):
+    scene.signal()
+    assert scene.after(5, "candidate", **fields) == ["changed", "still_exposed"]
+    assert scene.after(2) == ["rolled_back"]
+
+
+def test_a_rollback_is_unverified_until_traffic_reaches_another_variation(scene):
+    scene.after(0.5, "candidate")
+    scene.signal()
+    assert scene.after(0.1) == ["changed"]
+    assert scene.after(10, serving=None) == ["unverified"]
+    assert scene.after(0.1) == ["rolled_back"]
+
+
+def test_no_rollback_happens_while_the_target_is_equally_harmed(scene):
+    scene.signal(evidence=SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 0}}))
+    assert (scene.after(2, "candidate"), scene.hook.changes) == (["needs_action"], [])
+    scene.signal(id="own", evidence=SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 1}}))
+    assert scene.after(2) == ["changed", "rolled_back"]
+
+
+def test_a_normal_gap_in_sparse_traffic_does_not_verify_a_rollback(scene):
+    for _ in range(3):
+        scene.after(2)
+        scene.after(0.1, "candidate")
+    scene.signal()
+    assert scene.after(10) == ["changed", "unverified"]
+    assert scene.after(6) == ["rolled_back"]
+
+
+def test_a_restarted_responder_repeats_nothing_and_acts_on_new_harm(scene):
+    scene.signal()
+    assert scene.after(0.5) == ["changed"]
+    scene.start()
+    assert scene.after(2) == ["rolled_back"]
+    assert scene.after(1, "candidate") == []
+    scene.signal(id="new harm")
+    assert scene.after(2) == ["changed", "rolled_back"]
+    scene.start()
+    assert scene.after(3, "candidate") == []
+    assert len(scene.hook.changes) == 2
+
+
+def test_a_signal_is_still_acted_on_after_a_dry_run(scene):
+    scene.signal()
+    scene.start(apply=False)
+    assert (scene.after(1), scene.hook.changes) == (["needs_action"], [])
+    scene.start()
+    assert scene.after(0.5) == ["changed"]
+
+
+def test_signals_that_need_a_person_change_nothing(scene):
+    scene.signal(id="1", severity="warning")
+    scene.signal(id="2", segment="plan=pro")
+    scene.signal(id="3", variation="control")
+    scene.signal(id="4", time=scene.now - 2 * HOUR)
+    scene.signal(id="over")
+    scene.signal(id="over", ended=scene.now)
+    assert (scene.after(2), scene.hook.changes) == (["needs_action"] * 4, [])
+
+
+def test_a_redirect_to_a_login_page_does_not_count_as_a_rollback(scene):
+    scene.hook.status = 302
+    scene.signal()
+    assert scene.after(2) == ["needs_action"]
+
+
+def test_a_rollback_is_retried_while_a_notification_hangs(scene):
+    chat = webhook()
+    released = threading.Event()
+    chat.answer = lambda *_: (200, released.wait())
+    with chat.serving() as url:
+        scene.start(url.replace("http", "json") + "?rto=600")
+        scene.hook.status = 503
+        scene.signal()
+        assert scene.after(2, "candidate") == ["retrying"]
+        scene.hook.status = 200
+        assert scene.after(0.5) == ["changed"]
+        released.set()
+
+
+def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(scene, monkeypatch):
+    storage, is_back = MemoryStorage(), threading.Event()
+    scene.start(storage=storage)
+    scene.after(0.1)
+    storage.on_call = lambda *_: is_back.wait(60)
+    with monkeypatch.context() as patch:
+        patch.setattr("operations.lake_deadline.TIMEOUT_S", 0.05)
+        scene.signal()
+        assert scene.after(2) == ["changed", "rolled_back"]
+    is_back.set()
+    until(lambda: not scene.after(0.1) and len(storage.list("responses")) == 2)
+    scene.start(storage=storage)
+    assert (scene.after(2), len(scene.hook.changes)) == ([], 1)
+
+
+def test_metrics_report_a_failing_rollback_and_the_probe_reports_a_stuck_responder(scene):
+    health = ResponderHealth(scene.process, scene.now)
+    monitor, port = ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live), free_port()
+    failure = 'evidence_responder_rollback_failure_timestamp_seconds{flag_key="route"}'
+    with monitor.serving(scene.settings, port), monitor.serving(scene.settings, port):  # a port in use stops nothing
+        scene.signal()
+        for scene.hook.status, is_failing in ((503, True), (200, False)):
+            scene.after(0.1)
+            assert (failure in get(f"http://127.0.0.1:{port}/metrics").text) == is_failing
+        assert get(f"http://127.0.0.1:{port}/livez").status == 200
+        scene.now += 10 * MINUTE
+        assert get(f"http://127.0.0.1:{port}/livez").status == 503
+        assert "evidence_responder_lag_seconds 600.0" in get(f"http://127.0.0.1:{port}/metrics").text
+
+
+def test_the_lake_shows_each_status_of_a_rollback_with_the_time_of_the_change(scene):
+    rollbacks = RollbackReader(open_storage(scene.settings.lake))
+    scene.signal()
+    scene.after(0.5, "candidate")
+    changed = rollbacks.read()[SIGNAL.id]
+    scene.start()
+    scene.after(2)
+    verified = rollbacks.read()[SIGNAL.id]
+    assert (changed.status, verified.status, verified.changed_at) == ("changed", "rolled_back", changed.changed_at)
+
+
+def test_requests_that_began_before_a_rollback_do_not_count_as_continued_or_resumed_traffic(scene):
+    began = format_time(scene.now)
+    scene.signal()
+    assert scene.after(6, "candidate", timestamp=began) == ["changed"]
+    assert scene.after(2) == ["rolled_back"]
+    scene.after(0.1, "candidate", timestamp=began)
+    scene.signal(id="late failures")
+    assert (scene.after(0.1), len(scene.hook.changes)) == (["rolled_back"], 1)
+
+
+def test_slow_candidate_requests_that_began_after_a_rollback_show_that_it_failed(scene):
+    scene.signal()
+    statuses = []
+    for _ in range(12):
+        statuses += scene.after(0.5, "candidate", timestamp=format_time(scene.now - 3 * MINUTE))
+    assert statuses == ["changed", "still_exposed"]
+
+
+@pytest.mark.parametrize("ending", ["failed", "cancelled"])
+def test_unanswered_requests_of_the_rollback_target_do_not_verify_the_rollback(scene, ending):
+    scene.signal()
+    assert scene.after(2, **{ending: True}) == ["changed", "unverified"]
+
+
+@pytest.mark.parametrize(
+    ("models", "status"),
+    [
+        ("a", "rolled_back"),
+        ("titles a", "rolled_back"),
+        ("a b", "still_exposed"),
+        ("titles", "unverified"),
+        ("none", "unverified"),
+    ],
+)
+def test_a_heartbeat_counts_for_the_variation_whose_route_it_names(scene, models, status):
+    published = MemoryPublisher()
+    evidence = Evidence(published, clock=lambda: scene.now / 1e6)
+    with evidence.run(Assignment("route", "u", "candidate", "user")) as run:
+        run.executed(model_route="b")
+
+    scene.signal()
+    statuses = []
+    for _ in range(12):
+        published.messages.clear()
+        for model in models.split():
+            with evidence.run(None) as run:
+                run.executed(model_route=model)
+        for message in published.messages:
+            scene.publish("outcomes", message.value, key=b"flag:route")
+        scene.publish("outcomes", b"not a heartbeat", key=b"flag:route")
+        statuses += scene.after(0.25, serving=None)
+    assert statuses == ["changed", status]
+
+
+def test_only_edits_by_others_count_as_a_restart_of_the_flag(scene):
+    double = growthbook("2026-01-01T00:00:00Z")
+    [feature] = (answer["feature"] for answer in double.answers.values())
+    double.reply = lambda _: feature.update(dateUpdated=format_time(scene.now))
+    harmed_at = scene.now
+    with double.serving() as url:
+        scene.service = flag_service("growthbook", url=url, token="token", project="", environment="production")
+        scene.start()
+        for variation in ("first", "second"):
+            scene.signal(id=variation, flag_key="a/b", variation=variation, time=harmed_at)
+            assert scene.after(0.25) == ["changed"]
+        feature["dateUpdated"] = format_time(scene.now)
+        scene.signal(id="third", flag_key="a/b", variation="third", time=harmed_at)
+        assert scene.after(0.2) == ["needs_action"]

@@ -1,0 +1,133 @@
+"""A rollback is not refused without need, and names whatever else it switches off."""
+
+from dataclasses import replace
+
+import pytest
+
+from contracts.flags import load_contract
+from contracts.times import format_time
+from responder.flag_services import flag_service
+from responder.flag_services.rollback import DryRun, FlagServiceUnavailable, RollbackRefused, RollbackRequest
+from signals.rules.kinds import detectors_of
+from tests.support.flag_services import apis
+from tests.support.flag_services.splits import FeatBitFlag, LaunchDarklyFlag, UnleashFlag
+from tests.support.pipeline.lab import FLAG, contract
+from tests.support.signals.example import SIGNAL
+
+LONG_AGO = "2026-01-01T00:00:00Z"
+CONTRACT = load_contract("flag: {key: a/b, type: string, variations: {control: old, candidate: new}}", "f")
+
+
+def request(key="a/b", **changes):
+    return replace(RollbackRequest(SIGNAL.model_copy(update={"flag_key": key}), "control", True, CONTRACT), **changes)  # noqa: FBT003
+
+
+def roll_back(name, double, **changes):
+    with double.serving() as url:
+        service = flag_service(name, url=url, token="token", project="my-project", environment="production")
+        return service.roll_back(request(**changes))
+
+
+@pytest.mark.parametrize("apply", [True, False])
+def test_unleash_names_the_flags_that_it_must_disable_too(apply):
+    double = apis.unleash(LONG_AGO)
+    double.answers["/api/admin/projects/my-project/features/a%2Fb"]["children"] = ["summaries", "titles"]
+    try:
+        said = roll_back("unleash", double, apply=apply)
+    except DryRun as dry_run:
+        said = str(dry_run)
+    assert "lose the flags that depend on it: summaries, titles" in said
+    assert len(double.changes) == apply
+
+
+def test_unleash_replaces_the_variant_of_a_flag_that_others_depend_on(tmp_path):
+    with UnleashFlag(tmp_path, lambda: 0) as flag:
+        flag.set_by_hand(0.5)
+        flag.add_child("summaries")
+        flag.service().roll_back(request(flag.key))
+        assert (flag.current()["enabled"], flag.served()) == (True, set())
+
+
+def test_launchdarkly_keeps_the_flag_on_for_the_flags_that_depend_on_it(tmp_path):
+    with LaunchDarklyFlag(tmp_path, lambda: 0) as flag:
+        flag.set_by_hand(0.3)
+        flag.state["offVariation"] = 1
+        flag.service().roll_back(request(flag.key))
+        assert (flag.state["on"], flag.state["offVariation"], flag.served()) == (True, 0, set())
+        assert [share["variation"] for share in flag.state["fallthrough"]["rollout"]["variations"]] == [0, 1]
+
+
+def test_launchdarkly_says_what_else_goes_off_if_it_must_turn_the_flag_off():
+    assert "any flag that has this one as a prerequisite" in roll_back("launchdarkly", apis.launchdarkly(LONG_AGO))
+
+
+def test_a_scheduled_change_in_launchdarkly_does_not_block_a_rollback_and_is_named(tmp_path):
+    with LaunchDarklyFlag(tmp_path, lambda: 0) as flag:
+        flag.set_by_hand(0.3)
+        change = flag.change
+        flag.change = lambda method, path, body: change(method, path, body) if "ignoreConflicts=true" in path else 400
+        assert "conflicts with a scheduled change" in flag.service().roll_back(request(flag.key))
+        assert flag.served() == set()
+
+
+@pytest.mark.parametrize("source", ["revision", "audit log"])
+def test_an_edit_of_a_featbit_segment_is_no_restart(tmp_path, source):
+    with FeatBitFlag(tmp_path, lambda: 0) as flag:
+        flag.set_by_hand(0.5)
+        service, read = flag.service(), flag.read
+        if source == "revision":
+            with pytest.raises(DryRun):  # the routine access check
+                service.roll_back(request(flag.key, apply=False))
+        else:
+            entries = {"data": {"items": [{"createdAt": format_time(SIGNAL.time - 1000)}]}}
+            flag.read = lambda path: (200, entries) if "audit-logs" in path else read(path)
+        flag.changed_at = SIGNAL.time + 60_000_000
+        service.roll_back(request(flag.key))
+        assert flag.served() == set()
+
+
+def test_a_new_revision_in_featbit_is_a_restart(tmp_path):
+    with FeatBitFlag(tmp_path, lambda: SIGNAL.time + 60_000_000) as flag:
+        service = flag.service()
+        with pytest.raises(DryRun):
+            service.roll_back(request(flag.key, apply=False))
+        flag.set_by_hand(0.5)
+        with pytest.raises(RollbackRefused, match="changed after the signal"):
+            service.roll_back(request(flag.key))
+
+
+@pytest.mark.parametrize(("status", "is_named"), [("PendingExecution", True), ("Applied", False)])
+def test_featbit_names_a_scheduled_change_that_could_undo_the_rollback(status, is_named):
+    double = apis.featbit(LONG_AGO)
+    double.answers[f"{double.expected[1]}/pending-changes"] = {"data": [{"type": "Schedule", "status": status}]}
+    assert ("Delete its scheduled changes" in roll_back("featbit", double)) is is_named
+
+
+def test_growthbook_before_4_4_is_rolled_back_and_prerequisites_are_mentioned():
+    double = apis.growthbook(LONG_AGO)
+    double.answers = {path.replace("v2", "v1"): answer for path, answer in double.answers.items()}
+    double.expected = ("POST", "/api/v1/features/a%2Fb/toggle")
+    assert "any feature that has this one as a prerequisite" in roll_back("growthbook", double)
+    assert len(double.changes) == 1
+
+
+@pytest.mark.parametrize("name", ["growthbook", "optimizely", "featbit"])
+def test_a_conflict_is_retried(name):
+    with pytest.raises(FlagServiceUnavailable, match="409"):
+        roll_back(name, replace(apis.DOUBLES[name](LONG_AGO), status=409))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["statsig", "statsig_gate"])
+def test_statsig_rolls_back_what_was_never_modified(name):
+    double = apis.DOUBLES[name](LONG_AGO)
+    for answer in double.answers.values():
+        answer["data"]["lastModifiedTime"] = None
+    roll_back("statsig", double)
+    assert double.changes == [double.expected]
+
+
+@pytest.mark.parametrize(("option", "severity"), [("", "warning"), (", rollBack: true", "severe")])
+def test_missing_telemetry_is_severe_if_its_rule_says_to_roll_back(option, severity):
+    [detector] = detectors_of(contract(f"{FLAG}  rollbackWhen: {{silent: {{for: 10m{option}}}}}\n"))
+    assert detector.stalled_pipeline_signal({0: 5}, SIGNAL.time).severity == severity
