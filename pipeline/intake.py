@@ -101,9 +101,7 @@ class FetchIntake:
         `flush` waits for the copies. `progress` is called with the number of offsets read, and their total.
         """
         partitions = self.partitions.owned.values()
-        if not self.partitions.has_assignment or any(
-            owned.running or any(topic.first_end is None for topic in owned.fetches.values()) for owned in partitions
-        ):
+        if not self.partitions.has_assignment or any(owned.running or not owned.is_fetched for owned in partitions):
             return False
         if self._count_unread(progress):
             return False

@@ -106,6 +106,16 @@ class OwnedPartition:
         rows, size = (unsaved.rows, unsaved.size) if unsaved is not None else (0, 0)
         return partition.unsaved.rows + rows, partition.unsaved.size + size
 
+    @property
+    def is_fetched(self) -> bool:
+        """Whether each topic has answered a fetch, so that its end is known."""
+        return all(topic.first_end is not None for topic in self.fetches.values())
+
+    @property
+    def lag(self) -> int:
+        """The known number of unread records in the three topics."""
+        return sum(max(topic.end - self.partition.next_offsets[name], 0) for name, topic in self.fetches.items())
+
     def waiting_for(self, mono: int) -> int:
         """Return how long the oldest record read has waited to be in the lake, in µs; 0 if none waits."""
         since = None if self.unsaved is None else self.unsaved.since

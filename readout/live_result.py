@@ -92,4 +92,4 @@ class ProtectionStatus(Struct, frozen=True):
     """The rules that can fire now."""
     watches_failures: bool
     inactive_rules: Sequence[str] = []
-    """The rules that wait until units are assigned at random to control and a candidate."""
+    """The rules that wait for workers, or until units are assigned at random to control and a candidate."""

@@ -18,6 +18,7 @@ from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
+from sinks.pipeline_health import PipelineProblem
 from unit_metrics.history.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
@@ -398,6 +399,8 @@ class ObservedRelease:
     right_now: RecentActivity | None = None
     rollbacks: Sequence[RollbackRecord] = ()
     protection: ProtectionStatus | None = None
+    pipeline_problem: PipelineProblem | None = None
+    """Set while workers are missing, stuck or far behind."""
     share_metrics: Sequence[str] = ()
     """The metrics of the kind `mean` whose values are shares."""
     plan: ObservedPlan | None = None

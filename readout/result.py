@@ -18,6 +18,7 @@ from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActiv
 from readout.release_result import ReleaseProgress
 from signals.responses import RollbackRecord
 from sinks.imports import ImportFindings
+from sinks.pipeline_health import PipelineProblem
 
 Verdict = Literal["better", "as_good", "worse", "open", "too_few", "unfit"]
 """`as_good` means within the margin. `unfit` means that missing values prevent a comparison, and so a win."""
@@ -470,6 +471,8 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     rollbacks: Sequence[RollbackRecord] = ()
     """The responder's newest rollback of each variation that has not been restarted since."""
     protection: ProtectionStatus | None = None
+    pipeline_problem: PipelineProblem | None = None
+    """Set while workers are missing, stuck or far behind."""
     variations: Sequence[VariationRow] = ()
     release: ReleaseProgress | None = None
     """Null unless the flag file has a release plan."""

@@ -32,7 +32,7 @@ _READOUT_PAUSE_FACTOR: Final = 10
 
 def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
     """Show the steps so far, the split as planned and as observed, and what the next step waits for."""
-    _, _, progress = read_release(open_desk(flag))
+    _, readout, progress = read_release(open_desk(flag))
     if as_json:
         print_result(msgspec.json.encode(progress).decode())
         return
@@ -45,6 +45,8 @@ def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
         print_table(_steps_table(progress.steps))
         print_result("")
     summary = Table.grid(padding=(0, 2))
+    if problem := readout.pipeline_problem:
+        summary.add_row(Text("Pipeline", "bold red"), Text(f"{problem.title}. {problem.impact}"))
     for title, text in words.summary(flag, progress):
         summary.add_row(Text(title, "bold"), Text(safe_text(text), overflow="fold"))
     print_table(summary)

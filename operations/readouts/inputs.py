@@ -19,6 +19,7 @@ from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
+from sinks.pipeline_health import HealthReader
 from sinks.storage import open_storage
 
 MAX_DATA_GROWTH: Final = 0.1
@@ -33,7 +34,7 @@ class ReadoutInputs:
 
     at: int
     state: Hashable
-    """Changes with the flag's file, dates, signals, rollbacks, plan or gates, or the lake's deletions or gaps."""
+    """Changes with the flag's file, dates, signals, rollbacks, plan or gates, or the lake's losses or health."""
     records: Mapping[Hashable, int]
     """Approximate record counts; see `_count_records`."""
 
@@ -59,6 +60,7 @@ class ReadoutInputsReader:
         self._signals = SignalStore(self._storage)
         self._rollbacks = RollbackReader(self._storage)
         self._contracts = ContractStore(self._storage)
+        self.health = HealthReader(self._storage)
 
     def read(self, contracts: Iterable[Contract], now: int) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
@@ -71,6 +73,7 @@ class ReadoutInputsReader:
         signals = self._read_signals(now)
         gate_results = self._storage.list(GATES_DIRECTORY)
         plans = self._read_plans(now)
+        problem = self.health.read(now).problem
 
         inputs = {}
         for contract in contracts:
@@ -85,6 +88,7 @@ class ReadoutInputsReader:
                 plans.get(flag),
                 deleted_at,
                 gap_count,
+                problem and problem.status,
             )
             inputs[flag] = ReadoutInputs(now, state, records[flag] + whole_lake_records)
         return inputs

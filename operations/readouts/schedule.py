@@ -62,6 +62,8 @@ class ReadoutSchedule:
         self._round_began_at = 0
         self._round_cpu = 0
         self._failed_at = 0
+        self._had_workers = True
+        self.health = self._inputs_reader.health
         self.newest: dict[str, ScheduledReadout] = {}
         self.failing: frozenset[str] = frozenset()
         """The flags whose last readout has failed. They have no entry in `newest`, so they take no step."""
@@ -69,6 +71,7 @@ class ReadoutSchedule:
     def step(self, demands: Mapping[str, ReadoutDemand], clock: Callable[[], int]) -> BaseReadout | None:
         """Compute and return the readout that is needed most; None if no readout is due, or if it has failed."""
         now = clock()
+        self._follow_workers(demands, now)
         has_new_flag = not demands.keys() <= self._round_flags
         if not self._queue and (now >= self._next_round_at() or has_new_flag):
             self._begin_round(demands, now)
@@ -81,6 +84,14 @@ class ReadoutSchedule:
         if self._queue:
             return self._update(*next(iter(self._queue.items())), clock)
         return None
+
+    def _follow_workers(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
+        """Discard all readouts when the workers fail, so that no step is taken on a readout from before."""
+        has_workers = self.health.read(now).problem is None
+        if self._had_workers and not has_workers:
+            self.newest = {}
+            self._begin_round(demands, now)
+        self._had_workers = has_workers
 
     def _next_round_at(self) -> int:
         interval = self._interval or max(MINUTE, round(self._round_cpu / MAX_CPU_SHARE))

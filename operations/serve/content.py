@@ -25,6 +25,7 @@ from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import read_lake_id
+from sinks.pipeline_health import PipelineHealth
 from sinks.storage import open_storage
 from unit_metrics.tasks.choice import engine_for
 
@@ -44,6 +45,7 @@ class SiteCatalog:
     """The current flag file of each flag."""
     rollbacks: Mapping[str, RollbackRecord]
     """The status of each rollback, by signal ID."""
+    health: PipelineHealth
 
     def urgent_signals(self, now: int) -> list[Signal]:
         """Return the signals that are open or await an acknowledgement, newest first."""
@@ -77,7 +79,8 @@ class CatalogReader:
             inputs = self._inputs.read(current.values(), Clock().now())
         signals = {signal.id: signal for signal in self._signals.all()}
         rollbacks = self._rollbacks.read() if signals else {}
-        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs, current, rollbacks)
+        health = self._inputs.health.read(Clock().now())
+        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs, current, rollbacks, health)
 
 
 @dataclass(frozen=True, slots=True)

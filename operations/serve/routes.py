@@ -23,7 +23,7 @@ from readout.show.web.manual import manual_page, manual_pages
 from readout.show.web.overview import FlagRow, by_urgency, overview_page
 from readout.show.web.right_now import replace_right_now, right_now_section
 from readout.show.web.signals import signal_page, signals_page
-from readout.show.web.site import PageAge, path_segment, render, with_age, with_refresh
+from readout.show.web.site import PageAge, path_segment, render, with_age, with_pipeline_problem, with_refresh
 from signals.explanation import explain_signal
 
 _FIRST_READOUT_S: Final = 3.0
@@ -63,7 +63,7 @@ class SiteRoutes:
             app.router.add_get(self._prefix + path, handler)
         if self._prefix:
             app.router.add_get(self._prefix, self._add_slash)
-        app.middlewares.append(self._explain_errors)
+        app.middlewares.extend([self._warn_of_pipeline_problem, self._explain_errors])
 
     async def _overview(self, request: web.Request) -> web.Response:
         """Serve the list of all flags, or the page of one unit if the query has `?unit=ID`."""
@@ -78,7 +78,12 @@ class SiteRoutes:
         rows = await self._overview_rows()
         catalog = self._site.catalog
         letters = await self._letters_without_flag()
-        overview = {"as_of": catalog.computed_at, "flags": rows, "dead_letters_without_flag": letters}
+        overview: dict[str, object] = {
+            "as_of": catalog.computed_at,
+            "flags": rows,
+            "dead_letters_without_flag": letters,
+        }
+        overview["pipeline_problem"] = catalog.result().health.problem
         return _json_response(msgspec.json.encode(overview), catalog)
 
     async def _letters_without_flag(self) -> int | None:
@@ -189,6 +194,16 @@ class SiteRoutes:
 
     async def _add_slash(self, _: web.Request) -> web.Response:
         raise web.HTTPFound(f"{self._prefix}/")
+
+    @web.middleware
+    async def _warn_of_pipeline_problem(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Add the warning about the workers to every page. It uses the last catalog, and never waits for the lake."""
+        response = await handler(request)
+        catalog = self._site.catalog.value
+        if catalog and isinstance(response, web.Response) and response.content_type == "text/html":
+            root = self._link_to_root(request)
+            response.text = with_pipeline_problem(response.text or "", catalog.health.problem, root)
+        return response
 
     @web.middleware
     async def _explain_errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -103,8 +103,9 @@ def overdue_after(checkpoint_interval: int) -> int:
     return max(_OVERDUE_INTERVALS * checkpoint_interval, _MIN_OVERDUE)
 
 
-def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
-    """Yield why the worker is not ready; nothing if it is."""
+def why_not_ready(worker: WorkerState, overdue: int | None = None) -> Iterator[NotReady]:
+    """Yield why the worker is not ready; nothing if it is. `overdue` replaces the limit of `overdue_after`."""
+    overdue = overdue or overdue_after(worker.checkpoint_interval)
     if worker.taking_over_for > MAX_TAKEOVER_TIME:
         seconds = worker.taking_over_for // 1_000_000
         message = f"still taking over partitions after {seconds} s; check that the lake's disk or bucket answers"
@@ -114,7 +115,7 @@ def why_not_ready(worker: WorkerState) -> Iterator[NotReady]:
     for owned in worker.partitions:
         number = owned.partition.number
         waiting = owned.waiting_for(worker.mono)
-        if waiting > overdue_after(worker.checkpoint_interval):
+        if waiting > overdue:
             cause = (
                 owned.checkpoint_error or worker.unacknowledged_why or "its checkpoint is slow; see the worker's log"
             )

@@ -24,6 +24,7 @@ from readout.observed import (
 )
 from signals.responses import RollbackReader, read_presences
 from sinks.committing.contract_store import ContractStore, planned_flag
+from sinks.pipeline_health import HealthReader
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
@@ -73,6 +74,7 @@ def observe_snapshot(
 
     gates = current_results(storage, history.contract)
     observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
+    observed = replace(observed, pipeline_problem=HealthReader(storage).read(to_microseconds(now)).problem)
     if observed.is_superseded:
         releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
         by_key = {release.experiment_key: release for release in releases}
@@ -142,5 +144,7 @@ def _add_present_state(
         observed,
         right_now=ActivityReader(storage, history.contract).read(to_microseconds(now)),
         rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),
-        protection=protection_of(history.contract, presences, now, has_control=has_control),
+        protection=protection_of(
+            history.contract, presences, now, has_control=has_control, has_workers=not observed.pipeline_problem
+        ),
     )

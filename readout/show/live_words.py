@@ -10,12 +10,15 @@ from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import BaseReadout, FullReadout
 from signals.responses import ResponderMode
+from sinks.pipeline_health import PipelineProblem
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
 RESTART: Final = (
     "Fix the cause, and wait for the signal to end. Then give the variation traffic again in your flag service. To "
     "leave the incident out of the results, mark its time as offline in the flag file's states."
 )
+
+UNWATCHED: Final = "No rollback rule can be relied on until the workers have caught up."
 
 _RESPONDERS: Final[Mapping[ResponderMode, str]] = {
     "rolls_back": "If a rule fires, the responder rolls this flag back.",
@@ -38,8 +41,11 @@ def how_to_restart(readout: BaseReadout) -> str:
     return f"Fix the cause, and wait for the signal to end. Then run {command('advance', readout.flag_key)}."
 
 
-def describe_protection(protection: ProtectionStatus, now: datetime) -> str:
+def describe_protection(protection: ProtectionStatus, now: datetime, problem: PipelineProblem | None = None) -> str:
     """Say which rules watch the flag, and what a responder would do if a rule fired."""
+    if problem:
+        return UNWATCHED
+
     inactive = protection.inactive_rules
     inactive_note = f"{join_names(inactive)} cannot fire until users are split at random with control."
     if not protection.rules:

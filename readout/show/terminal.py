@@ -39,6 +39,7 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
         sections.append(Text("\n".join(map(safe_text, remarks))))
 
     return Group(
+        *_pipeline_alert(readout),
         *_signal_alerts(readout),
         *_heading(readout, paragraph),
         *map(_after_blank_line, sections),
@@ -54,6 +55,12 @@ def render_gate(result: GateResult, width: int) -> RenderableType:
     inputs = [Text(safe_text(line), "dim") for line in gate_words.describe_inputs(result)]
     tables = [*scores_table(result, width), *_worst_cases(result)]
     return Group(title, headline, summary, *inputs, *map(_after_blank_line, tables), Text())
+
+
+def _pipeline_alert(readout: BaseReadout) -> Iterator[Text]:
+    """Yield a red notice while workers are missing, stuck or far behind."""
+    if problem := readout.pipeline_problem:
+        yield Text.assemble((f"{problem.title}\n", "bold red"), f"{problem.impact} {safe_text(problem.fix)}\n")
 
 
 def _signal_alerts(readout: BaseReadout) -> Iterator[Text]:
@@ -225,7 +232,9 @@ def _footer(readout: BaseReadout) -> Table:
     rows["Decides"] = (decision.owner or "nobody named") + deadline
     rows["To stop"] = decision.stop or "not written in the flag file (rollbackAction.immediate)"
     if readout.protection:
-        rows["Watched"] = safe_text(live_words.describe_protection(readout.protection, readout.as_of))
+        rows["Watched"] = safe_text(
+            live_words.describe_protection(readout.protection, readout.as_of, readout.pipeline_problem)
+        )
     if readout.gates:
         rows["Offline gate"] = "; ".join(f"{gate.variation}: {gate.status}, {day(gate.at)}" for gate in readout.gates)
     if others := [experiment.key for experiment in readout.experiments if experiment.key != readout.experiment_key]:

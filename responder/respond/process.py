@@ -19,6 +19,7 @@ from responder.release.traffic import ReleaseTraffic
 from responder.release.witnesses import ReleaseWitnesses, readout_demands
 from responder.respond.access import AccessChecks
 from responder.respond.next_steps import NextStepAnnouncer
+from responder.respond.pipeline_watch import PipelineWatch
 from responder.respond.presence import PresenceRecorder
 from responder.respond.responder import Responder
 from sinks.storage import Storage
@@ -72,6 +73,7 @@ class ResponderProcess:
         if policy.service:
             outbox = Outbox(storage, world.notifier)
             self.access = AccessChecks(policy.service, lambda: self.responder.book, outbox, policy.pages_url)
+        self.pipeline = PipelineWatch(storage, self.readouts.health, world.notifier, policy.pages_url, self.clock())
         self.presence = PresenceRecorder(storage, self.responder, policy, self.access)
 
     def run(self, stop: threading.Event) -> None:
@@ -79,6 +81,7 @@ class ResponderProcess:
         repeat_in_background("the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
         repeat_in_background("the traffic of releases", lambda: self.traffic.update(self.clock()), 2, stop)
         repeat_in_background("the readouts", self.update_readouts, 1, stop)
+        repeat_in_background("the workers' reports", lambda: self.pipeline.step(self.clock()), 2, stop)
         repeat_in_background("the routine checks", self._check, 2, stop)
         self.responder.run(self.clock, stop)
 

@@ -57,12 +57,22 @@ def running_responders(presences: Iterable[ResponderPresence], now: datetime) ->
 
 
 def protection_of(
-    contract: Contract, presences: Sequence[ResponderPresence], now: datetime, *, has_control: bool = True
+    contract: Contract,
+    presences: Sequence[ResponderPresence],
+    now: datetime,
+    *,
+    has_control: bool = True,
+    has_workers: bool = True,
 ) -> ProtectionStatus:
-    """Return which rules can fire now, and what a responder would do. `has_control` is whether control gets traffic."""
+    """Return which rules can fire now, and what a responder would do.
+
+    `has_control` is whether control gets traffic, and `has_workers` whether workers keep the lake up to date.
+    """
     state = contract.state_at(to_microseconds(now)) if as_compared(contract).states else "ab"
     active = {
-        name: rule for name, rule in contract.rollback_rules.items() if _can_fire(rule, state, has_control=has_control)
+        name: rule
+        for name, rule in contract.rollback_rules.items()
+        if has_workers and _can_fire(rule, state, has_control=has_control)
     }
 
     modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]

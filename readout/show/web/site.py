@@ -1,5 +1,6 @@
 """Renders the pages that only `evidence serve` has. All their links are relative, so any path prefix works."""
 
+import re
 import shlex
 from datetime import datetime
 from functools import cache
@@ -12,10 +13,14 @@ from markupsafe import Markup
 
 from contracts.formatting import amount
 from readout import format as figures
-from readout.show.live_words import ago
+from readout.show.live_words import UNWATCHED, ago
+from sinks.pipeline_health import PipelineProblem
 
 _AGE: Final = "<!-- age -->"
 """Where `layout.html` shows the age of a page."""
+
+_PIPELINE_PROBLEM: Final = re.compile(r'<aside id="pipeline-problem".*?</aside>', re.DOTALL)
+_PROTECTION: Final = re.compile(r'<p class="watched .*?</p>', re.DOTALL)
 
 REFRESH_SCRIPT: Final = files(__package__).joinpath("refresh.js").read_text("utf-8")
 
@@ -43,6 +48,13 @@ def render(template: str, root: str, **values: object) -> str:
 def with_age(page: str, age: PageAge, now: datetime) -> str:
     """Return a cached page with a note on its age and its refresh."""
     return page.replace(_AGE, render("age.html", "", age=age, now=now), 1)
+
+
+def with_pipeline_problem(page: str, problem: PipelineProblem | None, root: str) -> str:
+    """Return a cached page with the present warning about the workers, if any. It then calls no rule active."""
+    if problem:
+        page = _PROTECTION.sub(f'<p class="watched not_shown">{UNWATCHED}</p>', page, count=1)
+    return _PIPELINE_PROBLEM.sub(lambda _: render("pipeline_problem.html", root, problem=problem), page, count=1)
 
 
 def with_refresh(page: str, interval_s: float) -> str:

@@ -1,0 +1,111 @@
+"""Measures how far the lake is behind the topics, and writes the worker's report to the lake. Times are µs.
+
+Producers set the times of records, so those say nothing about a delay. Instead, the worker notes where the topics end
+at each moment. Once a checkpoint has passed these offsets, the lake is complete through that moment.
+"""
+
+import logging
+import socket
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from contracts.errors import EvidenceError
+from pipeline.owned_partitions import VERSION, OwnedPartition
+from pipeline.telemetry.health import WorkerState, why_not_ready
+from sinks.storage import Storage
+from sinks.worker_reports import (
+    OwnedPartitionReport,
+    WorkerReport,
+    WorkerStatus,
+    complete_through,
+    delete_reports,
+    read_reports,
+    write_report,
+)
+
+log = logging.getLogger(__name__)
+
+_MAX_MARKS: Final = 1_000  # per partition; a worker may be behind for days
+
+
+class _EndMark(NamedTuple):
+    """Where a partition's topics ended at one time."""
+
+    time: int
+    offsets: Mapping[str, int]
+
+
+class WorkerReporter:
+    """Follows the progress of one worker. `observe` runs in the event loop, and `publish` in a thread."""
+
+    def __init__(self, storage: Storage, worker_id: str, partitions: int, now: int) -> None:
+        """Continue from the reports of earlier workers, so that a restart does not hide a delay."""
+        reports = read_reports(storage)
+        self._storage = storage
+        self._id = worker_id
+        self._complete_through = {number: complete_through(reports, number) or now for number in range(partitions)}
+        self._superseded = [report for report in reports if not report.is_running(now)]
+        self._marks = defaultdict[int, list[_EndMark]](list)
+        self._published: WorkerReport | None = None
+
+    def observe(self, worker: WorkerState, status: WorkerStatus = "running") -> WorkerReport:
+        """Note the ends of the topics, and return the current report."""
+        reasons = why_not_ready(worker, overdue=worker.checkpoint_interval * 3 // 2)
+        problems = {reason.partition: reason.message for reason in reasons}
+
+        partitions = {}
+        for owned in worker.partitions:
+            number = owned.partition.number
+            self._advance(owned, worker)
+            partitions[number] = OwnedPartitionReport(owned.lag, problems.get(number, ""))
+
+        return WorkerReport(
+            id=self._id,
+            host=socket.gethostname(),
+            version=VERSION,
+            status=status,
+            seen_at=worker.now,
+            checkpoint_interval=worker.checkpoint_interval,
+            complete_through=dict(self._complete_through),
+            owned=partitions,
+        )
+
+    def is_due(self, report: WorkerReport) -> bool:
+        """Return whether to publish a report: after its interval, after a rebalance, and when a delay has ended."""
+        last = self._published
+        if last is None or last.owned.keys() != report.owned.keys():
+            return True
+
+        has_caught_up = bool(delayed_partitions(last)) and not delayed_partitions(report)
+        return has_caught_up or abs(report.seen_at - last.seen_at) >= report.report_interval
+
+    def publish(self, report: WorkerReport) -> None:
+        """Write a report. The first report replaces those of workers that had ended before this worker started."""
+        self._published = report
+        try:
+            write_report(self._storage, report)
+            if self._superseded:
+                delete_reports(self._storage, self._superseded)
+                self._superseded = []
+        except EvidenceError as error:
+            log.warning("pages will say that this worker is missing: %s", error)
+
+    def _advance(self, owned: OwnedPartition, worker: WorkerState) -> None:
+        """Mark the present ends of a partition's topics, and drop the marks that its last checkpoint has passed."""
+        number = owned.partition.number
+        marks = self._marks[number]
+        if owned.is_fetched:
+            silence = worker.mono - min(topic.fetched_at for topic in owned.fetches.values())
+            marks.append(_EndMark(worker.now - silence, {name: topic.end for name, topic in owned.fetches.items()}))
+        if len(marks) > _MAX_MARKS:
+            del marks[1::2]
+
+        saved = owned.base.next_offsets
+        while marks and all(saved[topic] >= end for topic, end in marks[0].offsets.items()):
+            self._complete_through[number] = marks.pop(0).time
+
+
+def delayed_partitions(report: WorkerReport) -> list[int]:
+    """Return the worker's partitions whose records have waited longer than usual, as after a takeover."""
+    return [number for number in report.owned if report.seen_at - report.complete_through[number] > report.usual_delay]
