@@ -17,6 +17,7 @@ from contracts.release_plan import Milestone, read_share
 from contracts.release_steps import Split, Step
 from contracts.text import safe_text
 from readout.decide.release.ending import describe_cleanup
+from readout.result import BaseReadout
 from readout.show import release_words as words
 from responder.release.approvals import (
     StepNotPossible,
@@ -52,7 +53,7 @@ def advance(
     desk = open_desk(flag)
     planned, readout, progress = read_release(desk)
     if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, session.now())):
-        desk.record(planned, shown)
+        desk.record(planned, shown, readout)
         print_result(safe_text(f"{words.describe_record(shown)} For the next step, run the command again."))
         return
 
@@ -66,10 +67,10 @@ def advance(
     _confirm(yes=yes)
     approval = approve(planned, step, session.now(), by=_user(), why=reason, readout=readout.next_step)
     if step.kind == "finish" and not progress.has_responder:  # the split stays, so there is nothing to wait for
-        _record_finish(desk, planned, approval.settled("applied", session.now(), ""))
+        _record_finish(desk, planned, approval.settled("applied", session.now(), ""), readout)
         print_result(safe_text(f"Also make {planned.candidate} the default in your flag service."))
         return
-    desk.record(planned, approval)
+    desk.record(planned, approval, readout)
     _say_what_follows(desk, approval)
 
 
@@ -105,7 +106,7 @@ def exclude(
     )
     _confirm(yes=yes)
     approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=readout.next_step)
-    desk.record(planned, approval)
+    desk.record(planned, approval, readout)
     _say_what_follows(desk, approval)
 
 
@@ -156,7 +157,7 @@ def adopt(
     if reason is None:
         raise SettingsError("no readout has proposed this split, so it needs a reason; add --why REASON")
     desk = open_desk(flag)
-    planned, _, progress = read_release(desk)
+    planned, readout, progress = read_release(desk)
     step = adoption(planned, _split_to_adopt(planned, progress.served, share), session.now(), by=_user(), why=reason)
     print_result(
         safe_text(f"{flag}: Adopt {words.describe_split(step.split, step.candidate)}, as the step {step.kind}.")
@@ -164,7 +165,7 @@ def adopt(
     if step.kind in {"canary", "ab"}:
         print_result("That stage begins now, so earlier units do not count.")
     _confirm(yes=yes)
-    desk.record(planned, step)
+    desk.record(planned, step, readout)
     print_result(f"Recorded step {step.number}. The responder verifies it by traffic.")
 
 
@@ -179,14 +180,15 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
     if history.open_stop or history.pending:
         raise StepNotPossible("the rollback is not verified yet, or a restart is pending; see: evidence release status")
 
+    _, readout, _ = read_release(desk)
     print_result(safe_text(f"{flag}: Finish the release, and keep {planned.control}."))
     _confirm(yes=yes)
     step = new_step(planned, "finish", history.split, session.now(), by=_user(), why=_reason(why))
-    _record_finish(desk, planned, step.settled("verified", session.now(), ""))
+    _record_finish(desk, planned, step.settled("verified", session.now(), ""), readout)
 
 
-def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step) -> None:
-    desk.record(planned, step)
+def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step, readout: BaseReadout) -> None:
+    desk.record(planned, step, readout)
     finished = PlannedFlag(planned.file, (*planned.records, step))
     print_result(safe_text(f"Recorded step {step.number}. {describe_cleanup(finished)}"))
 

@@ -17,6 +17,7 @@ from contracts.release_steps import Step
 from contracts.times import to_datetime, to_microseconds
 from operations.retrying import ErrorLog
 from readout.observe.release_checks import write_check
+from readout.observe.step_readouts import keep_readout
 from readout.release_result import ReleaseCheck, ReleaseProblem
 from readout.show import release_words as words
 from responder.flag_services.rollback import (
@@ -139,6 +140,7 @@ class ReleaseConductor:
             if step is None:
                 self._report(visit, situation)
                 return
+            self._keep_readout(situation, step)
             if self._append(flag, step) and step.status == "applying" and self._policy.splits:
                 with self._errors.catching(f"step {step.number} of {step.flag_key}"):
                     self._set_split(self._policy.splits, situation, step, clock)
@@ -182,6 +184,12 @@ class ReleaseConductor:
             return
         if situation.service.split is None:  # the service cannot be read, like a webhook
             self._append(flag, applied_record(step, None, to_datetime(clock())))
+
+    def _keep_readout(self, situation: ReleaseSituation, step: Step) -> None:
+        """Keep the newest readout for a step that has no readout yet. A stop changes the flag first."""
+        if situation.readout and (step.kind != "stop" or step.is_taken):
+            with self._errors.catching(f"the readout of step {step.number} of {step.flag_key}"):
+                keep_readout(self._witnesses.storage, step, situation.readout.result)
 
     def _append(self, flag: PlannedFlag, step: Step) -> bool:
         """Add a record to the release's log, and print it. Return False if another process added a record first."""

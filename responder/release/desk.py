@@ -9,6 +9,8 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.release_summaries import ReleaseSummary, summarize_releases
 from readout.observe.live.protection import running_responders
+from readout.observe.step_readouts import keep_readout
+from readout.result import BaseReadout
 from responder.release.approvals import StepNotPossible, new_stop
 from signals.responses import ResponderPresence, read_presences
 from sinks.committing.contract_store import ContractRelease, ContractStore, planned_flag, releases_of
@@ -44,8 +46,10 @@ class ReleaseDesk:
         file = store.load(self._published_file().version)
         return summarize_releases(store.steps.read(self.flag_key), file.experiment_key)
 
-    def record(self, flag: PlannedFlag, step: Step) -> None:
-        """Add a step to the release's log. Raises StepNotPossible if another step came after `flag` was read."""
+    def record(self, flag: PlannedFlag, step: Step, readout: BaseReadout | None = None) -> None:
+        """Add a step to the log, and keep its readout. Raises StepNotPossible if a step came after `flag` was read."""
+        if readout:
+            keep_readout(self.storage, step, readout)
         while not ContractStore(self.storage).steps.append(step, flag.records):
             # Another writer was first. Try again if its record has not added, taken or abandoned a step.
             known_steps = flag.history.steps

@@ -1,0 +1,66 @@
+"""Keeps the readout on which a step of a release was approved, so that the evidence outlasts the events.
+
+Each step has at most one file, with the JSON of `evidence readout --json`. It names no unit and no trace.
+"""
+
+import re
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from contracts.errors import DamagedFile
+from contracts.release_steps import Step
+from contracts.times import to_microseconds
+from readout.result import BaseReadout, FullReadout
+from sinks.committing.step_store import log_id
+from sinks.storage import DAMAGED_FILE_FIX, Storage
+
+_DIRECTORY: Final = "step-readouts"
+
+_SENTENCE_FIELDS: Final = frozenset({"notes", "text", "problem"})
+_QUOTED: Final = re.compile(r"""(?<!\w)(['"])(?:\\.|(?!\1)[^\\])*\1""")
+"""Sentences quote each ID as `repr` does, as in "the unit 'u17' has 40% of the calls"."""
+
+
+def keep_readout(storage: Storage, step: Step, readout: BaseReadout) -> None:
+    """Store a step's readout, unless the step has a readout already, or the readout is about another release."""
+    if readout.experiment_key != step.experiment_key:
+        return
+
+    # The log has the steps, and the other parts describe only the moment.
+    readout = replace(readout, release=None, ended=None, experiments=(), right_now=None, protection=None)
+    if isinstance(readout, FullReadout):
+        readout = replace(readout, traces=())
+    content = _without_ids(msgspec.to_builtins(readout), field="")
+    storage.create_once(_file_name(step), msgspec.json.encode(content))
+
+
+def read_kept_readout(storage: Storage, step: Step) -> BaseReadout | None:
+    """Return the readout of a step; None if the step has none. Raises DamagedFile."""
+    name = _file_name(step)
+    try:
+        content = msgspec.json.decode(storage.read(name), type=dict[str, Any])
+        return msgspec.convert(content, FullReadout if "metrics" in content else BaseReadout)
+    except FileNotFoundError:
+        return None
+    except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
+        raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
+
+
+def _file_name(step: Step) -> str:
+    """Return the name of a step's file. It has the time, since two approvals may compete for one number."""
+    return f"{_DIRECTORY}/{log_id(step.flag_key)}/{step.number:06d}-{to_microseconds(step.approved_at)}.json"
+
+
+def _without_ids(node: object, field: str) -> object:
+    """Return a part of a readout's JSON without the texts that its sentences quote."""
+    match node:
+        case dict():
+            return {key: _without_ids(value, key) for key, value in node.items()}
+        case list() | tuple():
+            return [_without_ids(element, field) for element in node]
+        case str() if field in _SENTENCE_FIELDS:
+            return _QUOTED.sub("'…'", node)
+        case _:
+            return node
