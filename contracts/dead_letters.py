@@ -8,12 +8,16 @@ Headers that begin with `__dlq.errors.` are Kafka's standard for dead letters (K
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Final, Literal, Self, TypedDict, get_args
+from dataclasses import dataclass, field
+from functools import lru_cache
+from operator import attrgetter
+from typing import Any, Final, Literal, NamedTuple, TypedDict, get_args
 
 import msgspec
+from msgspec.structs import replace
 from pydantic import ValidationError
 
+from contracts.positions import Position, format_position
 from contracts.records import Header, Headers, Record
 from contracts.times import format_time, parse_time
 
@@ -59,10 +63,9 @@ CHANGED_HEADER: Final = "evidence.changed"
 """What a replay corrected in the record, as JSON: `{"set": {"flagKey": "route"}, "shift": "-3600s"}`."""
 
 _DLQ_HEADER_PREFIXES: Final = ("__dlq.errors.", "evidence.dlq.")
-_HEADERS: Final = {
+_SHARED_HEADERS: Final = {
     "topic": "__dlq.errors.topic",
     "partition": "__dlq.errors.partition",
-    "offset": "__dlq.errors.offset",
     "group": "__dlq.errors.group",
     "message": "__dlq.errors.message",
     "reason": "evidence.dlq.reason",
@@ -71,12 +74,21 @@ _HEADERS: Final = {
     "stage": "evidence.dlq.stage",
     "details": "evidence.dlq.details",
     "failed_at_us": "evidence.dlq.failed_at",
-    "timestamp_us": "evidence.dlq.timestamp",
     "version": "evidence.dlq.pipeline_version",
+    "replay_count": REPLAY_COUNT_HEADER,
+    "generation": "evidence.dlq.generation",  # absent in the first generation
 }
-"""The header for each field of `DeadLetter`. All are required, except for `_OPTIONAL_FIELDS`."""
-_OPTIONAL_FIELDS: Final = frozenset({"flag", "variation"})
-_GENERATION_HEADER: Final = "evidence.dlq.generation"  # absent in the first generation
+"""The header for each field of `DeadLetter` that a batch with one fault shares. They are converted once per batch."""
+_get_shared_fields: Final = attrgetter(*_SHARED_HEADERS)
+
+_OFFSET_HEADER: Final = "__dlq.errors.offset"
+_PUBLISHED_HEADER: Final = "evidence.dlq.timestamp"
+_TRUNCATED_HEADER: Final = "evidence.dlq.truncated"
+_SIZE_HEADER: Final = "evidence.dlq.size"
+_DIGEST_HEADER: Final = "evidence.dlq.sha256"
+_USUAL_HEADERS: Final = frozenset({*_SHARED_HEADERS.values(), _OFFSET_HEADER, _PUBLISHED_HEADER})
+
+_MAX_CACHED: Final = 256
 _MAX_COUNT_DIGITS: Final = 9
 
 _MAX_PROBLEMS: Final = 20  # in the details of a refusal, which must fit into a header
@@ -91,7 +103,16 @@ class ValidationProblem(TypedDict):
     msg: str
 
 
-@dataclass(frozen=True, slots=True)
+class RecordNames(NamedTuple):
+    """The identifying fields of a record, whether valid or not. A missing field is None."""
+
+    flag: str | None = None
+    variation: str | None = None
+    unit: str | None = None
+    event_time: int | None = None
+
+
+@dataclass(slots=True)
 class RecordRefusal:
     """A record that is not a valid event, and the reason. It becomes a dead letter."""
 
@@ -100,6 +121,8 @@ class RecordRefusal:
     message: str  # one line
     details: str  # JSON: a list of {type, loc, msg}, without input values
     record: Record
+    names: RecordNames | None = field(default=None, compare=False)
+    """Set if they are known without parsing the record again."""
 
 
 def problem(kind: str, path: Sequence[str | int], message: str) -> ValidationProblem:
@@ -131,6 +154,7 @@ def read_problems(details: str) -> list[ValidationProblem]:
         return []
 
 
+@lru_cache(maxsize=_MAX_CACHED)
 def wrong_field(details: str) -> str | None:
     """Return the name of the top-level field in the first problem of a refused record.
 
@@ -151,8 +175,7 @@ def replay_count(headers: Iterable[Header]) -> int:
     return int(counts[-1]) if counts and counts[-1].isdigit() and len(counts[-1]) <= _MAX_COUNT_DIGITS else 0
 
 
-@dataclass(frozen=True, slots=True)
-class DeadLetter:
+class DeadLetter(msgspec.Struct, frozen=True, gc=False):
     """One record that breaks the contract, with what is wrong with it."""
 
     topic: str  # with partition and offset: the record's position in Kafka
@@ -175,42 +198,39 @@ class DeadLetter:
     variation: str | None = None
     generation: int = 1  # the lake's generation when the record was read
 
-    @classmethod
-    def from_record(cls, key: bytes | None, value: bytes | None, headers: Headers) -> Self | None:
+    @staticmethod
+    def from_record(key: bytes | None, value: bytes | None, headers: Headers) -> "DeadLetter | None":
         """Read a record of a dead-letter topic; None if this software did not write it."""
-        dlq_headers = {
-            name: (text or b"").decode(errors="replace")
-            for name, text in headers
-            if name.startswith(_DLQ_HEADER_PREFIXES)
-        }
+        texts: dict[str, Any] = dict(headers)
         try:
-            fields: dict[str, Any] = {
-                field: dlq_headers[name] for field, name in _HEADERS.items() if field not in _OPTIONAL_FIELDS
-            }
-            fields |= {field: dlq_headers.get(_HEADERS[field]) for field in _OPTIONAL_FIELDS}
-            fields |= {
-                "partition": _parse_int(fields["partition"], 2**31),
-                "offset": _parse_int(fields["offset"], 2**63),
-            }
-            fields |= {field: parse_time(fields[field]) for field in ("failed_at_us", "timestamp_us")}
-            fields["generation"] = _parse_int(dlq_headers.get(_GENERATION_HEADER, "1"), 2**31)
-            if "evidence.dlq.truncated" in dlq_headers:
-                fields["cut"] = (int(dlq_headers["evidence.dlq.size"]), dlq_headers["evidence.dlq.sha256"])
-        except (KeyError, ValueError):
+            template = _parse_shared(*map(texts.get, _SHARED_HEADERS.values()))
+            offset = _parse_int(texts[_OFFSET_HEADER], 2**63)
+            published_at = parse_time(str(texts[_PUBLISHED_HEADER], "ascii"))
+            cut = None
+            if _TRUNCATED_HEADER in texts:
+                cut = int(texts[_SIZE_HEADER]), str(texts[_DIGEST_HEADER], "ascii")
+        except (KeyError, TypeError, ValueError):
             return None
-        return cls(
-            **fields,
-            replay_count=replay_count(headers),
+
+        own_headers = () if _USUAL_HEADERS.issuperset(texts) else tuple(strip_dlq_headers(headers))
+        return replace(
+            template,
+            offset=offset,
+            timestamp_us=published_at,
             key=key,
             value=value,
-            original_headers=tuple(strip_dlq_headers(headers)),
+            original_headers=own_headers,
+            cut=cut,
         )
 
     @property
     def origin(self) -> str:
         """Where the record is: `topic/partition/offset`, followed by `@generation` after the first generation."""
-        place = f"{self.topic}/{self.partition}/{self.offset}"
-        return place if self.generation == 1 else f"{place}@{self.generation}"
+        return format_position(self.position)
+
+    @property
+    def position(self) -> Position:
+        return self.generation, self.topic, self.partition, self.offset
 
     @property
     def longest_part(self) -> int:
@@ -223,18 +243,15 @@ class DeadLetter:
 
     def headers(self) -> list[Header]:
         """Return the record's own headers, in order, followed by the headers that describe the dead letter."""
-        dlq_headers = {name: getattr(self, field) for field, name in _HEADERS.items()}
-        dlq_headers[REPLAY_COUNT_HEADER] = self.replay_count
-        for field in ("failed_at_us", "timestamp_us"):
-            dlq_headers[_HEADERS[field]] = format_time(getattr(self, field))
-        if self.generation > 1:
-            dlq_headers[_GENERATION_HEADER] = self.generation
+        topic, partition, *others = _format_shared(*_get_shared_fields(self))
+        offset = _OFFSET_HEADER, b"%d" % self.offset
+        published_at = _PUBLISHED_HEADER, format_time(self.timestamp_us).encode()
+        headers = [*strip_dlq_headers(self.original_headers), topic, partition, offset, *others, published_at]
+
         if self.cut is not None:
             size, digest = self.cut
-            dlq_headers |= {"evidence.dlq.truncated": "true", "evidence.dlq.size": size, "evidence.dlq.sha256": digest}
-        return strip_dlq_headers(self.original_headers) + [
-            (name, str(value).encode(errors="replace")) for name, value in dlq_headers.items() if value is not None
-        ]
+            headers += [(_TRUNCATED_HEADER, b"true"), (_SIZE_HEADER, b"%d" % size), (_DIGEST_HEADER, digest.encode())]
+        return headers
 
     def truncate(self, limit: int) -> "DeadLetter":
         """Return the dead letter with at most `limit` bytes of the value, and the size and SHA-256 of the whole value.
@@ -250,7 +267,34 @@ class DeadLetter:
         )
 
 
-def _parse_int(text: str, end: int) -> int:
+@lru_cache(maxsize=_MAX_CACHED)
+def _format_shared(*values: object) -> tuple[Header, ...]:
+    """Return the `_SHARED_HEADERS` for the values of their fields."""
+    fields: dict[str, Any] = dict(zip(_SHARED_HEADERS, values, strict=True))
+    fields["failed_at_us"] = format_time(fields["failed_at_us"])
+    if fields["generation"] == 1:
+        del fields["generation"]
+
+    texts = {name: str(value) for name, value in fields.items() if value is not None}
+    return tuple((_SHARED_HEADERS[name], text.encode(errors="replace")) for name, text in texts.items())
+
+
+@lru_cache(maxsize=_MAX_CACHED)
+def _parse_shared(*values: bytes | None) -> DeadLetter:
+    """Return a dead letter without a record, from the values of `_SHARED_HEADERS`.
+
+    Raises KeyError or TypeError if a header is missing, and ValueError if it is invalid.
+    """
+    raw = dict(zip(_SHARED_HEADERS, values, strict=True))
+    fields: dict[str, Any] = {name: text.decode(errors="replace") for name, text in raw.items() if text is not None}
+    fields["partition"] = _parse_int(fields["partition"], 2**31)
+    fields["generation"] = _parse_int(fields.get("generation", "1"), 2**31)
+    fields["failed_at_us"] = parse_time(fields["failed_at_us"])
+    fields["replay_count"] = replay_count([(REPLAY_COUNT_HEADER, raw["replay_count"])])
+    return DeadLetter(**fields, offset=0, timestamp_us=0, key=None, value=None)
+
+
+def _parse_int(text: str | bytes, end: int) -> int:
     """Parse an integer in `[0, end)`; raises ValueError for anything else."""
     number = int(text)
     if not 0 <= number < end:

@@ -364,6 +364,11 @@ class Contract:
         parts = (part for metric in self.all_metrics for part in metric.parts if part.reads == "outcome")
         return frozenset(condition.field for part in parts for condition in part.where if condition.quoted_numbers)
 
+    def counting_window(self, kind: str, name: str) -> int:
+        """Return how long after an exposure any metric counts an outcome or guardrail of this name, in µs; or 0."""
+        metrics = (metric for metric in self.plain_metrics if (metric.reads, metric.event) == (kind, name))
+        return max((metric.window_us for metric in metrics), default=0)
+
     def metric(self, name: str) -> Metric | RatioMetric:
         """Return the metric with this name. Every metric that a rule names is sure to exist."""
         return next(metric for metric in self.all_metrics if metric.name == name)

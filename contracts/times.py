@@ -41,6 +41,7 @@ _ARROW_SAFE_TIME: Final = (
 _NANOSECONDS: Final = pa.timestamp("ns", tz="UTC")
 
 
+@lru_cache(maxsize=128)
 def parse_time(text: str) -> int:
     """Return the microseconds since the epoch of one time; raises ValueError for anything else."""
     match = _TIME.fullmatch(text)

@@ -15,3 +15,14 @@ def gc_disabled() -> Iterator[None]:
     finally:
         if enabled:
             gc.enable()
+
+
+@contextmanager
+def rare_gc() -> Iterator[None]:
+    """Collect garbage only after a million new objects, so that batches of records are freed before they are scanned."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(1_000_000)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)

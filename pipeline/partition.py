@@ -324,7 +324,7 @@ class PartitionReader:
         """Send the dead letter of a record, and note it for the table `refused`."""
         record = refusal.record
         time = record_time(record.timestamp)
-        names = extract_names(record, self.decoder.book)
+        names = refusal.names or extract_names(record, self.decoder.book)
 
         cutoff = self.suppression.cutoff(names.unit)
         if time <= cutoff.record_time or (names.event_time or MAX_TIME) <= cutoff.event_time:
@@ -335,8 +335,9 @@ class PartitionReader:
         if cutoff != NOT_FORGOTTEN and names.event_time is None:
             names = names._replace(unit=None)
 
-        refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names)
-        self.unsaved.refused.append(refused._replace(field=wrong_field(refusal.details)))
+        field_name = wrong_field(refusal.details)
+        refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names, field_name)
+        self.unsaved.refused.append(refused)
         self._send(self._options.dead_letters.for_refusal(refusal, names, self._logs[topic], now))
 
     def _note_suppressed(self, rule: str, topic: str, offsets: Sequence[int]) -> None:

@@ -1,9 +1,12 @@
-"""The counts of dead letters, which the overview and the page of dead letters show."""
+"""The counts of dead letters, which the pages show. The field names are those of the JSON."""
 
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+
+import msgspec
 
 
-class DeadLetterCount(NamedTuple):
+class DeadLetterCount(msgspec.Struct, frozen=True):
     """The dead letters of one reason, flag, variation, wrong field and topic."""
 
     reason: str
@@ -13,7 +16,36 @@ class DeadLetterCount(NamedTuple):
     field: str | None
     records: int
     in_last_hour: int
-    newest: int
-    """The time of the newest dead letter, in µs."""
+    newest: datetime
     example: str
     """The position of the newest dead letter, in the form that `evidence dlq show` takes."""
+
+    @property
+    def fault(self) -> str:
+        return f"{self.reason}: {self.field}" if self.field else self.reason
+
+
+class OrphanCount(msgspec.Struct, frozen=True):
+    """The events of one name whose units have no exposure, but which are no dead letters."""
+
+    flag_key: str
+    event: str
+    records: int
+
+
+class DeadLetterStep(msgspec.Struct, frozen=True):
+    """The dead letters of one step of time, by fault, such as `schema_violation: unitId`."""
+
+    at: datetime
+    faults: Mapping[str, int]
+
+
+class OpenDeadLetters(msgspec.Struct, frozen=True):
+    """The dead letters that are not settled."""
+
+    groups: Sequence[DeadLetterCount] = ()
+    """The most recent first."""
+    step: int = 60
+    """Seconds per step."""
+    steps: Sequence[DeadLetterStep] = ()
+    """The last hour, day or two weeks, whichever is the first to have all letters."""

@@ -1,12 +1,14 @@
 """The commands of `evidence dlq`, which count, show, replay and dismiss dead letters."""
 
+# ruff: noqa: PLC0415 - `ls` starts a second sooner without the decoder and DuckDB
+
 import json
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from typing import Annotated, Final
+from functools import cache, partial
+from typing import TYPE_CHECKING, Annotated, Final
 from uuid import uuid4
 
 import typer
@@ -17,10 +19,10 @@ from cli.dlq import output
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ContractBook
+from contracts.formatting import count_of
+from contracts.positions import PositionSet
 from contracts.text import safe_text
-from operations.dead_letters.advice import DeadLetterAdviser
-from operations.dead_letters.corrections import RecordCorrection
-from operations.dead_letters.exposures import describe_nearest_exposure
+from operations.dead_letters.corrections import OldValues, RecordCorrection
 from operations.dead_letters.reading import (
     DeadLetterFilter,
     former_topics,
@@ -28,14 +30,18 @@ from operations.dead_letters.reading import (
     parse_time_or_age,
     read_letters,
 )
-from operations.dead_letters.replay import ReplayLedger, find_replayed
-from operations.dead_letters.session import OldValues, ReplaySession
+from operations.dead_letters.settled import SettledLetters
+from operations.memory import rare_gc
 from pipeline.flags_in_use import known_flags
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicReader
 from pipeline.runtime.kafka.topics import offsets_since
 from pipeline.runtime.settings import Settings, load
+from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage
+
+if TYPE_CHECKING:
+    from operations.dead_letters.advice import DeadLetterAdviser
 
 dlq_app = typer.Typer(
     help="Inspect, correct and replay refused records in the dead-letter queue.",
@@ -78,14 +84,13 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
     field: Fields = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Count dead letters by topic, reason, flag, variation and wrong field, except replayed and dismissed ones."""
+    """Count dead letters by topic, reason, flag, variation and wrong field, except the settled ones."""
     now = Clock().now()
     letter_filter = _build_filter(reason, flag, at, since, until, field)
     settings = load()
-    ledger = ReplayLedger(open_storage(settings.lake), "")
-    settled = ledger.read_sent(lambda _: set(), settle=False) | ledger.dismissed
+    settled = SettledLetters(settings.lake)
     reader = KafkaReader(settings)
-    letters = (letter for letter in _read_matching(settings, reader, letter_filter) if letter.origin not in settled)
+    letters = (letter for letter in _read_matching(settings, reader, letter_filter) if letter not in settled)
     groups = output.count_letters(letters, now)
     table = output.groups_table(groups, now) if groups else None
     _show(
@@ -106,6 +111,8 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show one dead letter: its field errors, headers and value, and the command that settles it."""
+    from operations.dead_letters.exposures import describe_nearest_exposure
+
     settings = load()
     letter = _read_letter(settings, at)
     advice = _load_adviser(settings).advise(letter)
@@ -163,6 +170,9 @@ def replay(  # noqa: PLR0913, PLR0917
     Skips records that are still invalid, already in the lake, or deleted from it. Late records count without a replay.
     Exits 4 if some records still need a fix.
     """
+    from operations.dead_letters.decisions import TOO_LATE_FOR_FACTS
+    from operations.dead_letters.session import ReplaySession
+
     letter_filter = replace(_build_filter(reason, flag, at, since, until, field, like), variations=variation or ())
     settings = load()
     contracts = known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()
@@ -170,20 +180,20 @@ def replay(  # noqa: PLR0913, PLR0917
     reader = KafkaReader(settings)
     session = ReplaySession(settings, reader, partial(_read_matching, settings, reader, letter_filter), correction)
 
-    old_values: OldValues = {}
-    if dry_run or correction.fields:
-        summary, old_values = session.preview()
-    if old_values and not as_json:
-        print_table(output.old_values_table(old_values, correction.fields))
-        print_result("")
-    warnings = output.merge_warnings(old_values, correction.fields)
-    for warning in warnings:
-        typer.echo(f"warning: {safe_text(warning)}", err=True)
+    @cache  # so that it prints once
+    def announce_late_records() -> None:
+        typer.echo(f"note: sending records that are {TOO_LATE_FOR_FACTS}", err=True)
 
-    if not dry_run:
-        if warnings and sys.stdin.isatty() and sys.stderr.isatty():
+    # A person can still be asked about overwritten values. A script cannot, so it needs only one pass.
+    asks_first = bool(correction.fields) and sys.stdin.isatty() and sys.stderr.isatty() and not dry_run
+    summary = session.preview() if dry_run or asks_first else session.send(announce_late_records)
+    old_values = session.old_values
+    warnings = _show_old_values(old_values, correction, as_json=as_json)
+    if asks_first:
+        if warnings:
             confirm("Send them anyway?", "choose fewer letters")
-        summary = session.send()
+        summary = session.send(announce_late_records)
+
     table = summary.as_table(dry_run=dry_run) if summary.letters else None
     overwritten = {"old_values": output.old_values_json(old_values), "warnings": warnings} if correction.fields else {}
     _show(as_json, summary.as_json(dry_run=dry_run) | overwritten, table, _NO_MATCH)
@@ -205,6 +215,8 @@ def dismiss(  # noqa: PLR0913, PLR0917
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count the matching dead letters.")] = False,
 ) -> None:
     """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
+    from operations.dead_letters.replay import find_replayed
+
     letter_filter = _build_filter(reason, flag, at, since, until, field, like)
     if letter_filter == DeadLetterFilter():
         raise SettingsError("choose dead letters with --reason, --flag, --field, --at, --like, --since or --until")
@@ -212,19 +224,23 @@ def dismiss(  # noqa: PLR0913, PLR0917
     ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
     reader = KafkaReader(settings)
     sent = ledger.read_sent(lambda since: find_replayed(reader, since), settle=not dry_run)
-    matching = {letter.origin for letter in _read_matching(settings, reader, letter_filter)}
-    letters = matching & ledger.dismissed if undo else matching - sent - ledger.dismissed
+    matching = (letter.position for letter in _read_matching(settings, reader, letter_filter))
+    if undo:
+        letters = PositionSet(position for position in matching if position in ledger.dismissed)
+    else:
+        letters = PositionSet(position for position in matching if position not in sent)
+        letters.remove_blocks(ledger.dismissed.blocks())
     if letters and not dry_run:
         ledger.dismiss(letters, Clock().now(), undo=undo)
     result = f"{'would be ' if dry_run else ''}{'listed again' if undo else 'dismissed'}"
-    print_result(f"{len(letters):,} dead letter{'' if len(letters) == 1 else 's'} {result}")
+    print_result(f"{count_of(len(letters), 'dead letter')} {result}")
 
 
 @dlq_app.command("history")
 def history(as_json: JsonOption = False) -> None:
     """List what was replayed and dismissed, and which fields were corrected."""
-    ledger = ReplayLedger(open_storage(load().lake), "")
-    ledger.read_sent(lambda _: set(), settle=False)
+    ledger = ReplayLedger(open_storage(load().lake))
+    ledger.read_sent()
     table = output.history_table(ledger.entries) if ledger.entries else None
     _show(as_json, output.history_json(ledger.entries), table, "nothing was replayed or dismissed")
 
@@ -236,6 +252,18 @@ def _show(as_json: bool, data: object, table: Table | None, empty_message: str =
         print_table(table)
     else:
         print_result(empty_message)
+
+
+def _show_old_values(old_values: OldValues, correction: RecordCorrection, *, as_json: bool) -> list[str]:
+    """Print the values that `--set` overwrites. Print and return the warnings about them."""
+    if old_values and not as_json:
+        print_table(output.old_values_table(old_values, correction.fields))
+        print_result("")
+
+    warnings = output.merge_warnings(old_values, correction.fields)
+    for warning in warnings:
+        typer.echo(f"warning: {safe_text(warning)}", err=True)
+    return warnings
 
 
 def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead letters
@@ -272,7 +300,9 @@ def _read_letter(settings: Settings, position: str) -> DeadLetter:
     return letter
 
 
-def _load_adviser(settings: Settings) -> DeadLetterAdviser:
+def _load_adviser(settings: Settings) -> "DeadLetterAdviser":
+    from operations.dead_letters.advice import DeadLetterAdviser
+
     try:
         contracts = known_flags(settings.flags, open_storage(settings.lake)).contracts
     except SettingsError:  # this machine may have no flag files
@@ -288,5 +318,5 @@ def _read_matching(settings: Settings, reader: TopicReader, letter_filter: DeadL
         starts = offsets_since(
             settings, {topic + DLQ_SUFFIX for topic in (*settings.topics, *former)}, letter_filter.since
         )
-    with progress_bar("letters") as progress:
+    with progress_bar("letters") as progress, rare_gc():
         yield from read_letters(reader, settings.topics, letter_filter, starts, progress, former=former)

@@ -12,10 +12,11 @@ from rich.text import Text
 from contracts.dead_letters import REASONS, DeadLetter, read_problems, wrong_field
 from contracts.durations import MINUTE
 from contracts.formatting import duration
+from contracts.positions import Position, format_position
 from contracts.text import safe_bytes, safe_text, shorten
 from contracts.times import format_time
-from operations.dead_letters.replay import LedgerAction, LedgerEntry
-from operations.dead_letters.session import OldValues
+from operations.dead_letters.corrections import OldValues
+from sinks.replay_ledger import LedgerAction, LedgerEntry
 
 SHOWN_CHARACTERS: Final = 4_000
 """The limit for showing a value, key or header. `--json` prints them in full."""
@@ -48,10 +49,14 @@ class LetterGroup:
     """The number of dead letters in the last ten minutes. If it is above 0, records are still being refused."""
     first: int = 2**62
     last: int = 0
-    example: str = ""
+    position: Position = (1, "", 0, 0)
     """The position of the newest record."""
     message: str = ""
     """The error message of the newest record."""
+
+    @property
+    def example(self) -> str:
+        return format_position(self.position)
 
 
 def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
@@ -61,13 +66,16 @@ def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
         key = letter.topic, letter.reason, letter.flag, letter.variation, wrong_field(letter.details)
         if key not in groups and len(groups) >= _MAX_GROUPS:
             key = letter.topic, letter.reason, _OTHERS, _OTHERS, None
-        group = groups.setdefault(key, LetterGroup(*key))
+        if key not in groups:
+            groups[key] = LetterGroup(*key)
+
+        group = groups[key]
         group.letters += 1
         group.recent += letter.failed_at_us > now - 10 * MINUTE
         group.first = min(group.first, letter.failed_at_us)
         if letter.failed_at_us >= group.last:
             group.last = letter.failed_at_us
-            group.example = letter.origin
+            group.position = letter.position
             group.message = letter.message
     return sorted(groups.values(), key=lambda group: (-group.letters, group.topic, group.reason))
 
@@ -209,7 +217,7 @@ def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str
 
 
 def history_table(entries: Iterable[LedgerEntry]) -> Table:
-    """Return a row for each batch, with its time, action, number of dead letters and corrections."""
+    """Return a row for each command, with its time, action, number of dead letters and corrections."""
     table = Table.grid(padding=(0, 2, 0, 0))
     for entry in entries:
         time = format_time(entry.at)[:19].replace("T", " ") if entry.at else "-"

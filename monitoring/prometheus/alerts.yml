@@ -302,8 +302,8 @@ groups:
 
       - alert: EvidenceExposuresMissing
         expr: >-
-          sum(rate(evidence_unjoined_total{reason="no_exposure"}[30m])) / sum(rate(evidence_records_total[30m])) > 0.05
-          and sum(increase(evidence_unjoined_total{reason="no_exposure"}[30m])) >= 5
+          sum(rate(evidence_dead_letters_total{reason="no_exposure"}[30m])) / sum(rate(evidence_records_total[30m])) > 0.05
+          and sum(increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
         for: 5m
         labels: {severity: ticket}
         annotations:

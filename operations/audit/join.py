@@ -299,7 +299,7 @@ class UnitJoin:
 
     def _add_unjoined(self, reason: str, event: AuditedEvent) -> None:
         """Add an event to the unjoined rows."""
-        self.rows.unjoined.append(unjoined_row(event, reason, self._partition))
+        self.rows.unjoined.append(unjoined_row(event, reason, self._partition, self._contracts[event.contract_version]))
 
     def _window_end_of(self, exposure: AuditedEvent) -> int:
         """Return the end of the window that the exposure would open."""

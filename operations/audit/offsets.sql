@@ -183,7 +183,7 @@ WHERE "offset" >= start_offset;
 CREATE VIEW check_dead_letters WITH (defer_binding) AS
 WITH owed AS (
     SELECT topic, "offset", reason FROM refused WHERE reason <> 'rerouted'
-    UNION ALL SELECT topic, "offset", reason FROM unjoined WHERE reason IN ('late', 'no_exposure')
+    UNION ALL SELECT topic, "offset", reason FROM unjoined WHERE coalesce(is_dead_letter, reason IN ('late', 'no_exposure'))
 )
 SELECT
     topic,

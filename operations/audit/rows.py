@@ -6,6 +6,7 @@ from operator import attrgetter, itemgetter
 from sys import intern
 from typing import Any, Final, assert_never
 
+from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
 from contracts.route_settings import read_settings, step_models
@@ -54,6 +55,7 @@ class AuditedEvent:
     cancelled: bool | None = None
     checksum: int | None = None
     settings: str | None = None
+    headers: Sequence[Mapping[str, object]] | None = None
 
 
 _COPIED_COLUMNS: Final = (
@@ -80,13 +82,14 @@ def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contra
     }
 
 
-def unjoined_row(event: AuditedEvent, reason: str, partition: int) -> TableRow:
+def unjoined_row(event: AuditedEvent, reason: str, partition: int, contract: Contract) -> TableRow:
     """Return the row of the table unjoined for an event that belongs to no fact."""
     return {
         **_event_columns(event),
         "attributes": dict(event.attributes or {}),
         "value": (strip_registry_framing(event.value) or event.value).decode(),
         "reason": reason,
+        "is_dead_letter": _is_dead_letter(event, reason, contract),
         "partition": partition,
     }
 
@@ -257,3 +260,13 @@ def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa
         case _:
             assert_never(metric.aggregate)
     return min(max(value, 0.0), 1.0) if metric.kind == "proportion" else value
+
+
+def _is_dead_letter(event: AuditedEvent, reason: str, contract: Contract) -> bool:
+    """Return whether an unjoined event needs a person: a replayed event does not, nor one that may still count."""
+    if reason == "late":
+        return all(header["key"] != REPLAYED_HEADER for header in event.headers or ())
+
+    longer_metrics = [metric for metric in contract.plain_metrics if metric.window_us > contract.window_us]
+    counted_later = {(metric.reads, metric.event) for metric in longer_metrics}
+    return reason == "no_exposure" and (event.kind, event.guardrail or event.event) not in counted_later

@@ -160,7 +160,9 @@ def _as_outside_window(unjoined: RowList) -> PackedRows:
     """Return the unjoined rows with the reason `no_exposure` replaced by `outside_window`."""
     rows = PackedRows()
     for row in unjoined:
-        rows.append(row | {"reason": "outside_window"} if row["reason"] == "no_exposure" else row)
+        rows.append(
+            row | {"reason": "outside_window", "is_dead_letter": False} if row["reason"] == "no_exposure" else row
+        )
     return rows
 
 
@@ -232,6 +234,8 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
     for name, expected in expected_row.items():
         actual = row[name]
         if name in {"trace_id", "settings"} and actual is None:  # earlier versions ignored the field
+            continue
+        if name == "is_dead_letter" and actual is None:  # before lake format 7
             continue
         is_of_old_format = "checksum" in row and row["checksum"] is None
         if is_of_old_format and actual in (None, {}):  # lake formats 1 and 2 have fewer columns

@@ -1,13 +1,14 @@
 """Suggests the `evidence dlq` commands that replay or dismiss a dead letter, and all letters with the same problem.
 
-A correction is suggested only if the worker's own validator accepts the corrected record.
+A correction is suggested only if the worker's own validator accepts the corrected record, and if the variation's route
+is the one that the record says it ran.
 
 Letters with the same first fault may need different corrections. For example, all timestamps lack a zone, but only some
 records also have a wrong variation. So a command that corrects or hides such letters selects them with `--like`.
 """
 
 import shlex
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -17,14 +18,15 @@ from typing import Any, Final, NamedTuple
 from contracts.columns import Kind
 from contracts.dead_letters import DeadLetter, RecordRefusal, read_problems, wrong_field
 from contracts.durations import HOUR, MINUTE
-from contracts.events import MODELS
+from contracts.events import MODELS, Event, Exposure
 from contracts.flags import Contract, ContractBook
 from contracts.lookalikes import closest_name
 from contracts.records import Record
 from contracts.times import MAX_TIME, to_microseconds
-from contracts.wire_forms import FIELD_READERS
+from contracts.wire_forms import FIELD_READERS, standardize
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.decisions import replay_headers, suggest_shift
+from pipeline.decode.shapes import MAX_SHAPES, read_shape
 from pipeline.decode.validator import RecordValidator, extract_names
 from pipeline.runtime.settings import Settings
 
@@ -33,6 +35,8 @@ _MAX_ALTERNATIVES: Final = 4
 _ZONE_STEP: Final = 15 * MINUTE
 _MAX_ZONE_OFFSET: Final = 14 * HOUR
 _PUBLISH_DELAY: Final = 2 * MINUTE
+
+_ASSIGNMENT_FIELDS: Final = ("variation=", "flagKey=", "experimentKey=")
 
 _REPLAY_FIRST: Final = {
     "unknown_flag": "If {flag} is a flag of its own, add its flag file, then",
@@ -94,7 +98,9 @@ class DeadLetterAdviser:
 
         if letter.reason in _REPLAY_FIRST and not letter.cut:
             when = _REPLAY_FIRST[letter.reason].format(flag=letter.flag, variation=letter.variation)
-            advice.append(Advice(when, _command("replay", *selection)))
+            # A replay cannot be undone, so guesses between several variations come last.
+            is_guess = letter.reason == "unknown_variation" and len(repairs) > 1
+            advice.insert(0 if is_guess else len(advice), Advice(when, _command("replay", *selection)))
         when = "Only the service can send these events again. After you have fixed it, hide them"
         return advice or [Advice(when, _command("dismiss", *like))]
 
@@ -102,7 +108,60 @@ class DeadLetterAdviser:
         """Return a test for whether a letter has the example's first fault, and needs the same corrections."""
         fault = _first_fault(example)
         repairs = self._likely_repairs(example)
-        return lambda letter: _first_fault(letter) == fault and self._likely_repairs(letter) == repairs
+        renamed = [step.value.rpartition("=")[0] for steps in repairs for step in steps if step.option == "--rename"]
+        verdicts: dict[Hashable, bool] = {}
+
+        def is_like(letter: DeadLetter) -> bool:
+            if _first_fault(letter) != fault:
+                return False
+            traits = self._traits(letter, renamed)
+            if len(verdicts) >= MAX_SHAPES:
+                verdicts.clear()
+            if traits is None or traits not in verdicts:
+                verdicts[traits] = self._likely_repairs(letter) == repairs
+            return verdicts[traits]
+
+        return is_like
+
+    def _traits(self, letter: DeadLetter, renamed: Sequence[str]) -> Hashable:
+        """Return all that a letter's repairs depend on, so that they are searched once; None for an unusual letter.
+
+        Besides the record's shape, that is its clock, the fields that hold its key, and the `renamed` fields.
+        """
+        record = Record(0, letter.timestamp_us // 1_000, 0, letter.key, letter.value, letter.original_headers)
+        kind = self.kinds[letter.topic]
+        shaped = read_shape(kind, record, self.book)
+        if shaped is None or letter.cut or letter.reason == "too_large":
+            return None
+
+        if shaped.time is None:
+            sent = _SentRecord(kind, shaped.fields, shaped.unit, letter.timestamp_us)
+            time_fixes = [_timestamp_fix(sent.text("timestamp"), letter.timestamp_us)]
+        else:
+            time_fixes = self._clock_fixes(letter, shaped.time)
+
+        holding_key = [name for name, value in shaped.fields.items() if str(value) == shaped.unit]
+        renamed_values = [repr(shaped.fields.get(name)) for name in renamed if name not in holding_key]
+        return shaped.shape, *time_fixes, *holding_key, *renamed_values
+
+    def _clock_fixes(self, letter: DeadLetter, event_time: int) -> list[_ReplayOption]:
+        """Return the shift for an event that was dated in the future; nothing for other events."""
+        ahead = event_time - min(letter.timestamp_us, letter.failed_at_us)
+        if letter.reason != "future_timestamp" and ahead <= self.settings.max_future:
+            return []
+        return [_ReplayOption("--shift", suggest_shift(ahead), "the service's clock was ahead by this much")]
+
+    def _contradicts_model(self, event: Event, steps: Sequence[_ReplayOption]) -> bool:
+        """Return whether corrections move an exposure to a variation whose route it has not run.
+
+        A fallback runs another route on purpose, so it contradicts no variation.
+        """
+        is_moved = any(step.option == "--set" and step.value.startswith(_ASSIGNMENT_FIELDS) for step in steps)
+        if not is_moved or not isinstance(event, Exposure) or event.fallback_used:
+            return False
+        contract = self.book.flags.get(event.flag_key or "") or self.book.experiments[event.experiment_key or ""]
+        route = contract.variations[event.variation]
+        return bool(route.drift(event.model_route, event.prompt_version, event.retrieval_profile))
 
     def _likely_repairs(self, letter: DeadLetter) -> list[list[_ReplayOption]]:
         if letter.cut:  # a truncated record cannot be replayed
@@ -122,15 +181,9 @@ class DeadLetterAdviser:
         verdict = RecordValidator(self.book, self.settings.max_value_bytes, MAX_TIME).validate(kind, record, 0)
 
         if not isinstance(verdict, RecordRefusal):
-            # The validator above accepts any future time, so check the clock here.
-            event_time = verdict.event.timestamp or letter.timestamp_us
-            ahead = event_time - min(letter.timestamp_us, letter.failed_at_us)
-            if letter.reason == "future_timestamp" or ahead > self.settings.max_future:
-                steps = [
-                    *steps,
-                    _ReplayOption("--shift", suggest_shift(ahead), "the service's clock was ahead by this much"),
-                ]
-            yield steps
+            if not self._contradicts_model(verdict.event, steps):
+                # The validator above accepts any future time, so check the clock here.
+                yield [*steps, *self._clock_fixes(letter, verdict.event.timestamp or letter.timestamp_us)]
         elif len(steps) < _MAX_CORRECTIONS:
             fields = RecordCorrection(book=self.book).fields_of(corrected, kind)
             sent = _SentRecord(kind, fields, extract_names(record, self.book).unit, letter.timestamp_us)
@@ -175,8 +228,8 @@ class DeadLetterAdviser:
             choices = [key for key, flag in self.book.flags.items() if sent.text("variation") in flag.variations]
         elif field_name == "experimentKey":
             choices = [contract.experiment_key if contract else closest_name(value, self.book.experiments)]
-        elif field_name == "variation" and contract and value:
-            choices = _variations_like(value, contract)
+        elif field_name == "variation" and contract:
+            choices = _variations_like(value, contract, sent)
         elif field_name == "assignmentUnit" and contract:
             choices = [contract.unit]
         elif field_name == "event":
@@ -232,12 +285,22 @@ def _timestamp_fix(value: str, published_at: int) -> _ReplayOption:
     return _ReplayOption("--set", "timestamp=", "the events were published when they happened")
 
 
-def _variations_like(value: str, contract: Contract) -> list[str]:
-    """Return the variations that an unknown name may mean: those with this model, or a similar name, or all."""
-    if by_model := [name for name, route in contract.variations.items() if route.model_route == value]:
+def _variations_like(value: str, contract: Contract, sent: _SentRecord) -> list[str]:
+    """Return the variations that an unknown name may mean: those with this model, or a similar name, or all.
+
+    Only variations with the record's own model qualify. For a missing name, that model is the only evidence.
+    """
+    routes = contract.variations
+    model = sent.text("modelRoute")
+    if model and not standardize(sent.kind, sent.fields)[0].get("fallbackUsed"):
+        routes = {name: route for name, route in routes.items() if route.accepts_model(model)}
+    if not value:
+        return [*routes] if len(routes) == 1 else []
+
+    if by_model := [name for name, route in routes.items() if route.model_route == value]:
         return by_model
-    similar_name = closest_name(value, contract.variations)
-    return [similar_name] if similar_name else [*contract.variations]
+    similar_name = closest_name(value, routes)
+    return [similar_name] if similar_name else [*routes]
 
 
 def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract]) -> list[str]:

@@ -1,14 +1,17 @@
 """Corrects a producer's mistakes in the records of dead letters, before the records are published again."""
 
 import json
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from difflib import get_close_matches
+from functools import cached_property
 from typing import Any, Final, Self
 from zoneinfo import ZoneInfo
 
+from msgspec.structs import replace
 from pydantic_core import from_json, to_json
 
 from contracts.columns import Kind
@@ -17,15 +20,19 @@ from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.events import MODELS
 from contracts.flags import ContractBook
+from contracts.records import Header
 from contracts.times import format_time, parse_time
-from contracts.wire_forms import standardize
+from contracts.wire_forms import canonical_field, standardize
 from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, open_envelope
 
 _EVENT_FIELDS: Final = {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
 _ENVELOPE_HEADERS: Final = ("ce_", "content-type")  # CloudEvents prefixes; a corrected record has no envelope
 
+OldValues = dict[str, Counter[str]]
+"""For each field that a correction sets: how many records have each old value, as JSON."""
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(frozen=True)
 class RecordCorrection:
     """Changes to make to records: new field names, new field values, and a shift of the event time."""
 
@@ -67,7 +74,7 @@ class RecordCorrection:
             new_names[old] = _validate_field("--rename", new, known_fields)
         return cls(fields, None if shift is None else _parse_shift(shift), book, new_names, _parse_zone(zone))
 
-    @property
+    @cached_property
     def has_changes(self) -> bool:
         """Whether the correction changes anything."""
         return bool(self.fields or self.shift or self.renames or self.zone)
@@ -79,12 +86,6 @@ class RecordCorrection:
         changes = {"rename": dict(self.renames), "set": dict(self.fields), "zone": zone}
         return {name: change for name, change in changes.items() if change} | shift
 
-    def applies_to(self, letter: DeadLetter, kind: Kind) -> bool:
-        """Return whether a record has a field to rename. A correction without renames applies to all records."""
-        if not self.renames:
-            return True
-        return not self.renames.keys().isdisjoint(self.fields_of(letter, kind))
-
     def fields_of(self, letter: DeadLetter, kind: Kind) -> dict[str, Any]:
         """Return the fields of a record as it was sent; none if it is not a JSON object."""
         opened = self._unwrap(letter, kind)
@@ -94,12 +95,16 @@ class RecordCorrection:
         """Return the letter with a corrected record: without its envelope, and with the new names, values and time.
 
         A header records the changes. The letter is unchanged if there is nothing to correct, or no JSON object.
+        With renames, it is also unchanged if it has no field to rename.
         """
         opened = self._unwrap(letter, kind) if self.has_changes else None
         if opened is None:
             return letter
 
         event, envelope = opened
+        if self.renames and self.renames.keys().isdisjoint(event):
+            return letter
+
         # The envelope is dropped, so its ID (here) and its time (below) move into the event.
         if envelope.event_id is not None and not _standard_fields(kind, event).get("eventId"):
             event["eventId"] = envelope.event_id
@@ -107,7 +112,9 @@ class RecordCorrection:
         renamed = {new: event.pop(old) for old, new in self.renames.items() if old in event}
         changes = renamed | dict(self.fields)
         # Drop an alias such as `flag_key`, which would compete with a corrected `flagKey`.
-        event = {name: value for name, value in event.items() if not _is_other_spelling(kind, name, value, changes)}
+        for name in event.keys() - _EVENT_FIELDS:
+            if canonical_field(kind, name, event[name]) in changes:
+                del event[name]
         event |= changes
         if self.zone:
             event |= _with_zone(event, self.zone)
@@ -115,13 +122,12 @@ class RecordCorrection:
             event["timestamp"] = self._shifted_time(event, kind, letter, envelope)
 
         headers = [header for header in letter.original_headers if not header[0].startswith(_ENVELOPE_HEADERS)]
-        changed = json.dumps(self.as_json(), ensure_ascii=False).encode()
         # `--set FIELD=`, with an empty value, is how users remove a field.
         kept_fields = {name: value for name, value in event.items() if value != ""}
         return replace(
             letter,
             value=to_json(kept_fields, inf_nan_mode="constants"),
-            original_headers=(*headers, (CHANGED_HEADER, changed)),
+            original_headers=(*headers, self._header),
         )
 
     def old_values(self, letter: DeadLetter, kind: Kind) -> dict[str, str]:
@@ -130,8 +136,14 @@ class RecordCorrection:
         if opened is None:
             return {}
         event, _ = opened
-        fields = event | _standard_fields(kind, event)
+        # Converting all fields would take ten times as long.
+        relevant = {name: value for name, value in event.items() if name in self.fields or name not in _EVENT_FIELDS}
+        fields = relevant | _standard_fields(kind, relevant)
         return {name: to_json(fields.get(name), inf_nan_mode="strings").decode() for name in self.fields}
+
+    @cached_property
+    def _header(self) -> Header:
+        return CHANGED_HEADER, json.dumps(self.as_json(), ensure_ascii=False).encode()
 
     def _unwrap(self, letter: DeadLetter, kind: Kind) -> tuple[dict[str, Any], EnvelopeContent] | None:
         """Return the fields of a record and its envelope; None if it is not a JSON object."""
@@ -179,16 +191,6 @@ def _validate_field(option: str, name: str, known: Collection[str]) -> str:
 def _standard_fields(kind: Kind, event: Mapping[str, Any]) -> dict[str, Any]:
     """Return an event's fields under their standard names, as the worker reads them."""
     return standardize(kind, event)[0]
-
-
-def _is_other_spelling(kind: Kind, name: str, value: Any, changed: Collection[str]) -> bool:  # noqa: ANN401 - any JSON
-    """Return whether a field is an alias of a changed field, as `flag_key` is of `flagKey`."""
-    if name in _EVENT_FIELDS or name in changed:
-        return False
-    # The field is an alias if an event with only this field gets a value in one of the changed fields.
-    with_field = _standard_fields(kind, {name: value})
-    without_field = _standard_fields(kind, {})
-    return any(with_field.get(target) != without_field.get(target) for target in changed)
 
 
 def _with_zone(event: Mapping[str, Any], zone: ZoneInfo) -> dict[str, str]:

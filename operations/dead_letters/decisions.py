@@ -4,12 +4,12 @@ A record is sent only if the lake does not have its event, and the worker's own 
 counts twice, no deleted record returns, and no record is refused again.
 """
 
-from collections.abc import Mapping, Sequence
-from collections.abc import Set as AbstractSet
+from collections.abc import Container, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 import duckdb
+import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.dead_letters import (
@@ -22,23 +22,38 @@ from contracts.dead_letters import (
 )
 from contracts.flags import ContractBook
 from contracts.partitioners import murmur2_partition
+from contracts.positions import Position, PositionSet
 from contracts.records import Header, Record
 from contracts.times import MAX_TIME, format_time
 from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.reading import letter_kinds
+from operations.dead_letters.settled import SettledLetters
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.settings import Settings
 from pipeline.suppression import SuppressionRules
+from readout.observe.orphans import POSITION_BLOCKS
 from sinks.committing.lineage import newest_manifests, read_lake_id
-from sinks.formats.arrays import to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.maintenance.mentions import possible_ids
 from sinks.maintenance.tombstones import TombstoneStore
+from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
-from unit_metrics.views import read_with_retries
+from unit_metrics.views import query_tables, read_with_retries
 
 DecisionCode = Literal[
-    "send", "sent", "joined", "late", "removed", "superseded", "unjoined", "undecided", "truncated", "clock", "refused"
+    "send",
+    "sent",
+    "joined",
+    "late",
+    "counted",
+    "removed",
+    "superseded",
+    "unjoined",
+    "undecided",
+    "truncated",
+    "clock",
+    "refused",
 ]
 
 DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
@@ -46,6 +61,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "sent": "sent by an earlier replay",
     "joined": "in a fact already",
     "late": "arrived after its window closed, but readouts count it without a replay",
+    "counted": "its exposure is in the lake by now, so it needs no replay",
     "removed": "forgotten, or deleted by retention",
     "superseded": "never committed before the topics changed; the next generation reads it again",
     "unjoined": "in the lake already; it counts once it falls into a metric window of its unit",
@@ -55,8 +71,12 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "refused": "would be refused again",
 }
 
-RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset({"send", "sent", "joined", "late", "removed", "superseded"})
+RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset(
+    {"send", "sent", "joined", "late", "counted", "removed", "superseded"}
+)
 """Decisions that leave nothing to fix."""
+
+TOO_LATE_FOR_FACTS: Final = "too late for facts, but readouts and the views of units count them"
 
 _PUBLISH_DELAY_MINUTES: Final = 2  # a clock error this close to a whole number of hours is rounded to that number
 
@@ -71,6 +91,7 @@ class _ValidEvent(NamedTuple):
     partition: int
     time: int
     is_deleted: bool
+    is_late: bool
 
 
 class ReplayDecision(NamedTuple):
@@ -78,7 +99,7 @@ class ReplayDecision(NamedTuple):
 
     code: DecisionCode
     problem: str = ""
-    """Why its record would be refused again."""
+    """Why its record would be refused again, or `TOO_LATE_FOR_FACTS`."""
     partition: int = -1
     """The partition to publish the record to, if the record is valid."""
 
@@ -93,21 +114,25 @@ class ReplayJudge:
 
         The caller applies `correction` to the letters before it calls `decide`.
         """
-        self.replaced: list[DeadLetter] = []
+        self.replaced = PositionSet()
         """Dead letters whose unjoined row must be deleted after the replay, so that the event does not count twice."""
         self._correction = correction
         self._lake = settings.lake
         self._kinds = letter_kinds(settings)
         self._partitions = partitions
         self._decoder = BatchDecoder(contracts, settings.max_value_bytes, MAX_TIME)
+        self._allowed_lateness = settings.allowed_lateness
         self._max_future = settings.max_future
 
         storage = open_storage(settings.lake)
         self._suppression = SuppressionRules(TombstoneStore(storage, read_lake_id(storage)))
-        for manifest in newest_manifests(storage):
+        self._manifests = {manifest.partition: manifest for manifest in newest_manifests(storage)}
+        for manifest in self._manifests.values():
             self._suppression.follow(manifest)
+        self._settled = SettledLetters(settings.lake)
+        self._refused = _refused_positions(settings.lake)
 
-    def decide(self, letters: Sequence[DeadLetter], sent: AbstractSet[str], now: int) -> list[ReplayDecision]:
+    def decide(self, letters: Sequence[DeadLetter], sent: Container[Position], now: int) -> list[ReplayDecision]:
         """Return a decision for each dead letter.
 
         `sent` has the positions of the records that were already replayed, and `now` is in µs.
@@ -115,12 +140,13 @@ class ReplayJudge:
         events = self._decode(letters, now)
         decisions = []
         for index, (letter, fate) in enumerate(zip(letters, self._fates(letters), strict=True)):
-            decision = ReplayDecision("sent")
-            if letter.origin not in sent:
+            if letter.position in sent:
+                decision = ReplayDecision("sent")
+            else:
                 decision = self._decide_by_lake(letter, fate) or self._decide_by_content(letter, events[index], now)
             # The lake also has this event as an unjoined row, which the replayed record replaces.
             if fate in _UNJOINED_FATES and decision.code in {"send", "sent"}:
-                self.replaced.append(letter)
+                self.replaced.add(letter.position)
             decisions.append(decision)
         return decisions
 
@@ -130,7 +156,7 @@ class ReplayJudge:
         An unjoined event may still be replayed if there is a correction.
         """
         if fate in _NEVER_SENT_FATES or (fate in _UNJOINED_FATES and not self._correction.has_changes):
-            return ReplayDecision(fate)
+            return ReplayDecision("counted" if self._settled.has_exposure(letter) else fate)
         if self._mentions_forgotten(letter):
             return ReplayDecision("removed")
         return None
@@ -148,7 +174,7 @@ class ReplayJudge:
         was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
         if was_ahead or event.time - now > self._max_future:
             return ReplayDecision("clock", f"--shift {suggest_shift(event.time - letter.timestamp_us)}")
-        return ReplayDecision("send", partition=event.partition)
+        return ReplayDecision("send", TOO_LATE_FOR_FACTS if event.is_late else "", event.partition)
 
     def _mentions_forgotten(self, letter: DeadLetter) -> bool:
         """Return whether any part of the record contains an ID that was forgotten after the record was published."""
@@ -166,6 +192,9 @@ class ReplayJudge:
 
     def _fates(self, letters: Sequence[DeadLetter]) -> list[str]:
         """Return what became of each letter's record in the lake, such as `joined` or `late`; see decisions.sql."""
+        if all(letter.position in self._refused for letter in letters):  # spares a query of all events
+            return ["refused"] * len(letters)
+
         positions = {name: [getattr(letter, name) for letter in letters] for name in POSITION_COLUMNS}
 
         def query_fates(connection: duckdb.DuckDBPyConnection) -> list[str]:
@@ -181,7 +210,7 @@ class ReplayJudge:
         for topic, kind in self._kinds.items():
             # The letter's index serves as the record's offset, so that the results can be matched to the letters.
             records = [
-                Record(index, _published_at(letter) // 1_000, 0, letter.key, letter.value, replay_headers(letter))
+                Record(index, _published_at(letter) // 1_000, 0, letter.key, letter.value, _timed_headers(letter))
                 for index, letter in enumerate(letters)
                 if letter.topic == topic
             ]
@@ -196,18 +225,31 @@ class ReplayJudge:
                     partitions.tolist(),
                     to_microseconds(events["event_time"]).tolist(),
                     are_deleted.tolist(),
+                    self._are_late(events, partitions).tolist(),
                 )
                 results.update(zip(events["offset"].to_pylist(), valid_events, strict=True))
         return results
 
+    def _are_late(self, events: pa.RecordBatch, partitions: npt.ArrayLike) -> Booleans:
+        """Return which events are older than every window that is still open in their partition."""
+
+        def late_through(flag_key: str, partition: int) -> int:
+            contract = self._decoder.book.flags.get(flag_key)
+            manifest = self._manifests.get(partition)
+            if contract is None or manifest is None:
+                return 0
+            if horizon := manifest.horizons.get(flag_key):
+                return horizon.decided_through
+            return (manifest.closed_through or 0) - self._allowed_lateness - contract.window_us
+
+        places = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(pa.array(partitions)))
+        return to_microseconds(events["event_time"]) <= places.map_to_integers(late_through)
+
 
 def replay_headers(letter: DeadLetter) -> list[Header]:
     """Return the headers of a replayed record: its original headers, its event time, and its original position."""
-    headers = [header for header in letter.original_headers if header[0] != ORIGIN_HEADER]
-    if not any(name == TIMESTAMP_HEADER for name, _ in headers):
-        headers.append((TIMESTAMP_HEADER, format_time(letter.timestamp_us).encode()))
     return [
-        *headers,
+        *_timed_headers(letter),
         (REPLAY_COUNT_HEADER, str(letter.replay_count + 1).encode()),
         (REPLAYED_HEADER, letter.origin.encode()),
     ]
@@ -224,3 +266,18 @@ def suggest_shift(ahead: int) -> str:
 def _published_at(letter: DeadLetter) -> int:
     """Return when the record was published: its Kafka timestamp, or its refusal if that is earlier."""
     return min(letter.timestamp_us, letter.failed_at_us)  # the producer's clock may be ahead
+
+
+def _timed_headers(letter: DeadLetter) -> list[Header]:
+    """Return a record's own headers, and its time of publication for an event without a timestamp."""
+    headers = [header for header in letter.original_headers if header[0] != ORIGIN_HEADER]
+    if TIMESTAMP_HEADER not in dict(headers):
+        headers.append((TIMESTAMP_HEADER, format_time(letter.timestamp_us).encode()))
+    return headers
+
+
+def _refused_positions(lake: str) -> PositionSet:
+    query = f"SELECT {POSITION_BLOCKS} FROM refused GROUP BY ALL"  # noqa: S608 - our own SQL
+    positions = PositionSet()
+    positions.add_blocks(query_tables(lake, lambda tables: tables.sql(query).fetchall(), TableSelection(["refused"])))
+    return positions

@@ -1,21 +1,19 @@
 """Reads and filters dead letters from their topics."""
 
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, cast
+from typing import cast
 
 from contracts.columns import KINDS, Kind
 from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, REASONS, DeadLetter, wrong_field
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError, TopicsUnfit
+from contracts.positions import PositionSet, parse_position
 from contracts.times import parse_time
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
-
-_ORIGIN: Final = re.compile(r"[A-Za-z0-9._-]{1,249}/[0-9]{1,9}/[0-9]{1,18}(@[0-9]{1,9})?", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +40,7 @@ class DeadLetterFilter:
             if reason not in REASONS:
                 raise SettingsError(f"{reason[:80]!r} is not a reason; the reasons are {', '.join(sorted(REASONS))}")
         for origin in self.origins:
-            if not _ORIGIN.fullmatch(origin):
+            if parse_position(origin) is None:
                 raise SettingsError(f"{origin[:80]!r} is not the position of a record; write it as outcomes/5/17")
 
     def matches(self, letter: DeadLetter) -> bool:
@@ -101,17 +99,15 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
     spans = _spans_to_read(reader, sources, chosen, starts, former)
     done = 0
     total = sum(end - first for first, end in spans.values())
-    seen_origins = set[str]()
+    seen = PositionSet()
     for topic, _, records in reader.read(spans):
         for record in records:
             letter = DeadLetter.from_record(record.key, record.value, record.headers)
-            if letter is None or letter.origin in seen_origins:
+            if letter is None:
                 continue
             is_in_own_queue = letter.topic + DLQ_SUFFIX == topic
-            if is_in_own_queue or letter.topic in former:
-                seen_origins.add(letter.origin)
-                if chosen.matches(letter):
-                    yield letter
+            if (is_in_own_queue or letter.topic in former) and seen.add(letter.position) and chosen.matches(letter):
+                yield letter
         done += len(records)
         progress(done, total)
 

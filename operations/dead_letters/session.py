@@ -2,19 +2,21 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from collections.abc import Set as AbstractSet
 from contextlib import closing
 from functools import partial
+from typing import Final
 from uuid import uuid4
 
 import numpy as np
 
 from contracts.columns import KINDS
 from contracts.dead_letters import DeadLetter
-from operations.dead_letters.corrections import RecordCorrection
-from operations.dead_letters.decisions import ReplayDecision, ReplayJudge
+from contracts.positions import PositionSet
+from operations.dead_letters.corrections import OldValues, RecordCorrection
+from operations.dead_letters.decisions import TOO_LATE_FOR_FACTS, ReplayDecision, ReplayJudge
 from operations.dead_letters.reading import letter_kinds
-from operations.dead_letters.replay import ReplayLedger, ReplaySummary, find_replayed, replay_letters
+from operations.dead_letters.replay import find_replayed, replay_letters
+from operations.dead_letters.summary import ReplaySummary
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import RetryingProducer
 from pipeline.runtime.kafka.topic_reader import TopicReader
@@ -22,10 +24,11 @@ from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import PartitionLog
 from sinks.maintenance.forgetting import UnitRemover
+from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage
 
-OldValues = dict[str, Counter[str]]
-"""For each field that a correction sets: how many records have each old value, as JSON."""
+_MAX_OLD_VALUES: Final = 10_000  # per field; each record may have its own timestamp
+_OTHER_VALUES: Final = '"(others)"'
 
 
 class ReplaySession:
@@ -42,6 +45,8 @@ class ReplaySession:
 
         `correction` has the changes to make, and the current flag files.
         """
+        self.old_values: OldValues = {}
+        """The values that the last preview or replay has overwritten."""
         self._settings = settings
         self._reader = reader
         self._letters = letters
@@ -52,66 +57,78 @@ class ReplaySession:
             topic: {number: span.end for number, span in reader.spans(topic).items()} for topic in settings.topics
         }
 
-    def preview(self) -> tuple[ReplaySummary, OldValues]:
-        """Return what `send` would do, and which values it would overwrite."""
+    def preview(self) -> ReplaySummary:
+        """Return what `send` would do."""
+        return self._replay(self._new_judge(), outbox=None, on_late=lambda: None)
+
+    def send(self, on_late: Callable[[], None] = lambda: None) -> ReplaySummary:
+        """Publish the records that are valid now. After an error, run it again: it sends only what is missing.
+
+        `on_late` is called before each batch with records that are too late for facts.
+        """
         judge = self._new_judge()
-        old_values: OldValues = defaultdict(Counter)
-
-        def decide(letters: Sequence[DeadLetter], sent: AbstractSet[str], now: int) -> list[ReplayDecision]:
-            """Decide on the corrected letters, and count the values that the correction would overwrite."""
-            decisions = judge.decide([*map(self._correct, letters)], sent, now)
-            for letter, decision in zip(letters, decisions, strict=True):
-                if decision.code == "send":
-                    for name, value in self._correction.old_values(letter, self._kinds[letter.topic]).items():
-                        old_values[name][value] += 1
-            return decisions
-
-        ledger = ReplayLedger(self._storage, replay="")  # it is only read
-        sent = ledger.read_sent(partial(find_replayed, self._reader), settle=False)
-        summary = replay_letters(
-            self._letters_to_replay(ledger), decide, ledger, sent, outbox=None, ends={}, clock=Clock().now
-        )
-        return summary, old_values
-
-    def send(self) -> ReplaySummary:
-        """Publish the records that are valid now. After an error, run it again: it sends only what is missing."""
-        judge = self._new_judge()
-        ledger = ReplayLedger(self._storage, uuid4().hex)
-        sent = ledger.read_sent(partial(find_replayed, self._reader), settle=True)
         with closing(RetryingProducer(self._settings.librdkafka())) as outbox:
-            summary = replay_letters(
-                map(self._correct, self._letters_to_replay(ledger)),
-                judge.decide,
-                ledger,
-                sent,
-                outbox=outbox,
-                ends=self._ends,
-                changed=self._correction.as_json(),
-                clock=Clock().now,
-                successor=lambda topic: self._settings.topics[KINDS.index(self._kinds[topic])],
-            )
+            summary = self._replay(judge, outbox, on_late)
         if judge.replaced:
             self._remove_originals(judge.replaced)
         return summary
+
+    def _replay(
+        self, judge: ReplayJudge, outbox: RetryingProducer | None, on_late: Callable[[], None]
+    ) -> ReplaySummary:
+        ledger = ReplayLedger(self._storage, uuid4().hex)
+        sent = ledger.read_sent(partial(find_replayed, self._reader), settle=outbox is not None)
+        self.old_values = defaultdict(Counter)
+        originals: list[DeadLetter] = []  # of the current batch
+
+        def corrected_letters() -> Iterator[DeadLetter]:
+            for letter in self._letters():
+                corrected = self._correction.apply(letter, self._kinds[letter.topic])
+                lacks_old_field = self._correction.renames and corrected is letter
+                if not lacks_old_field and letter.position not in ledger.dismissed:
+                    originals.append(letter)
+                    yield corrected
+
+        def decide(letters: Sequence[DeadLetter], sent: PositionSet, now: int) -> list[ReplayDecision]:
+            decisions = judge.decide(letters, sent, now)
+            if any(decision.problem == TOO_LATE_FOR_FACTS for decision in decisions):
+                on_late()
+            if self._correction.fields:
+                self._count_old_values(originals, decisions)
+            originals.clear()
+            return decisions
+
+        topics = dict(zip(KINDS, self._settings.topics, strict=True))
+        return replay_letters(
+            corrected_letters(),
+            decide,
+            ledger,
+            sent,
+            outbox=outbox,
+            ends=self._ends,
+            changed=self._correction.as_json(),
+            clock=Clock().now,
+            successor=lambda topic: topics[self._kinds[topic]],
+        )
 
     def _new_judge(self) -> ReplayJudge:
         partitions = len(self._ends[self._settings.exposures_topic])
         return ReplayJudge(self._settings, self._correction.book, partitions, self._correction)
 
-    def _letters_to_replay(self, ledger: ReplayLedger) -> Iterator[DeadLetter]:
-        """Yield the selected letters that are not dismissed, and to which the correction applies."""
-        for letter in self._letters():
-            if letter.origin not in ledger.dismissed and self._correction.applies_to(letter, self._kinds[letter.topic]):
-                yield letter
+    def _count_old_values(self, letters: Sequence[DeadLetter], decisions: Sequence[ReplayDecision]) -> None:
+        for letter, decision in zip(letters, decisions, strict=True):
+            if decision.code != "send":
+                continue
+            for name, value in self._correction.old_values(letter, self._kinds[letter.topic]).items():
+                counts = self.old_values[name]
+                is_listed = value in counts or len(counts) < _MAX_OLD_VALUES
+                counts[value if is_listed else _OTHER_VALUES] += 1
 
-    def _correct(self, letter: DeadLetter) -> DeadLetter:
-        return self._correction.apply(letter, self._kinds[letter.topic])
-
-    def _remove_originals(self, letters: Iterable[DeadLetter]) -> None:
+    def _remove_originals(self, positions: PositionSet) -> None:
         """Remove the unjoined rows of records that were replayed with a correction, so that no event counts twice."""
         offsets = defaultdict[PartitionLog, list[int]](list)
-        for letter in letters:
-            offsets[PartitionLog(letter.generation, letter.topic, letter.partition)].append(letter.offset)
+        for generation, topic, partition, offset in positions:
+            offsets[PartitionLog(generation, topic, partition)].append(offset)
         remover = UnitRemover(
             self._storage,
             units=(),

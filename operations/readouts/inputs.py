@@ -61,10 +61,12 @@ class ReadoutInputsReader:
         self._rollbacks = RollbackReader(self._storage)
         self._contracts = ContractStore(self._storage)
         self.health = HealthReader(self._storage)
+        self.manifests: Sequence[Manifest] = ()
+        """The snapshot of the last read."""
 
     def read(self, contracts: Iterable[Contract], now: int) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
-        manifests = newest_manifests(self._storage)
+        manifests = self.manifests = newest_manifests(self._storage)
         drop_unlisted(self._lake, manifests)
         deleted_at = max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
         gap_count = sum(len(manifest.gaps) for manifest in manifests)

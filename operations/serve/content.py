@@ -14,9 +14,7 @@ from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
-from readout.observe.dead_letters import count_dead_letters, count_relay_letters
 from readout.observe.unit.path import read_unit_path
-from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
 from readout.show.web.unit import unit_page
@@ -25,6 +23,7 @@ from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import read_lake_id
+from sinks.committing.manifest import Manifest
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import open_storage
 from unit_metrics.tasks.choice import engine_for
@@ -46,6 +45,8 @@ class SiteCatalog:
     rollbacks: Mapping[str, RollbackRecord]
     """The status of each rollback, by signal ID."""
     health: PipelineHealth
+    manifests: Sequence[Manifest] | None
+    """None while they cannot be read."""
 
     def urgent_signals(self, now: int) -> list[Signal]:
         """Return the signals that are open or await an acknowledgement, newest first."""
@@ -74,13 +75,15 @@ class CatalogReader:
         current.update(read_released(self._contracts).book.flags)
 
         inputs = {}
+        manifests = None
         # A damaged manifest must not break the pages of signals. The readout pages report the damage.
         with suppress(DamagedFile, FileNotFoundError):
             inputs = self._inputs.read(current.values(), Clock().now())
+            manifests = self._inputs.manifests
         signals = {signal.id: signal for signal in self._signals.all()}
         rollbacks = self._rollbacks.read() if signals else {}
         health = self._inputs.health.read(Clock().now())
-        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs, current, rollbacks, health)
+        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs, current, rollbacks, health, manifests)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +102,7 @@ def render_readout(settings: Settings, flag_key: str, experiment: str | None) ->
     """Compute the readout of a flag's current or named experiment, as a page, as JSON and as an overview row."""
     began = time.monotonic()
     result = compute_readout(settings, flag_key, experiment=experiment)
-    row = summarize(result, count_dead_letters(settings.lake, flag_key))
+    row = summarize(result)
     html = page(result, home="./", trace_url=settings.trace_url)
     return RenderedReadout(html, msgspec.json.encode(result), row, [*result.units], time.monotonic() - began)
 
@@ -108,8 +111,3 @@ def render_unit(settings: Settings, unit_id: str) -> str:
     """Return the page of a unit. Raises UnknownUnit if the lake has no record of it."""
     path = read_unit_path(settings.lake, unit_id, open_engine=engine_for(settings.dask_scheduler))
     return unit_page(path, settings.trace_url)
-
-
-def render_dead_letters(lake: str, flag_key: str | None) -> str:
-    """Return the page of a flag's dead letters, or of all dead letters."""
-    return dead_letters_page(flag_key, count_dead_letters(lake, flag_key), count_relay_letters(lake, flag_key))

@@ -14,13 +14,15 @@ from aiohttp.typedefs import Handler
 
 from contracts.errors import EvidenceError, UnknownFlag, UnknownUnit
 from operations.serve.cache import CachedResult
-from operations.serve.content import render_dead_letters, render_unit
+from operations.serve.content import render_unit
 from operations.serve.readouts import CachedReadout
-from operations.serve.site import FRESH_S, SiteContent
+from operations.serve.site import FRESH_S, SiteContent, if_ready
 from pipeline.runtime.clock import Clock
-from readout.observe.dead_letters import count_refused_by_flag
+from readout.observe.dead_letters import count_relay_letters
+from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.manual import manual_page, manual_pages
-from readout.show.web.overview import FlagRow, by_urgency, overview_page
+from readout.show.web.overview import FlagRow, by_urgency, overview_page, with_dead_letters
+from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import replace_right_now, right_now_section
 from readout.show.web.signals import signal_page, signals_page
 from readout.show.web.site import PageAge, path_segment, render, with_age, with_pipeline_problem, with_refresh
@@ -50,6 +52,8 @@ class SiteRoutes:
             "/": self._overview,
             "/api/overview": self._overview_json,
             "/api/readouts/{flag:.+}": self._readout_json,
+            "/api/pipeline": self._pipeline_json,
+            "/pipeline/": self._pipeline,
             "/signals/": self._signals,
             "/signals/{id}": self._signal,
             "/dead-letters/": self._dead_letters,
@@ -69,15 +73,14 @@ class SiteRoutes:
         """Serve the list of all flags, or the page of one unit if the query has `?unit=ID`."""
         if unit_id := request.query.get("unit", "").strip():
             return _html_response(await self._site.look_up(partial(render_unit, self._site.settings, unit_id)))
-        rows = await self._overview_rows()
-        page = overview_page(rows, datetime.now(UTC), await self._letters_without_flag())
+        rows, letters = await self._overview_rows()
+        page = overview_page(rows, datetime.now(UTC), letters)
         return self._live_html(page, self._site.catalog.age)
 
     async def _overview_json(self, _: web.Request) -> web.Response:
         """Serve the overview as JSON: a row for each flag, and the number of dead letters without a known flag."""
-        rows = await self._overview_rows()
+        rows, letters = await self._overview_rows()
         catalog = self._site.catalog
-        letters = await self._letters_without_flag()
         overview: dict[str, object] = {
             "as_of": catalog.computed_at,
             "flags": rows,
@@ -86,22 +89,23 @@ class SiteRoutes:
         overview["pipeline_problem"] = catalog.result().health.problem
         return _json_response(msgspec.json.encode(overview), catalog)
 
-    async def _letters_without_flag(self) -> int | None:
-        """Return how many dead letters name no known flag; None while that is not known."""
-        counting = self._site.detail("refused", partial(count_refused_by_flag, self._site.settings.lake))
-        try:
-            counts, _ = await asyncio.wait_for(counting, _CHART_S)
-        except (TimeoutError, EvidenceError):
-            return None
-        known = (await self._site.current_catalog()).experiments
-        return sum(count for flag_key, count in counts.items() if flag_key not in known)
-
-    async def _overview_rows(self) -> list[FlagRow]:
-        """Return the overview's row for each flag, the most urgent first."""
+    async def _overview_rows(self) -> tuple[list[FlagRow], int | None]:
+        """Return each flag's row, the most urgent first, and how many dead letters name no known flag, if counted."""
         entries = await self._site.all_readouts(_FIRST_READOUT_S)
         catalog = await self._site.current_catalog()
-        rows = [_overview_row(entry) for entry in entries]
-        return by_urgency(rows, catalog.urgent_signals(Clock().now()))
+        rows = by_urgency(map(_overview_row, entries), catalog.urgent_signals(Clock().now()))
+
+        letters = await if_ready(self._site.dead_letters())
+        if letters is None:
+            return rows, None
+        without_flag = sum(group.records for group in letters.groups if group.flag_key not in catalog.experiments)
+        return [with_dead_letters(row, letters.groups) for row in rows], without_flag
+
+    async def _pipeline(self, _: web.Request) -> web.Response:
+        return self._live_html(pipeline_page(await self._site.pipeline_status()), self._site.catalog.age)
+
+    async def _pipeline_json(self, _: web.Request) -> web.Response:
+        return _json_response(msgspec.json.encode(await self._site.pipeline_status()), self._site.catalog)
 
     async def _readout(self, request: web.Request) -> web.Response:
         """Serve a flag's cached readout, with the last hour's requests brought up to date.
@@ -182,8 +186,12 @@ class SiteRoutes:
         flag_key = request.match_info.get("flag")
         if flag_key is not None:
             await self._site.check_known(flag_key)
-        compute = partial(render_dead_letters, self._site.settings.lake, flag_key)
-        return _cached_html(*await self._site.detail(("dead letters", flag_key), compute))
+        letters, entry = await self._site.dead_letters()
+        groups = [group for group in letters.groups if flag_key in {None, group.flag_key}]
+
+        count_relayed = partial(count_relay_letters, self._site.settings.lake, flag_key)
+        relayed, _ = await self._site.detail(("relay letters", flag_key), count_relayed)
+        return _cached_html(dead_letters_page(flag_key, groups, relayed), entry)
 
     async def _manual(self, request: web.Request) -> web.Response:
         """Serve a page of the manual."""

@@ -2,19 +2,26 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Hashable
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, TypeVar
 
-from contracts.errors import StorageUnavailable, UnknownFlag
+from contracts.durations import DAY
+from contracts.errors import EvidenceError, StorageUnavailable, UnknownFlag
+from contracts.times import to_datetime
 from operations.serve.cache import CachedResult
 from operations.serve.content import CatalogReader, SiteCatalog
 from operations.serve.readouts import CachedReadout, ReadoutCache
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
+from readout.dead_letter_result import OpenDeadLetters
 from readout.live_result import RecentActivity
+from readout.observe.dead_letters import DeadLetterCounter
 from readout.observe.live.activity import ActivityReader
+from readout.observe.orphans import count_orphans
+from readout.observe.record_flow import count_records
+from readout.pipeline_result import PipelineStatus
 from sinks.storage import open_storage
 
 FRESH_S: Final = 60.0
@@ -26,6 +33,10 @@ CATALOG_S: Final = 10.0
 _DETAIL_TTL_S: Final = 600.0
 """How long a page that is computed on request stays in the cache."""
 
+_COUNT_S: Final = 3.0
+"""How long a page waits for a count that it can do without."""
+
+_PAUSE_FACTOR: Final = 50  # so that these refreshes take at most 2% of the time
 _RETRY_S: Final = 1.0
 _MAX_LOOKUPS: Final = 8
 
@@ -47,6 +58,7 @@ class SiteContent:
         self._threads["live"] = ThreadPoolExecutor(2, "live")  # the last hour of a large flag takes seconds
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._is_warm = False
+        self._letters = DeadLetterCounter(settings.lake)
 
     @asynccontextmanager
     async def refreshing(self) -> AsyncIterator[None]:
@@ -114,6 +126,32 @@ class SiteContent:
         entry = self._details.setdefault(key, CachedResult(compute))
         return await entry.get(self._threads["details"], self.fresh_s), entry
 
+    async def dead_letters(self) -> tuple[OpenDeadLetters, CachedResult[Any]]:
+        """Return the open dead letters of all flags, and their cache entry.
+
+        A stale count gets a second to be refreshed, so that the first look after a replay usually shows its effect.
+        """
+        entry = self._details.get("dead letters")
+        if entry and entry.staleness > max(self.live_s, _PAUSE_FACTOR * entry.attempt_s):
+            await asyncio.wait([entry.refresh(self._threads["details"])], timeout=_RETRY_S)
+        return await self.detail("dead letters", lambda: self._letters.count(Clock().now()))
+
+    async def pipeline_status(self) -> PipelineStatus:
+        """Return the state of the pipeline. The health of its workers never waits long for a query."""
+        catalog = await self.current_catalog()
+        last_weeks_orphans = self.detail("orphans", lambda: count_orphans(self.settings.lake, Clock().now() - 7 * DAY))
+        letters, orphans = await asyncio.gather(if_ready(self.dead_letters()), if_ready(last_weeks_orphans))
+
+        manifests = catalog.manifests
+        return PipelineStatus(
+            as_of=self.catalog.computed_at,
+            health=catalog.health,
+            records=None if manifests is None else count_records(manifests),
+            checkpoints={manifest.partition: to_datetime(manifest.committed_at) for manifest in manifests or ()},
+            dead_letters=letters,
+            orphans=orphans,
+        )
+
     async def look_up(self, compute: Callable[[], _T]) -> _T:
         """Compute a page's content without caching it.
 
@@ -134,3 +172,12 @@ class SiteContent:
                 if entry.staleness > _DETAIL_TTL_S and not is_first_attempt:
                     del self._details[key]
             await asyncio.sleep(self.live_s)
+
+
+async def if_ready(detail: Awaitable[tuple[_T, object]]) -> _T | None:
+    """Return the content of a `SiteContent.detail`; None if it has failed, or takes more than three seconds."""
+    try:
+        content, _ = await asyncio.wait_for(detail, _COUNT_S)
+    except (TimeoutError, EvidenceError):
+        return None
+    return content

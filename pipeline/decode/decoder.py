@@ -31,6 +31,7 @@ from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudev
 from pipeline.decode.event_batch import EventRows, NameCombinations, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.insights import InsightReader
+from pipeline.decode.repeated_faults import CachingValidator
 from pipeline.decode.spellings import SpellingReader
 from pipeline.decode.validator import LOG_APPEND_TIME, RecordValidator, copied_time
 
@@ -95,6 +96,7 @@ class BatchDecoder:
         """Store the contracts, the longest value that is parsed, and how far ahead of the clock an event may be."""
         self.book = book
         self._validator = RecordValidator(book, max_value_bytes, max_future_us)
+        self._validate = CachingValidator(self._validator).validate
         fields = {metric.field for contract in book for metric in contract.fact_metrics if metric.field is not None}
         self._readers: Mapping[Kind, FastReader] = {kind: FastReader(kind, fields) for kind in MODELS}
         self._spellings = {kind: SpellingReader(kind, reader) for kind, reader in self._readers.items()}
@@ -239,7 +241,7 @@ class BatchDecoder:
                 return parsed
         except Exception:  # noqa: BLE001, S110 - after any error, the validator decides
             pass
-        verdict = self._validator.validate(kind, record, now_us)
+        verdict = self._validate(kind, record, now_us)
         if isinstance(verdict, RecordRefusal):
             return verdict, None
 
@@ -283,7 +285,7 @@ class BatchDecoder:
         return parsed
 
     def _explain_refusal(self, kind: Kind, record: Record, now_us: int) -> RecordRefusal:
-        verdict = self._validator.validate(kind, record, now_us)
+        verdict = self._validate(kind, record, now_us)
         if not isinstance(verdict, RecordRefusal):
             raise TypeError("a valid record was not accepted")
         return verdict

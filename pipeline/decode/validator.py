@@ -15,7 +15,7 @@ import msgspec
 from pydantic import ValidationError
 
 from contracts.columns import KINDS, Kind
-from contracts.dead_letters import TIMESTAMP_HEADER, RecordRefusal, problems_of, refuse
+from contracts.dead_letters import TIMESTAMP_HEADER, RecordNames, RecordRefusal, problem, problems_of, refuse
 from contracts.events import Event
 from contracts.flags import Contract, ContractBook, variations_serving
 from contracts.limits import MAX_UNIT_ID_LENGTH
@@ -63,7 +63,7 @@ class RecordValidator:
                 return refuse(record, "not_json", "decode", problems)
             return refuse(record, "schema_violation", "validate", problems)
 
-    def _validate_or_raise(self, kind: Kind, record: Record, now_us: int) -> ValidRecord:
+    def _validate_or_raise(self, kind: Kind, record: Record, now_us: int) -> ValidRecord | RecordRefusal:
         value = record.value
         max_bytes = self.max_value_bytes
         if value is None:
@@ -74,7 +74,7 @@ class RecordValidator:
         envelope = open_envelope(kind, value, record.headers, self.book) or EnvelopeContent(value)
         event, odd = read_event(kind, envelope.text)
         as_sent = event
-        time = _event_time(event, envelope, record)
+        time = event.timestamp or implied_time(envelope, record)
         if time < MIN_TIME:
             raise invalid_field(
                 "schema_violation",
@@ -85,13 +85,16 @@ class RecordValidator:
         assigned = resolve_assignment(self.book, event.flag_key, event.experiment_key, event.variation)
         if assigned is not None and assigned[1] != event.variation:
             event = event.model_copy(update={"variation": assigned[1]})
+        return self.check_clock(record, time, now_us) or ValidRecord(event, as_sent, envelope, odd)
+
+    def check_clock(self, record: Record, event_time: int, now_us: int) -> RecordRefusal | None:
+        """Return the refusal of a record whose event is too far in the future; None for other records."""
         clock = record_time(record.timestamp) if record.timestamp_type == LOG_APPEND_TIME else 0
-        ahead = time - (clock if clock >= MIN_TIME else now_us)
-        if ahead > self.max_future_us or time > MAX_TIME:
-            raise invalid_field(
-                "future_timestamp", ("timestamp",), f"Input is {ahead // 1_000_000} s ahead of the clock"
-            )
-        return ValidRecord(event, as_sent, envelope, odd)
+        ahead = event_time - (clock if clock >= MIN_TIME else now_us)
+        if ahead <= self.max_future_us and event_time <= MAX_TIME:
+            return None
+        fault = problem("future_timestamp", ("timestamp",), f"Input is {ahead // 1_000_000} s ahead of the clock")
+        return refuse(record, "future_timestamp", "validate", [fault])
 
 
 def resolve_assignment(
@@ -135,15 +138,13 @@ def copied_time(headers: Headers) -> int | None:
     return _parse_time_or_zero((times[-1] or b"").decode(errors="replace")) if times else None
 
 
-def _event_time(event: Event, envelope: EnvelopeContent, record: Record) -> int:
-    """Return the event time in µs.
+def implied_time(envelope: EnvelopeContent | None, record: Record) -> int:
+    """Return the time of an event without a timestamp, in µs.
 
-    Use the first of these that exists: the event's timestamp, the envelope's time, the time header of a replayed or
-    rerouted record, and Kafka's record time.
+    Use the first of these that exists: the envelope's time, the time header of a replayed or rerouted record, and
+    Kafka's record time.
     """
-    if event.timestamp is not None:
-        return event.timestamp
-    if envelope.time is not None:
+    if envelope and envelope.time is not None:
         return _parse_time_or_zero(envelope.time)
     copied = copied_time(record.headers)
     if copied is not None:
@@ -156,15 +157,6 @@ def _parse_time_or_zero(text: str) -> int:
         return parse_time(text)
     except ValueError:
         return 0
-
-
-class RecordNames(NamedTuple):
-    """The identifying fields of a record, whether valid or not. A missing field is None."""
-
-    flag: str | None = None
-    variation: str | None = None
-    unit: str | None = None
-    event_time: int | None = None
 
 
 def extract_names(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:

@@ -20,6 +20,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.records import strip_registry_framing
+from pipeline.join.dead_letters import needs_dead_letter
 from pipeline.join.facts import FACT_EVENT_COLUMNS, OPENER_COLUMNS, FactBuilder, kept_attributes
 from pipeline.join.fates import (
     FATES,
@@ -67,7 +68,7 @@ DEAD_LETTERS: Final = pa.schema(
 """The dead letters of a close: the record as it was read, with the reason `late` or `no_exposure`."""
 
 _JOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*FACT_EVENT_COLUMNS, *EVENTS.names, *ORIGIN_COLUMNS}]
-_UNJOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN_COLUMNS}]
+_UNJOINED_COLUMNS: Final = [name for name in EVENT.names if name in {*UNJOINED.names, *ORIGIN_COLUMNS, "headers"}]
 _DEAD_LETTER_COLUMNS: Final = [name for name in EVENT.names if name in {*DEAD_LETTERS.names, *ORIGIN_COLUMNS}]
 
 WriteRows: TypeAlias = Callable[[str, pa.Table], None]
@@ -113,7 +114,7 @@ def close(
     with releasing_memory() if len(fate) > _LARGE_CLOSE_EVENTS else nullcontext():
         for part in split_into_parts(inputs, memory, free):
             fate[part.row_ids] = _close_units(inputs, part, write, piece_bytes)
-    _write_unjoined(inputs, fate, write, piece_bytes)
+    is_dead_letter = _write_unjoined(inputs, fate, write, piece_bytes)
 
     horizons = {}
     past_events = {}
@@ -138,7 +139,7 @@ def close(
         horizons=horizons,
         past_events=past_events,
         past_windows=past_windows,
-        dead_letters=_dead_letters(inputs, fate, piece_bytes),
+        dead_letters=_dead_letters(inputs, fate, is_dead_letter, piece_bytes),
     )
 
 
@@ -210,24 +211,35 @@ def _write_events_and_facts(
         write("facts", facts.rows(piece, rows, inputs.partition, inputs.checkpoint))
 
 
-def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: WriteRows, piece_bytes: int) -> None:
+def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: WriteRows, piece_bytes: int) -> Booleans:
+    """Write the events that belong to no fact. Return by row ID which events become dead letters."""
+    is_dead_letter = np.zeros(len(fate), np.bool_)
     row_ids = np.flatnonzero(fate > JOINED)
     for piece, rows in _records_at(inputs, row_ids, _UNJOINED_COLUMNS, piece_bytes):
         value = rows["value"]
         if pc.any(pc.is_in(pc.binary_slice(value, 0, 1), pa.array([b"\0", b"\1"]))).as_py():
             # Schema-registry framing, which need not be text, is left out.
             value = pa.array([strip_registry_framing(framed) or framed for framed in value.to_pylist()], pa.binary())
-        reason = DictionaryColumn(fate[row_ids[piece]].astype(np.int64), FATES)
-        write(
-            "unjoined",
-            build_table(rows, {"reason": reason.map_to_strings(), "value": value.cast(pa.string())}, UNJOINED),
-        )
+
+        events = row_ids[piece]
+        is_dead_letter[events] = needs_dead_letter(rows, fate[events], inputs.contracts)
+        computed = {
+            "reason": DictionaryColumn(fate[events].astype(np.int64), FATES).map_to_strings(),
+            "value": value.cast(pa.string()),
+            "is_dead_letter": pa.array(is_dead_letter[events]),
+        }
+        write("unjoined", build_table(rows, computed, UNJOINED))
+    return is_dead_letter
 
 
-def _dead_letters(inputs: CloseInput, fate: _FateCodes, piece_bytes: int) -> Iterator[pa.Table]:
+def _dead_letters(
+    inputs: CloseInput, fate: _FateCodes, is_dead_letter: Booleans, piece_bytes: int
+) -> Iterator[pa.Table]:
     """Yield the dead letters of the events that are late or have no exposure."""
     for reason in (LATE, NO_EXPOSURE):
-        for _, rows in _records_at(inputs, np.flatnonzero(fate == reason), _DEAD_LETTER_COLUMNS, piece_bytes):
+        for _, rows in _records_at(
+            inputs, np.flatnonzero(is_dead_letter & (fate == reason)), _DEAD_LETTER_COLUMNS, piece_bytes
+        ):
             yield build_table(rows, {"reason": FATES[reason]}, DEAD_LETTERS)
 
 

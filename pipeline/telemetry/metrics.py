@@ -5,6 +5,7 @@ Counters change with each fetch, dead letter or checkpoint, never with each even
 
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from typing import Final, cast, get_args
 
 import prometheus_client
@@ -129,6 +130,8 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
 OTHER: Final = "other"
 """The label value for names that no flag file defines. Each distinct label value costs Prometheus memory."""
 
+_LABEL_HEADERS: Final = ("evidence.dlq.flag", "evidence.dlq.variation", "evidence.dlq.reason")
+
 _MAX_ODD_FIELD_SERIES: Final = 500
 """The maximum number of Prometheus series that count ignored or missing event fields.
 
@@ -149,6 +152,7 @@ class WorkerMetrics(Collector):
         """Define the metrics; each scrape calls `state`."""
         prometheus_client.disable_created_metrics()  # type: ignore[no-untyped-call]  # these series are not used
         self._state = state
+        self._dead_letter_counter = lru_cache(self._find_dead_letter_counter)
         self._variations: Mapping[str, frozenset[str]] = {}
         self._named_fields = set[tuple[str, str, str]]()
         self._signals: dict[tuple[str, ...], tuple[int, int]] = {}
@@ -206,15 +210,21 @@ class WorkerMetrics(Collector):
     def set_contracts(self, contracts: ContractBook) -> None:
         """Use the flags and variations of the flag files in force as labels."""
         self._variations = {key: frozenset(contract.variations) for key, contract in contracts.flags.items()}
+        self._dead_letter_counter.cache_clear()
 
     def record_dead_letter(self, headers: Iterable[tuple[str, bytes | None]]) -> None:
         """Count a dead letter that a broker accepted, by its headers."""
-        names = {name: (value or b"").decode() for name, value in headers if name.startswith("evidence.dlq.")}
-        flag = names.get("evidence.dlq.flag", OTHER)
-        variation = names.get("evidence.dlq.variation", OTHER)
-        variations = self._variations.get(flag)
-        labels = (OTHER, OTHER) if variations is None else (flag, variation if variation in variations else OTHER)
-        self.count("evidence_dead_letters_total", *labels, names["evidence.dlq.reason"])
+        texts = dict(headers)
+        self._dead_letter_counter(*map(texts.get, _LABEL_HEADERS)).inc()
+
+    def _find_dead_letter_counter(self, *texts: bytes | None) -> Counter:
+        """Return the counter for the values of `_LABEL_HEADERS`. Names that no flag file has share a label."""
+        flag, variation, reason = ((text or b"").decode() for text in texts)
+        if variation not in self._variations.get(flag, ()):
+            variation = OTHER
+        if flag not in self._variations:
+            flag = OTHER
+        return self._counters["evidence_dead_letters_total"].labels(flag, variation, reason)
 
     def record_checkpoint(self, base: Manifest, now: Manifest, unsaved: PartitionBuffer, seconds: float) -> None:
         """Update the metrics for a checkpoint that led from the manifest `base` to the manifest `now`."""

@@ -116,8 +116,9 @@ class CheckpointWriter:
         with detect_fencing(self.storage, base):
             for table in staging.dead_letters:
                 for batch in table.to_batches(max_chunksize=1_000):
+                    now = self.clock()
                     for row in batch.to_pylist():
-                        self.send(dead_letters.for_unjoined(row, logs[row["kind"]], self.clock()))
+                        self.send(dead_letters.for_unjoined(row, logs[row["kind"]], now))
                 self.flush()
         self.flush()
         manifest = staging.manifest(self.clock())

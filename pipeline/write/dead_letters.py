@@ -3,6 +3,7 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 from contracts.dead_letters import (
@@ -10,12 +11,12 @@ from contracts.dead_letters import (
     FALLBACK_PARTITION,
     ORIGIN_HEADER,
     DeadLetter,
+    RecordNames,
     RecordRefusal,
     replay_count,
 )
 from contracts.records import Record, TruncatedValue
 from contracts.times import record_time
-from pipeline.decode.validator import RecordNames
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from sinks.committing.manifest import PartitionLog
 
@@ -87,7 +88,6 @@ def _redirect(letter: OutgoingRecord, topic: str, partition: int) -> OutgoingRec
 
 
 def _to_record(letter: DeadLetter) -> OutgoingRecord:
-    size = letter.longest_part
     return OutgoingRecord(
         topic=letter.topic + DLQ_SUFFIX,
         partition=letter.partition,
@@ -95,7 +95,11 @@ def _to_record(letter: DeadLetter) -> OutgoingRecord:
         value=letter.value,
         headers=letter.headers(),
         timestamp=letter.failed_at_us // 1000,
-        shrink=(lambda: _to_record(letter.truncate(min(CUT_BYTES, size // 4)))) if size else None,
+        shrink=partial(_shrink, letter) if letter.value or letter.longest_part else None,
         fallback_partition=FALLBACK_PARTITION,
         fallback_timestamp=letter.timestamp_us // 1000,
     )
+
+
+def _shrink(letter: DeadLetter) -> OutgoingRecord:
+    return _to_record(letter.truncate(min(CUT_BYTES, letter.longest_part // 4)))

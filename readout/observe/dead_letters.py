@@ -1,52 +1,105 @@
-"""Counts the dead letters of a flag or of the whole lake. Their content is only in Kafka."""
+"""Counts the dead letters that still need a person, from the lake. Their content is only in Kafka."""
 
+from collections import Counter
+from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
 import duckdb
+import pyarrow as pa
 
-from readout.dead_letter_result import DeadLetterCount
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.positions import BLOCK_SIZE, PositionSet, format_position
+from contracts.times import to_datetime
+from readout.dead_letter_result import DeadLetterCount, DeadLetterStep, OpenDeadLetters
+from readout.observe.orphans import letters_with_exposure
 from readout.observe.relay import may_affect_flag
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses
+from sinks.replay_ledger import LEDGER_DIRECTORY, replayed_or_dismissed
 from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
 from unit_metrics.views import query_tables
 
-_COUNTS: Final = """
+_OPEN_LETTERS: Final = f"""
+    CREATE VIEW open_letters AS
     WITH letters AS (
-        SELECT reason, flag_key, variation, field, topic, partition, "offset", record_time AS time
+        SELECT reason, flag_key, variation, field, generation, topic, partition, "offset", epoch_us(record_time) AS time
         FROM refused
-        WHERE ($flag IS NULL OR flag_key = $flag) AND reason <> 'rerouted'
+        WHERE reason <> 'rerouted'
         UNION ALL
-        SELECT reason, flag_key, variation, NULL, topic, partition, "offset", event_time
+        SELECT reason, flag_key, variation, NULL, generation, topic, partition, "offset", epoch_us(event_time)
         FROM unjoined
-        WHERE ($flag IS NULL OR flag_key = $flag) AND reason IN ('late', 'no_exposure')
+        WHERE coalesce(is_dead_letter, reason IN ('late', 'no_exposure'))
     )
+    FROM (SELECT *, "offset" // {BLOCK_SIZE} AS block FROM letters)
+    LEFT JOIN settled USING (generation, topic, partition, block)
+    WHERE (coalesce(bits, 0) >> ("offset" % {BLOCK_SIZE})::UBIGINT) & 1 = 0
+"""  # noqa: S608 - our own SQL
+
+_GROUPS: Final = """
     SELECT
-        reason, flag_key, variation, field,
-        count(*), count(*) FILTER (time > now() - INTERVAL 1 HOUR), epoch_us(max(time)) AS newest,
-        arg_max(concat_ws('/', topic, partition, "offset"), time)
-    FROM letters
+        reason, flag_key, variation, field, count(*), count(*) FILTER (time > $hour_ago), max(time) AS newest,
+        arg_max((generation, topic, partition, "offset"), time)
+    FROM open_letters
     GROUP BY reason, flag_key, variation, field, topic
     ORDER BY newest DESC, reason, flag_key, variation, field
 """
 
+_MINUTES: Final = """
+    SELECT least(time, $now) // $minute * $minute, concat_ws(': ', reason, field), count(*)
+    FROM open_letters
+    WHERE time >= $since
+    GROUP BY ALL
+"""
 
-def count_dead_letters(lake: str, flag_key: str | None) -> list[DeadLetterCount]:
-    """Return the counts of a flag or of all records, the most recent first. Raises the errors of `query_tables`."""
+_SETTLED: Final = pa.struct(
+    {"generation": pa.int32(), "topic": pa.string(), "partition": pa.int32(), "block": pa.int64(), "bits": pa.uint64()}
+)
 
-    def read(connection: duckdb.DuckDBPyConnection) -> list[DeadLetterCount]:
-        return [DeadLetterCount(*row) for row in connection.execute(_COUNTS, {"flag": flag_key}).fetchall()]
-
-    return query_tables(lake, read, TableSelection(("refused", "unjoined"), flag=flag_key))
+_STEP_BY_SPAN: Final = {HOUR: MINUTE, DAY: 30 * MINUTE, 14 * DAY: 6 * HOUR}
 
 
-def count_refused_by_flag(lake: str) -> dict[str | None, int]:
-    """Return how many refused records name each flag, known or not. Raises the errors of `query_tables`."""
-    query = "SELECT flag_key, count(*) FROM refused WHERE reason <> 'rerouted' GROUP BY flag_key"
-    return query_tables(lake, lambda connection: dict(connection.sql(query).fetchall()), TableSelection(["refused"]))
+class DeadLetterCounter:
+    """Counts the open dead letters for a long-running process. It reads the ledger again only after a change."""
+
+    def __init__(self, lake: str) -> None:
+        self._lake = lake
+        self._storage = open_storage(lake)
+        self._ledger_files: Sequence[str] = ()
+        self._in_ledger = PositionSet()
+
+    def count(self, now: int) -> OpenDeadLetters:
+        """Return the open letters of all flags at `now` (µs). Raises the errors of `query_tables`."""
+        ledger_files = self._storage.list(LEDGER_DIRECTORY)
+        if ledger_files != self._ledger_files:
+            self._in_ledger = replayed_or_dismissed(self._storage)
+            self._ledger_files = ledger_files
+
+        letters = self._count_except(self._in_ledger, now)
+        if all(group.reason != "no_exposure" for group in letters.groups):
+            return letters
+
+        settled = letters_with_exposure(self._lake)
+        settled.add_blocks(self._in_ledger.blocks())
+        return self._count_except(settled, now)
+
+    def _count_except(self, settled: PositionSet, now: int) -> OpenDeadLetters:
+        def read(connection: duckdb.DuckDBPyConnection) -> OpenDeadLetters:
+            connection.register("settled", pa.Table.from_struct_array(pa.array(settled.blocks(), _SETTLED)))
+            connection.execute(_OPEN_LETTERS)
+
+            groups = []
+            for *counts, newest, position in connection.execute(_GROUPS, {"hour_ago": now - HOUR}).fetchall():
+                counts += [to_datetime(newest), format_position(position)]
+                groups.append(DeadLetterCount(*counts))
+
+            parameters = {"now": now, "minute": MINUTE, "since": now - max(_STEP_BY_SPAN)}
+            step, steps = _over_time(connection.execute(_MINUTES, parameters).fetchall(), now)
+            return OpenDeadLetters(groups, step // 1_000_000, steps)
+
+        return query_tables(self._lake, read, TableSelection(("refused", "unjoined")))
 
 
 def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
@@ -61,3 +114,17 @@ def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
         letters = [letter for letter in letters if any(may_affect_flag(event, newest) for event in letter.lost)]
     merged = merge_letters(letters, attrgetter("topic", "reason"))
     return sorted(merged, key=attrgetter("timestamp"), reverse=True)
+
+
+def _over_time(minutes: Sequence[tuple[int, str, int]], now: int) -> tuple[int, list[DeadLetterStep]]:
+    """Return the length of a step in µs, and the steps. `minutes` has the start, fault and count of each minute."""
+    if not minutes:
+        return MINUTE, []
+    age = now - min(start for start, _, _ in minutes)
+    span = next((span for span in _STEP_BY_SPAN if age <= span), max(_STEP_BY_SPAN))
+    step = _STEP_BY_SPAN[span]
+
+    faults = {number: Counter[str]() for number in range((now - span) // step, now // step + 1)}
+    for start, fault, count in minutes:
+        faults[start // step][fault] += count
+    return step, [DeadLetterStep(to_datetime(number * step), dict(counts)) for number, counts in faults.items()]

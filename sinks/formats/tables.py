@@ -91,6 +91,7 @@ UNJOINED: Final = pa.schema(
         *_event_fields("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
         *_event_fields("trace_id", "settings"),
+        pa.field("is_dead_letter", pa.bool_()),
     ]
 )
 

@@ -2,13 +2,16 @@
 
 import random
 import signal
+from concurrent.futures import Future
 
 import pytest
+from confluent_kafka import KafkaError as ErrorCode
+from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.errors import NotPermitted, TopicsUnfit
-from pipeline.runtime.kafka.topics import topic_exists
+from contracts.errors import KafkaError, NotPermitted
+from pipeline.runtime.kafka.topics import describe_topics, prepare_dead_letter_topics, topic_exists
 from pipeline.worker import Worker
 from tests.support.deployment.deployment import exposure, pair
 from tests.support.kafka.security import allow, secure_settings
@@ -89,11 +92,11 @@ def test_a_worker_that_may_not_write_refuses_to_start(apache, on_apache, dlq, pe
         Worker(secure.settings)
 
 
-def test_a_worker_that_cannot_create_the_topic_refuses_to_start(on_apache, dlq):
+def test_a_worker_that_cannot_create_the_topic_reports_the_brokers_reason(on_apache, dlq):
     dlq.delete()
     dlq.name = dlq.name.replace(".", "_")  # Kafka refuses names that differ only in these characters
     dlq.create(1)
-    with pytest.raises(TopicsUnfit, match="run: evidence topics create"):
+    with pytest.raises(KafkaError, match="collides with"):
         Worker(on_apache.settings)
 
 
@@ -113,3 +116,25 @@ def test_a_refusal_is_reported_before_any_checkpoint_and_sigterm_ends_the_worker
     on_apache.with_new_group().read_to_end("--close-windows")
     assert on_apache.places_with_fate() == on_apache.places()
     assert [letter.value for letter in on_apache.letters()] == [invalid("u1").value]
+
+
+@pytest.mark.parametrize("limited", ["max.message.bytes", "retention.ms"])
+def test_a_cluster_that_limits_a_setting_gets_the_value_of_the_source_topic(on_apache, dlq, monkeypatch, limited):
+    before = describe_topics(on_apache.settings)
+    allowed = before[on_apache.topic("exposure")].configs[limited]
+    create = AdminClient.create_topics
+
+    def with_policy(admin, topics, **options):
+        [topic] = topics
+        if int(topic.config[limited]) <= int(allowed):
+            return create(admin, topics, **options)
+        refusal = Future()
+        refusal.set_exception(KafkaException(ErrorCode(ErrorCode.POLICY_VIOLATION)))
+        return {topic.topic: refusal}
+
+    dlq.delete()
+    monkeypatch.setattr(AdminClient, "create_topics", with_policy)
+    assert prepare_dead_letter_topics(on_apache.settings) == [dlq.name]
+
+    until(lambda: topic_exists(dlq.admin, dlq.name))
+    assert describe_topics(on_apache.settings)[dlq.name].configs == before[dlq.name].configs | {limited: allowed}

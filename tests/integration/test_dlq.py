@@ -94,7 +94,7 @@ def test_a_replay_killed_before_it_recorded_what_it_sent_sends_nothing_twice(on_
     (on_apache.home / "flags" / "other.yaml").write_text(OTHER_FLAG)
     dying = """
 import os, signal
-from operations.dead_letters.replay import ReplayLedger
+from sinks.replay_ledger import ReplayLedger
 from cli.main import main
 ReplayLedger.finish = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
 main()

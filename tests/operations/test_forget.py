@@ -11,8 +11,9 @@ import pytest
 from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
-from operations.dead_letters.replay import ReplayLedger
+from contracts.positions import PositionSet
 from operations.forget.request import ErasureRequest, ErasureResult
+from sinks.replay_ledger import ReplayLedger
 from tests.support.kafka.memory_cluster import Killed, World
 from tests.support.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
 
@@ -87,8 +88,8 @@ def test_a_forgotten_id_is_in_no_file_and_other_units_remain(
         publish_in_every_role(world, identifier, hour, rng)
         world.work()
     ledger = ReplayLedger(world.storage, "replay")
-    ledger.begin(["outcomes/0/1"], {}, changed={"set": {"unitId": identifier}})
-    ledger.finish(["outcomes/0/1"])
+    ledger.begin(PositionSet([(1, "outcomes", 0, 1)]), {}, changed={"set": {"unitId": identifier}})
+    ledger.finish(PositionSet([(1, "outcomes", 0, 1)]))
     others = [
         f"SELECT unit_id, {column} FROM {view} WHERE unit_id SIMILAR TO '(other|keyed).*' ORDER BY ALL"  # noqa: S608
         for view, column in {"facts": "metrics", "all_events": "kind", "unjoined": "reason", "unit_events": "1"}.items()

@@ -95,7 +95,7 @@ def test_provisional_values_that_are_far_worse_stand_out_and_hold_the_release(tm
     assert result.next_step == step
     assert explanation.summary(result).startswith("Far worse on solved so far: 0.0%, against ")
     assert "far worse</span>" in page(result)
-    overview = summarize(result, [])
+    overview = summarize(result)
     assert (overview.far_worse, overview.needs_decision, overview.has_unstopped_harm) == (["solved"], True, True)
 
 

@@ -101,7 +101,7 @@ def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until
     assert (explanation.headline(result), words.how_to_stop(result)) == ("Rolled back at 00:01, verified", None)
     assert (result.proposal, status(result, "assignment")) == ("pause", "shown")
     assert "To restart" in page(result)
-    rows = by_urgency([summarize(result, []), FlagRow("unstopped", "ready", "Pause", proposal="pause")], [signal])
+    rows = by_urgency([summarize(result), FlagRow("unstopped", "ready", "Pause", proposal="pause")], [signal])
     assert [row.flag_key for row in rows] == ["unstopped", "route"]
 
     with_other_harm = msgspec.structs.replace(result, next_steps={"candidate": "pause", "third": "pause"})

@@ -9,6 +9,7 @@ This module uses private members of aiokafka. tests/pipeline/runtime/kafka/test_
 - `AIOKafkaConsumer._client`, and its `_conns`
 """
 
+import asyncio
 from typing import Any, Final
 
 from aiokafka import AIOKafkaConsumer
@@ -51,9 +52,26 @@ class FailoverConnection(AIOKafkaConnection):  # type: ignore[misc]
         self.close()
 
 
+class _StoppableConsumer(AIOKafkaConsumer):  # type: ignore[misc]
+    """A consumer that can be stopped at any time.
+
+    aiokafka's `stop` cancels pending fetches. If a fetch is just waiting to retry, `stop` raises that fetch's
+    CancelledError, and leaves the connections open.
+    """
+
+    async def stop(self) -> None:
+        try:
+            await super().stop()
+        except asyncio.CancelledError:
+            await self._client.close()
+            task = asyncio.current_task()
+            if task and task.cancelling():  # the caller itself was cancelled
+                raise
+
+
 def failover_consumer(**options: object) -> AIOKafkaConsumer:
     """Return a consumer that disconnects from brokers that have left the cluster."""
-    consumer = AIOKafkaConsumer(**options, metadata_max_age_ms=METADATA_MS)
+    consumer = _StoppableConsumer(**options, metadata_max_age_ms=METADATA_MS)
     client = consumer._client  # noqa: SLF001
 
     def disconnect_lost_brokers(cluster: ClusterMetadata) -> None:

@@ -46,6 +46,7 @@ SILENCE_S: Final = 10.0
 MAX_WAITING_BYTES: Final = 256 * 2**20
 """The memory of unacknowledged records at which a producer `is_full`."""
 
+_RECORDS_PER_POLL: Final = 256  # a poll takes as long as sending a record
 _RECORD_BYTES: Final = 2_000  # the memory of a waiting record, in addition to its value
 
 _BATCH_SIZES: Final = (10_000, 100, 1)
@@ -77,7 +78,7 @@ _SEND_AGAIN: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class OutgoingRecord:
     """One record to send."""
 
@@ -191,7 +192,8 @@ class RetryingProducer:
             self._waiting[number] = delivery
             self._waiting_bytes += delivery.memory
         self._produce(number)
-        self._poll(0)
+        if number % _RECORDS_PER_POLL == 0:
+            self._poll(0)
 
     def is_full(self) -> bool:
         """Return whether so many records are waiting that the caller should pause."""

@@ -1,10 +1,9 @@
 """The Kafka reader that commands use. It reads given offsets, without joining a group or committing."""
 
-import asyncio
 import logging
 import time
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Final, NamedTuple, Protocol
 
 from aiokafka.errors import KafkaError as ClientError
@@ -19,6 +18,7 @@ from pipeline.runtime.kafka.failover import failover_consumer
 from pipeline.runtime.kafka.fetch import PartitionFetch, fetch_whole_batches
 from pipeline.runtime.kafka.topics import await_brokers, live_brokers, offsets_of
 from pipeline.runtime.settings import Settings
+from unit_metrics.tasks.event_loop import EventLoopThread
 
 _TIMEOUT_S: Final = 60.0  # the longest wait for a record or for the end of a partition
 _WAIT_MS: Final = 200
@@ -69,7 +69,7 @@ class KafkaReader:
 
     def read(self, spans: Mapping[tuple[str, int], OffsetSpan]) -> Iterator[tuple[str, int, Sequence[Record]]]:
         remaining = {TopicPartition(*partition): span for partition, span in spans.items() if span.first < span.end}
-        if not remaining:  # a consumer that is stopped at once raises CancelledError
+        if not remaining:
             return
         with self._connected() as admin:
             brokers = live_brokers(admin)  # a bootstrap server that hangs would delay every read
@@ -78,7 +78,9 @@ class KafkaReader:
         async def next_fetch() -> PartitionFetch | None:
             return await anext(fetches, None)
 
-        with asyncio.Runner() as loop:
+        # The loop keeps running while the caller works on records. Otherwise pending requests would time out.
+        # Closing the loop also closes `fetches`, and so the consumer.
+        with closing(EventLoopThread()) as loop:
             try:
                 while fetch := loop.run(next_fetch()):
                     for part in fetch.parts():
@@ -93,8 +95,6 @@ class KafkaReader:
                 raise OffsetsLost(f"{lost}: unread records were deleted; run the command again") from None
             except ClientError as error:
                 raise tls_failure(self._settings) or _explain(error) from None
-            finally:
-                loop.run(fetches.aclose())
 
     @contextmanager
     def _connected(self) -> Iterator[AdminClient]:

@@ -63,10 +63,21 @@ class _ClusterNotReady(KafkaUnavailable):
     """The cluster answers, but is not ready."""
 
 
+class _SettingsRefused(KafkaError):
+    """The cluster does not allow a topic with these settings."""
+
+
 _REMEDIES: Final = {
+    _SettingsRefused: "create it yourself with settings that the cluster allows",
     _ClusterNotReady: "see whether all brokers are up, and try again",
     KafkaUnavailable: "check that the brokers are up",
     KafkaError: "ask the administrators of the cluster for permission, or correct the request",
+}
+
+_ERROR_BY_CODE: Final = {
+    **dict.fromkeys(_TEMPORARY, _ClusterNotReady),
+    **dict.fromkeys(_NO_ANSWER, KafkaUnavailable),
+    **dict.fromkeys((Code.POLICY_VIOLATION, Code.INVALID_CONFIG), _SettingsRefused),
 }
 
 
@@ -185,10 +196,12 @@ def create_topics(
     for name in settings.topics:
         source = existing.get(name)
         layouts[name] = _TopicLayout.of(source) if source else _TopicLayout(partitions, retention, max_bytes)
-        layouts[name + DLQ_SUFFIX] = layouts[name].for_dead_letters()
     # Signals are few, so they are kept forever for consumers that start later.
     layouts[settings.signals_topic] = _TopicLayout(partitions, None, DEFAULT_MESSAGE_BYTES)
-    _create(client, [layouts[name].new_topic(name, replication) for name in names if name not in existing])
+    _create(client, [layouts[name].new_topic(name, replication) for name in layouts if name not in existing])
+    for name in settings.topics:
+        if name + DLQ_SUFFIX not in existing:
+            _create_dead_letter_topic(client, name + DLQ_SUFFIX, layouts[name], replication)
 
     topics = _retry_until_ready(lambda: _describe_with_leaders(client, names))
     problems = {
@@ -202,7 +215,8 @@ def create_topics(
 def prepare_dead_letter_topics(settings: Settings) -> list[str]:
     """Create the missing dead-letter topics of a worker, and return their names.
 
-    Raises TopicsUnfit if the brokers refuse to create a topic, and NotPermitted if this user may not write to a topic.
+    Raises TopicsUnfit if this user may not create a topic, NotPermitted if they may not write to it, and KafkaError with
+    the brokers' reason for any other refusal.
     """
     client = await_brokers(settings.librdkafka())
     created = []
@@ -215,10 +229,8 @@ def prepare_dead_letter_topics(settings: Settings) -> list[str]:
 
         topic = _describe_with_leaders(client, [source])[source]
         try:
-            _create(client, [_TopicLayout.of(topic).for_dead_letters().new_topic(name, topic.replicas)])
-        except KafkaUnavailable:
-            raise
-        except KafkaError:
+            _create_dead_letter_topic(client, name, _TopicLayout.of(topic), topic.replicas)
+        except NotPermitted:
             raise TopicsUnfit(
                 f"the topic {name} does not exist, and this user cannot create it; "
                 "as an administrator, run: evidence topics create"
@@ -356,6 +368,26 @@ def _create(client: AdminClient, topics: list[NewTopic]) -> None:
         _await_result(future, f"create the topic {name}", ignored_code=Code.TOPIC_ALREADY_EXISTS)
 
 
+def _create_dead_letter_topic(client: AdminClient, name: str, source: _TopicLayout, replication: int) -> None:
+    """Create a dead-letter topic with the best settings that the cluster allows.
+
+    Managed clusters limit the retention and the size of messages. If ours are refused, try the values of the source
+    topic, and then the cluster's defaults. `check_topics` reports what that loses.
+    """
+    wanted = source.for_dead_letters()
+    layouts = [
+        wanted,
+        replace(wanted, message_bytes=source.message_bytes),
+        replace(wanted, retention_ms=source.retention_ms),
+        source,
+    ]
+    for layout in layouts:
+        with suppress(_SettingsRefused):
+            _create(client, [layout.new_topic(name, replication)])
+            return
+    _create(client, [NewTopic(name, source.partitions, replication)])
+
+
 def _may_write(client: AdminClient, name: str) -> bool:
     """Return False if the brokers say that this user may not write to a topic. Some brokers list no permissions."""
     topics = TopicCollection([name])
@@ -459,7 +491,7 @@ def _await_result(future: Future[Any], action: str, ignored_code: int | None = N
             return None
         if code == Code.TOPIC_AUTHORIZATION_FAILED:
             raise NotPermitted(f"cannot {action}: {fault.str()}; {_REMEDIES[KafkaError]}") from None
-        kind = _ClusterNotReady if code in _TEMPORARY else KafkaUnavailable if code in _NO_ANSWER else KafkaError
+        kind = _ERROR_BY_CODE.get(code, KafkaError)
         raise kind(f"cannot {action}: {fault.str()}; {_REMEDIES[kind]}") from None
 
 

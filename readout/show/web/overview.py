@@ -74,11 +74,8 @@ class FlagRow:
         return shows_harm or has_step or self.status == "unreadable"
 
 
-def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> FlagRow:
-    """Return a flag's row in the overview. `by_urgency` adds its signals later."""
-    by_reason = Counter[str]()
-    for count in dead_letters:
-        by_reason[count.reason] += count.records
+def summarize(readout: BaseReadout) -> FlagRow:
+    """Return a flag's row in the overview. Its signals and dead letters are added later."""
     return FlagRow(
         flag_key=readout.flag_key,
         status="ready",
@@ -91,11 +88,19 @@ def summarize(readout: BaseReadout, dead_letters: Iterable[DeadLetterCount]) -> 
         owner=readout.decision.owner,
         decision_date=readout.decision.date,
         units=sum(readout.units.values()),
-        dead_letters=dict(by_reason),
         rollback=leading_rollback(readout),
         stopped=[str(rollback.variation) for rollback in readout.rollbacks if rollback.status == "rolled_back"],
         far_worse=[*dict.fromkeys(metric for metric, _ in far_worse(readout))],
     )
+
+
+def with_dead_letters(row: FlagRow, groups: Iterable[DeadLetterCount]) -> FlagRow:
+    """Return a row with the counts of its flag's dead letters, given those of all flags."""
+    by_reason = Counter[str]()
+    for group in groups:
+        if group.flag_key == row.flag_key:
+            by_reason[group.reason] += group.records
+    return replace(row, dead_letters=dict(by_reason))
 
 
 def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagRow]:

@@ -11,7 +11,7 @@ from urllib.parse import quote
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
-from contracts.formatting import amount
+from contracts.formatting import amount, count_of
 from readout import format as figures
 from readout.show.live_words import UNWATCHED, ago
 from sinks.pipeline_health import PipelineProblem
@@ -76,5 +76,7 @@ def _environment() -> Environment:
     environment = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, auto_reload=False)
     style = "".join(files(__package__).joinpath(name).read_text("utf-8") for name in ("page.css", "site.css"))
     environment.globals.update(style=Markup(style), figures=figures)  # noqa: S704 - our own files
-    environment.filters.update(amount=amount, segment=path_segment, ago=ago, shell=shlex.quote, thousands="{:,}".format)
+    environment.filters.update(
+        amount=amount, count_of=count_of, segment=path_segment, ago=ago, shell=shlex.quote, thousands="{:,}".format
+    )
     return environment

@@ -120,9 +120,8 @@ def test_a_renamed_field_keeps_each_records_own_value() -> None:
     correction = RecordCorrection.parse((), None, BOOK, ["conversationId=unitId"])
     for unit in ("u1", "u2"):
         wrong = letter(outcome(unit, 1, unit_id="stale").replace(b"unitId", b"conversationId"))
-        assert correction.applies_to(wrong, "outcome")
         assert json.loads(correction.apply(wrong, "outcome").value or b"") == json.loads(outcome(unit, 1))
-    assert not any(correction.applies_to(letter(value), "outcome") for value in (outcome("u3", 1), b"{", None))
+    assert all(correction.apply(other, "outcome") is other for other in map(letter, (outcome("u3", 1), b"{", None)))
     assert correction.as_json() == {"rename": {"conversationId": "unitId"}}
 
 

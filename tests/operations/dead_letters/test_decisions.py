@@ -37,7 +37,7 @@ def busy(tmp_path_factory: pytest.TempPathFactory) -> Lab:
 JOINED, NO_EXPOSURE, OPEN, REFUSED, LATE, UNREAD = range(6)
 
 
-def decided(lab: Lab, *letters: DeadLetter, sent: frozenset[str] = frozenset()) -> list[ReplayDecision]:
+def decided(lab: Lab, *letters: DeadLetter, sent: frozenset = frozenset()) -> list[ReplayDecision]:
     return judge_of(lab).decide(letters, sent, NOON)
 
 
@@ -76,7 +76,7 @@ def test_a_record_is_sent_once_its_flag_file_exists(busy: Lab) -> None:
 
 def test_a_record_that_an_earlier_replay_sent_is_not_sent_again(busy: Lab) -> None:
     again = letter(outcome("u2", 72), REFUSED)
-    assert [each.code for each in decided(busy, again, sent=frozenset({again.origin}))] == ["sent"]
+    assert [each.code for each in decided(busy, again, sent=frozenset({again.position}))] == ["sent"]
 
 
 def test_dead_letters_are_not_replayed_before_their_partition_has_a_checkpoint(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from cli.dlq import output
 from contracts.dead_letters import DeadLetter
 from contracts.text import safe_bytes, safe_text
 from operations.dead_letters.decisions import ReplayDecision
-from operations.dead_letters.replay import ReplaySummary
+from operations.dead_letters.summary import ReplaySummary
 from tests.support.dead_letters.letters import LATER, letter
 from tests.support.terminal import printed
 

@@ -1,8 +1,6 @@
 """Replays over topics in memory: a replay sends each record once, even if it is killed."""
 
-import json
 from collections.abc import Callable, Sequence
-from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -13,16 +11,21 @@ from hypothesis import strategies as st
 from cli.dlq.output import history_json, history_table
 from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
 from contracts.errors import DamagedFile, EvidenceError, KafkaUnavailable, TopicsUnfit
+from contracts.positions import PositionSet
 from contracts.records import Record
 from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.reading import DeadLetterFilter, read_letters
-from operations.dead_letters.replay import ReplayLedger, ReplaySummary, find_replayed, replay_letters
+from operations.dead_letters.replay import find_replayed, replay_letters
+from operations.dead_letters.summary import ReplaySummary
 from pipeline.runtime.kafka.producer import OutgoingRecord
+from sinks.replay_ledger import ReplayLedger
 from tests.support.dead_letters.letters import letter, topics_with
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import NOON, TOPICS, outcome
 from tests.support.terminal import printed
+
+ENDS = {"outcomes": {0: 0}}
 
 
 @dataclass
@@ -44,9 +47,9 @@ class MemoryPost:
             raise KafkaUnavailable("the process is dead")
 
 
-def valid(letters: Sequence[DeadLetter], sent: AbstractSet[str], _now: int) -> list[ReplayDecision]:
+def valid(letters: Sequence[DeadLetter], sent: PositionSet, _now: int) -> list[ReplayDecision]:
     """Decide that all records are valid by now."""
-    return [ReplayDecision("sent" if letter.origin in sent else "send", "", 0) for letter in letters]
+    return [ReplayDecision("sent" if letter.position in sent else "send", "", 0) for letter in letters]
 
 
 @dataclass
@@ -71,6 +74,11 @@ class Desk:
 def refused(count: int) -> list[DeadLetter]:
     """Return letters of outcomes that are valid by now."""
     return [letter(outcome(f"u{number}", 1), number) for number in range(count)]
+
+
+def at(names):
+    """Return a position for each character."""
+    return PositionSet((1, "outcomes", 0, ord(name)) for name in names)
 
 
 def origins(records: list[Record]) -> list[str]:
@@ -136,23 +144,23 @@ def test_the_second_of_two_concurrent_replays_stops() -> None:
     first, second = ReplayLedger(storage, "a"), ReplayLedger(storage, "b")
     for ledger in (first, second):
         ledger.read_sent(lambda _: frozenset(), settle=True)
-    first.begin(["a"], {})
+    first.begin(at("a"), ENDS)
     with pytest.raises(EvidenceError, match="another replay is running"):
-        second.begin(["a"], {})
-    assert ReplayLedger(storage, "c").read_sent(lambda _: frozenset({"a", "b"}), settle=True) == {"a"}
+        second.begin(at("a"), ENDS)
+    assert [*ReplayLedger(storage, "c").read_sent(lambda _: at("ab"), settle=True)] == [*at("a")]
     with pytest.raises(EvidenceError, match="another replay is running"):
-        first.finish(["a"])
+        first.finish(at("a"))
 
 
 def test_the_ledger_records_corrections_and_dismissals() -> None:
     storage = MemoryStorage()
     ledger = ReplayLedger(storage, "a")
-    ledger.begin(["a"], {}, NOON, {"set": {"flagKey": "route"}})
-    ledger.finish(["a"])
-    ledger.dismiss(["b", "c"], NOON)
-    ledger.dismiss(["c"], NOON, undo=True)
+    ledger.begin(at("a"), {}, NOON, {"set": {"flagKey": "route"}})
+    ledger.finish(at("a"))
+    ledger.dismiss(at("bc"), NOON)
+    ledger.dismiss(at("c"), NOON, undo=True)
     again = ReplayLedger(storage, "b")
-    assert (again.read_sent(lambda _: set(), settle=False), again.dismissed) == ({"a"}, {"b"})
+    assert ([*again.read_sent()], [*again.dismissed]) == ([*at("a")], [*at("b")])
     changed = {"set": {"flagKey": "route"}}
     assert again.entries == [(NOON, "replay", 1, changed), (NOON, "dismiss", 2, {}), (NOON, "restore", 1, {})]
     assert printed(history_table(again.entries)) == [
@@ -164,17 +172,26 @@ def test_the_ledger_records_corrections_and_dismissals() -> None:
 
 def test_a_ledger_of_an_earlier_version_is_read() -> None:
     storage = MemoryStorage()
-    storage.create_once("replays/000000001.begun.json", b'{"letters":["a"],"ends":{"outcomes":{"0":7}},"replay":"x"}')
-    storage.create_once("replays/000000001.done.json", b'{"letters":["a"]}')
+    storage.create_once(
+        "replays/000000001.begun.json", b'{"letters":["outcomes/0/97"],"ends":{"outcomes":{"0":7}},"replay":"x"}'
+    )
+    storage.create_once("replays/000000001.done.json", b'{"letters":["outcomes/0/97"]}')
     ledger = ReplayLedger(storage, "b")
-    assert ledger.read_sent(lambda _: set(), settle=False) == {"a"}
+    assert [*ledger.read_sent()] == [*at("a")]
     assert history_json(ledger.entries) == [{"at": None, "action": "replay", "letters": 1, "changed": {}}]
 
 
-def test_earlier_versions_can_read_the_ledger() -> None:
+def test_a_replay_of_many_batches_has_small_files_and_one_line_of_history() -> None:
     storage = MemoryStorage()
-    ReplayLedger(storage, "a").dismiss(["a"], NOON)
-    assert json.loads(storage.read("replays/000000001.begun.json")).keys() >= {"letters", "ends"}
+    ledger = ReplayLedger(storage, "a")
+    for partition in range(2):
+        batch = PositionSet((1, "outcomes", partition, offset) for offset in range(0, 20_000, 2))
+        ledger.begin(batch, ENDS, NOON)
+        ledger.finish(batch)
+
+    assert len(ledger.read_sent()) == 20_000
+    assert ledger.entries == [(NOON, "replay", 20_000, {})]
+    assert len(storage.read("replays/000000001.done.json")) < 20_000
 
 
 @pytest.mark.parametrize("content", [b"{", b"[]", b'{"letters": 1}', b'{"letters": [], "ends": []}'])

@@ -13,9 +13,9 @@ from distributed import Future, KilledWorker
 
 from contracts.errors import OutOfMemory, SettingsError
 from unit_metrics.tasks.dask.connection import SchedulerConnection, WorkerLost
-from unit_metrics.tasks.dask.event_loop import EventLoopThread
 from unit_metrics.tasks.dask.on_worker import VERSION, install_fix, pickle_result, run_task
 from unit_metrics.tasks.engine import Closable
+from unit_metrics.tasks.event_loop import EventLoopThread
 
 _Result = TypeVar("_Result")
 

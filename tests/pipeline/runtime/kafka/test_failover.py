@@ -6,6 +6,7 @@ import socket
 
 import pytest
 from aiokafka.conn import create_conn
+from aiokafka.consumer.fetcher import Fetcher
 from aiokafka.errors import KafkaConnectionError
 from aiokafka.protocol.group import HeartbeatRequest, JoinGroupRequest
 from aiokafka.protocol.metadata import MetadataResponse_v0
@@ -51,3 +52,14 @@ async def test_a_join_request_to_a_hung_broker_fails_only_once_the_broker_leaves
     with pytest.raises(KafkaConnectionError):
         await join
     await consumer.stop()
+
+
+@pytest.mark.asyncio
+async def test_a_consumer_stops_while_a_fetch_waits_to_retry(hung_broker):
+    consumer = failover.failover_consumer(bootstrap_servers="{}:{}".format(*hung_broker))
+    consumer._fetcher = Fetcher(consumer._client, consumer._subscription)
+    backoff = asyncio.ensure_future(asyncio.sleep(60))
+    consumer._fetcher._pending_tasks.add(backoff)
+
+    await consumer.stop()
+    assert backoff.cancelled()

@@ -1,8 +1,9 @@
 """Runs coroutines for synchronous code, also in a notebook, whose own event loop is already running."""
 
 import asyncio
+import sys
 from collections.abc import Coroutine
-from threading import Thread
+from threading import Thread, current_thread
 from typing import Any, TypeVar
 
 _Result = TypeVar("_Result")
@@ -23,7 +24,9 @@ class EventLoopThread:
 
     def close(self) -> None:
         self._loop.call_soon_threadsafe(self._is_closed.set)
-        self._thread.join()
+        # The garbage collector may close an abandoned generator in any thread, or after all threads have ended.
+        if current_thread() is not self._thread and not sys.is_finalizing():
+            self._thread.join()
 
     def _serve(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:

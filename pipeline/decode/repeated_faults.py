@@ -1,0 +1,40 @@
+"""Gives the validator's results, but explains the fault of each shape of record only once."""
+
+from collections.abc import Hashable
+
+from contracts.columns import Kind
+from contracts.dead_letters import RecordNames, RecordRefusal
+from contracts.records import Record
+from pipeline.decode.shapes import MAX_SHAPES, read_shape
+from pipeline.decode.validator import RecordValidator, ValidRecord, extract_names
+
+
+class CachingValidator:
+    """A `RecordValidator` that remembers its refusals. Not thread-safe."""
+
+    def __init__(self, validator: RecordValidator) -> None:
+        self._validator = validator
+        self._faults: dict[Hashable, tuple[RecordRefusal, RecordNames]] = {}
+
+    def validate(self, kind: Kind, record: Record, now_us: int) -> ValidRecord | RecordRefusal:
+        """Return the event in a record, or the reason to refuse it. A repeated refusal has its `names` set."""
+        validator = self._validator
+        shaped = read_shape(kind, record, validator.book)
+        if shaped is None or len(record.value or b"") > validator.max_value_bytes:
+            return validator.validate(kind, record, now_us)
+
+        if known := self._faults.get(shaped.shape):
+            first, names = known
+            fault: RecordRefusal | None = first
+            if first.reason == "future_timestamp":  # the only fault that depends on the exact time
+                fault = validator.check_clock(record, shaped.time or 0, now_us)
+            if fault:
+                names = RecordNames(names.flag, names.variation, shaped.unit, shaped.stated_time)
+                return RecordRefusal(fault.reason, fault.stage, fault.message, fault.details, record, names)
+
+        verdict = validator.validate(kind, record, now_us)
+        if isinstance(verdict, RecordRefusal):
+            if len(self._faults) >= MAX_SHAPES:
+                self._faults.clear()
+            self._faults[shaped.shape] = verdict, extract_names(record, validator.book)
+        return verdict

@@ -1,0 +1,140 @@
+"""Reduces a record to its *shape*: all that decides whether it is valid, without its IDs, time and measurements.
+
+A bad deploy repeats one fault a million times. Its records have a few shapes, so each fault is explained only once.
+These two records have the same shape, but a record with another variation or an empty ID has another shape:
+
+    {"variation": "contrl", "unitId": "ada", "latencyMs": 812, "timestamp": "2026-06-07T10:15:30Z"}
+    {"variation": "contrl", "unitId": "bob", "latencyMs": 930, "timestamp": "2026-06-07T10:15:31Z"}
+"""
+
+from collections.abc import Hashable, Mapping
+from functools import lru_cache
+from math import isfinite
+from typing import Final, NamedTuple
+
+from pydantic_core import from_json
+
+from contracts.columns import Kind
+from contracts.flags import ContractBook
+from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.records import Record
+from contracts.times import MAX_TIME, MIN_TIME, parse_time
+from contracts.wire_forms import FIELD_READERS, Json, as_text, canonical_field, is_other_kind
+from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
+from pipeline.decode.validator import implied_time
+
+MAX_SHAPES: Final = 1_000
+"""How many shapes a cache may keep."""
+
+_MAX_BYTES: Final = 16_384  # of a record with a shape, which limits the memory of caches
+_MAX_ID_LENGTH: Final = min(MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH)
+
+_VARYING: Final = frozenset({"unitId", "eventId", "timestamp", "value"})
+"""Fields that differ in every record, and whose values may be wrong."""
+
+_DESCRIPTIVE: Final = frozenset({"attributes", "settings", "segments", "reason", "traceId", "userRequestId"})
+"""Fields that never make a record invalid. Neither do custom fields."""
+
+
+class ShapedRecord(NamedTuple):
+    """A record's shape, and what distinguishes the record from others of that shape. Times are µs."""
+
+    shape: Hashable
+    fields: Mapping[str, Json]
+    """As they were sent."""
+    unit: str | None
+    """The unit ID, or else the record's key."""
+    stated_time: int | None
+    """The time in the field `timestamp`, if it is valid."""
+    time: int | None
+    """The event time; None if it cannot be read."""
+
+
+class _FieldNames(NamedTuple):
+    """The names under which a producer sends the fields of the contract."""
+
+    fixed: tuple[str, ...]
+    """The fields whose values are part of the shape."""
+    varying: Mapping[str, str]
+    """By standard name."""
+
+
+def read_shape(kind: Kind, record: Record, book: ContractBook) -> ShapedRecord | None:
+    """Return a record with its shape; None for an unusual record, such as one that is not a JSON object."""
+    value = record.value
+    if value is None or len(value) > _MAX_BYTES:
+        return None
+    try:
+        envelope = open_envelope(kind, value, record.headers, book)
+        fields = from_json(envelope.text if envelope else value)
+    except (InvalidRecord, ValueError):
+        return None
+    if not isinstance(fields, dict):
+        return None
+
+    layout = (tuple(fields), tuple(map(type, fields.values())))
+    names = _classify_fields(kind, *layout)
+    if names is None:
+        return None
+
+    varying = {standard: fields[name] for standard, name in names.varying.items()}
+    unit = as_text(varying.get("unitId"))
+    stated_time, time = _read_times(kind, varying.get("timestamp"), envelope, record)
+    shape = (
+        kind,
+        layout,
+        tuple(map(fields.get, names.fixed)),
+        _is_usual_id(unit) or repr(unit),
+        _is_usual_id(event_id := as_text(varying.get("eventId"))) or repr(event_id),
+        _is_usual_number(number := varying.get("value")) or repr(number),
+        (stated_time is None, time is None),
+    )
+    if time is not None and not MIN_TIME <= time <= MAX_TIME:
+        return None
+
+    if not isinstance(unit, str):
+        unit = (record.key or b"").decode(errors="replace")
+    return ShapedRecord(shape, fields, unit[:MAX_UNIT_ID_LENGTH] or None, stated_time, time)
+
+
+@lru_cache(maxsize=MAX_SHAPES)
+def _classify_fields(kind: Kind, names: tuple[str, ...], types: tuple[type, ...]) -> _FieldNames | None:
+    """Return the roles of fields with these names and JSON types; None if their values could change the roles."""
+    example = {name: json_type() for name, json_type in zip(names, types, strict=True)}
+    if is_other_kind(kind, example):
+        return None
+
+    sent_as = {}
+    for name, value in example.items():
+        standard = canonical_field(kind, name, None)
+        if standard is None or standard in _DESCRIPTIVE:
+            continue
+        is_metric = name != standard and canonical_field(kind, name, value) is None
+        if is_metric or standard in sent_as or isinstance(value, dict | list):
+            return None
+        sent_as[standard] = name
+
+    fixed = tuple(name for standard, name in sent_as.items() if standard not in _VARYING)
+    return _FieldNames(fixed, {standard: name for standard, name in sent_as.items() if standard in _VARYING})
+
+
+def _read_times(
+    kind: Kind, timestamp: Json, envelope: EnvelopeContent | None, record: Record
+) -> tuple[int | None, int | None]:
+    """Return `ShapedRecord.stated_time` and `ShapedRecord.time`."""
+    text = FIELD_READERS[kind]["timestamp"](timestamp, [])
+    if text is None:
+        return None, implied_time(envelope, record)
+    try:
+        time = parse_time(str(text))
+    except ValueError:
+        return None, None
+    return time, time
+
+
+def _is_usual_id(value: Json) -> bool:
+    return type(value) is str and 0 < len(value) <= _MAX_ID_LENGTH
+
+
+def _is_usual_number(value: Json) -> bool:
+    return type(value) is float and isfinite(value)

@@ -1,0 +1,43 @@
+"""Decides which unjoined events become dead letters: those that need a person.
+
+A late event needs a person, unless a replay has sent it: then a person has already looked at it.
+
+So does an event without an exposure, unless a metric counts it for longer than a fact's window. For example, facts
+close after a day, and a ticket is solved three days after its answer. The worker has forgotten that exposure, so it
+cannot tell such an outcome from one with a wrong unit ID. Readouts can, because they read the whole metric window.
+"""
+
+from collections.abc import Mapping
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.dead_letters import REPLAYED_HEADER
+from contracts.flags import Contract
+from pipeline.join.fates import LATE, NO_EXPOSURE
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask
+
+
+def needs_dead_letter(events: pa.Table, fate: npt.NDArray[np.int8], contracts: Mapping[str, Contract]) -> Booleans:
+    """Return which of these unjoined events become dead letters. `contracts` are by version."""
+    is_late = (fate == LATE) & ~_is_replayed(events)
+    is_orphan = (fate == NO_EXPOSURE) & ~_may_count_later(events, contracts)
+    return np.asarray(is_late | is_orphan)
+
+
+def _is_replayed(events: pa.Table) -> Booleans:
+    headers = events["headers"].combine_chunks()
+    is_mark = to_mask(pc.equal(pc.list_flatten(headers).field("key"), REPLAYED_HEADER))
+    event_of_header = pc.list_parent_indices(headers).to_numpy()
+    return np.isin(np.arange(len(events)), event_of_header[is_mark])
+
+
+def _may_count_later(events: pa.Table, contracts: Mapping[str, Contract]) -> Booleans:
+    def has_longer_metric(version: str, kind: str, event: str, guardrail: str | None) -> bool:
+        contract = contracts[version]
+        return contract.counting_window(kind, guardrail or event) > contract.window_us
+
+    columns = [DictionaryColumn.encode(events[name]) for name in ("contract_version", "kind", "event", "guardrail")]
+    return DictionaryColumn.zip_with(*columns).where(has_longer_metric)

@@ -1,0 +1,149 @@
+"""The ledger of the dead letters that were replayed or dismissed.
+
+Each batch is recorded before it is sent (`replays/<n>.begun.json`) and once the brokers have acknowledged it
+(`replays/<n>.done.json`). If a replay dies in between, the next replay searches the topics for the batch's records,
+starting at the end offsets that the batch recorded. Each replayed record names its dead letter in a header.
+"""
+
+from collections.abc import Callable, Container, Mapping
+from typing import Any, Final, Literal, NamedTuple
+
+import msgspec
+
+from contracts.errors import DamagedFile, EvidenceError
+from contracts.positions import Position, PositionBlock, PositionSet, parse_position
+from sinks.storage import Storage
+
+EndOffsets = Mapping[str, Mapping[int, int]]
+"""The next offset of each partition, by topic."""
+
+LedgerAction = Literal["replay", "dismiss", "restore"]
+
+LEDGER_DIRECTORY: Final = "replays"
+_BEGUN: Final = ".begun.json"
+_DONE: Final = ".done.json"
+
+
+class _LedgerFile(msgspec.Struct, omit_defaults=True):
+    """One ledger file. A completed batch stores only `letters`."""
+
+    letters: list[PositionBlock | str]
+    """Lake formats up to 6 have each position as text."""
+    ends: dict[str, dict[int, int]] | None = None
+    """The topics' end offsets."""
+    replay: str = ""
+    """The replay's ID. It makes the content unique, so that only one of two concurrent replays creates the file."""
+    action: LedgerAction = "replay"
+    at: int = 0  # µs; 0 if an earlier version wrote it
+    changed: dict[str, Any] = {}
+    """What the replay corrected; see `RecordCorrection.as_json`."""
+
+    def positions(self) -> PositionSet:
+        texts = (letter for letter in self.letters if isinstance(letter, str))
+        positions = PositionSet(filter(None, map(parse_position, texts)))
+        positions.add_blocks(block for block in self.letters if not isinstance(block, str))
+        return positions
+
+
+class LedgerEntry(NamedTuple):
+    """The summary of one command that has replayed, dismissed or restored dead letters."""
+
+    at: int
+    action: LedgerAction
+    letters: int
+    changed: Mapping[str, Any]
+
+
+class ReplayLedger:
+    """Records which letters were sent or dismissed, by their record's position. Allows one replay at a time."""
+
+    def __init__(self, storage: Storage, replay: str = "") -> None:
+        """`replay` is a unique ID of this replay; a reader needs none. Call `read_sent` to load the ledger."""
+        self.dismissed = PositionSet()
+        """The letters that nobody will fix. Filled by `read_sent`."""
+        self.entries: list[LedgerEntry] = []
+        """The commands, oldest first. Filled by `read_sent`."""
+        self._storage = storage
+        self._replay_id = replay
+        self._batch_number = 0
+
+    def read_sent(
+        self, find: Callable[[EndOffsets], Container[Position]] = lambda _: (), *, settle: bool = False
+    ) -> PositionSet:
+        """Load the ledger, and return the positions of all letters that were ever sent.
+
+        Also fills `entries` and `dismissed`. For an unfinished batch, `find` searches the topics from the given offsets
+        for replayed records. With `settle`, the result is written to the ledger. Raises DamagedFile if a ledger file
+        was changed.
+        """
+        names = {*self._storage.list(LEDGER_DIRECTORY)}
+        batches = sorted(name.removesuffix(_BEGUN) for name in names if name.endswith(_BEGUN))
+
+        sent = PositionSet()
+        effects = {
+            "replay": sent.add_blocks,
+            "dismiss": self.dismissed.add_blocks,
+            "restore": self.dismissed.remove_blocks,
+        }
+        entries: dict[tuple[str, LedgerAction], LedgerEntry] = {}
+        for batch in batches:
+            self._batch_number = int(batch.rpartition("/")[2])
+            begun = self._read(batch + _BEGUN)
+            if batch + _DONE in names:
+                letters = self._read(batch + _DONE).positions()
+            else:  # the batch was interrupted, so only the letters whose records are in Kafka count as sent
+                in_kafka = find(begun.ends) if begun.ends else ()
+                letters = PositionSet(position for position in begun.positions() if position in in_kafka)
+                if settle:
+                    self.finish(letters)
+            effects[begun.action](letters.blocks())
+
+            command = begun.replay, begun.action
+            entry = entries.get(command, LedgerEntry(begun.at, begun.action, 0, begun.changed))
+            entries[command] = entry._replace(letters=entry.letters + len(letters))
+
+        self.entries = [*entries.values()]
+        return sent
+
+    def begin(
+        self, letters: PositionSet, ends: EndOffsets, at: int = 0, changed: Mapping[str, Any] | None = None
+    ) -> None:
+        """Record that these letters are about to be sent, at a time in µs, and what was changed in them."""
+        offsets = {topic: dict(topic_ends) for topic, topic_ends in ends.items()}
+        self._batch_number += 1
+        self._write(
+            _BEGUN, _LedgerFile([*letters.blocks()], offsets, self._replay_id, "replay", at, {**(changed or {})})
+        )
+
+    def finish(self, letters: PositionSet) -> None:
+        """Record the dead letters of the current batch whose records have reached Kafka."""
+        self._write(_DONE, _LedgerFile([*letters.blocks()]))
+
+    def dismiss(self, letters: PositionSet, at: int, *, undo: bool = False) -> None:
+        """Record that nobody will fix these letters. With `undo`, restore them."""
+        self._batch_number += 1
+        # Only the `done` file lists the letters, so an interrupted dismissal has no effect.
+        self._write(_BEGUN, _LedgerFile([], {}, self._replay_id, "restore" if undo else "dismiss", at))
+        self.finish(letters)
+
+    def _write(self, suffix: str, content: _LedgerFile) -> None:
+        """Create the current batch's `begun` or `done` file. Raises EvidenceError if another replay was first."""
+        name = f"{LEDGER_DIRECTORY}/{self._batch_number:09d}{suffix}"
+        if not self._storage.create_once(name, msgspec.json.encode(content)):
+            raise EvidenceError("another replay is running on this lake; run this again when it has ended")
+
+    def _read(self, name: str) -> _LedgerFile:
+        try:
+            return msgspec.json.decode(self._storage.read(name), type=_LedgerFile)
+        except msgspec.DecodeError:
+            raise DamagedFile(
+                f"{name} was changed after it was written; restore it from a backup of the lake"
+            ) from None
+
+
+def replayed_or_dismissed(storage: Storage) -> PositionSet:
+    """Return the positions of the dead letters that a person has settled."""
+    ledger = ReplayLedger(storage)
+    settled = ledger.read_sent()
+    settled.add_blocks(ledger.dismissed.blocks())
+    return settled
