@@ -50,6 +50,7 @@ RULES: Final[Mapping[str, Severity]] = {
     "one-change": "warning",
     "unit": "error",
     "unit-window": "warning",
+    "fact-window": "note",
     "experiment": "warning",
     "primary-metric": "error",
     "guardrail-metrics": "error",
@@ -147,6 +148,7 @@ def find_violations(contract: Contract, today: date) -> Iterator[RuleViolation]:
     yield from _check_routes(contract)
     yield from _check_comparison(contract)
     yield from _check_window(contract)
+    yield from _check_fact_window(contract)
     if contract.experiment is not None:
         yield from _check_test_design(contract.experiment)
         yield from _check_rollback_rules(contract.experiment)
@@ -244,6 +246,16 @@ def _name_window(contract: Contract) -> str:
     """Name the setting that decides how long the join keeps a unit's events."""
     is_capped = contract.experiment and contract.experiment.fact_window == contract.window_us
     return "factWindow" if is_capped else "the longest metric window"
+
+
+def _check_fact_window(contract: Contract) -> Iterator[RuleViolation]:
+    """Name each metric that has another value in facts than in readouts."""
+    whole_windows = {metric.name: metric.window_us for metric in contract.plain_metrics}
+    for metric in contract.fact_metrics:
+        if metric.window_us < whole_windows[metric.name]:
+            lengths = f"{format_duration(metric.window_us)} of its {format_duration(whole_windows[metric.name])}"
+            problem = f"a fact holds only {lengths} (factWindow); the views units_… and comparison_… have all of it"
+            yield "fact-window", ("experiment", "metrics", metric.name), problem
 
 
 def _check_window(contract: Contract) -> Iterator[RuleViolation]:

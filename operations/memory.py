@@ -19,7 +19,7 @@ def gc_disabled() -> Iterator[None]:
 
 @contextmanager
 def rare_gc() -> Iterator[None]:
-    """Collect garbage only after a million new objects, so that batches of records are freed before they are scanned."""
+    """Collect garbage only after a million new objects, so that batches are freed before they are scanned."""
     thresholds = gc.get_threshold()
     gc.set_threshold(1_000_000)
     try:

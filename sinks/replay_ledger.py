@@ -5,13 +5,13 @@ Each batch is recorded before it is sent (`replays/<n>.begun.json`) and once the
 starting at the end offsets that the batch recorded. Each replayed record names its dead letter in a header.
 """
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
 from contracts.errors import DamagedFile, EvidenceError
-from contracts.positions import Position, PositionBlock, PositionSet, parse_position
+from contracts.positions import PositionBlock, PositionSet, parse_position
 from sinks.storage import Storage
 
 EndOffsets = Mapping[str, Mapping[int, int]]
@@ -68,7 +68,7 @@ class ReplayLedger:
         self._batch_number = 0
 
     def read_sent(
-        self, find: Callable[[EndOffsets], Container[Position]] = lambda _: (), *, settle: bool = False
+        self, find: Callable[[EndOffsets], PositionSet] = lambda _: PositionSet(), *, settle: bool = False
     ) -> PositionSet:
         """Load the ledger, and return the positions of all letters that were ever sent.
 

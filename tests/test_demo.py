@@ -113,7 +113,11 @@ def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str
         "import duckdb, pandas as pd, polars as pl",
         "from sinks.storage.bucket_files import BucketFiles",
         f"duckdb.register_filesystem(BucketFiles({bucket_lake!r}))",
-        *(f"print(len({reader.replace('lake', place)}))" for reader in readers for place in ("lake", bucket_lake)),
+        *(
+            f"print(len({reader.replace('lake', place)}['dt']))"
+            for reader in readers
+            for place in ("lake", bucket_lake)
+        ),
     ]
     (terminal.directory / "analyse.py").write_text("\n".join(script))
     with closing(connect(lake)) as connection:

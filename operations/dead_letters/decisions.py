@@ -4,7 +4,7 @@ A record is sent only if the lake does not have its event, and the worker's own 
 counts twice, no deleted record returns, and no record is refused again.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -22,7 +22,7 @@ from contracts.dead_letters import (
 )
 from contracts.flags import ContractBook
 from contracts.partitioners import murmur2_partition
-from contracts.positions import Position, PositionSet
+from contracts.positions import PositionSet
 from contracts.records import Header, Record
 from contracts.times import MAX_TIME, format_time
 from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
@@ -132,7 +132,7 @@ class ReplayJudge:
         self._settled = SettledLetters(settings.lake)
         self._refused = _refused_positions(settings.lake)
 
-    def decide(self, letters: Sequence[DeadLetter], sent: Container[Position], now: int) -> list[ReplayDecision]:
+    def decide(self, letters: Sequence[DeadLetter], sent: PositionSet, now: int) -> list[ReplayDecision]:
         """Return a decision for each dead letter.
 
         `sent` has the positions of the records that were already replayed, and `now` is in µs.

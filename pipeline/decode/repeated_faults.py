@@ -1,7 +1,5 @@
 """Gives the validator's results, but explains the fault of each shape of record only once."""
 
-from collections.abc import Hashable
-
 from contracts.columns import Kind
 from contracts.dead_letters import RecordNames, RecordRefusal
 from contracts.records import Record
@@ -14,7 +12,7 @@ class CachingValidator:
 
     def __init__(self, validator: RecordValidator) -> None:
         self._validator = validator
-        self._faults: dict[Hashable, tuple[RecordRefusal, RecordNames]] = {}
+        self._faults: dict[object, tuple[RecordRefusal, RecordNames]] = {}
 
     def validate(self, kind: Kind, record: Record, now_us: int) -> ValidRecord | RecordRefusal:
         """Return the event in a record, or the reason to refuse it. A repeated refusal has its `names` set."""

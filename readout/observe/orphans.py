@@ -38,7 +38,7 @@ _WITH_EXPOSURES: Final = """
         SELECT unit_id, event_time FROM source.open_events WHERE kind = 'exposure'
     ),
     outcomes AS (
-        -- A row is an unmatched event. As in the join, one that follows a window by less than a fact's window is no fault.
+        -- A row is an unmatched event. As in the join, it may follow its window by the length of a fact's window.
         SELECT unmatched.*, EXISTS (
             FROM exposures
             WHERE exposures.unit_id = unmatched.unit_id

@@ -12,11 +12,17 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
 from cli.main import main
+from contracts.times import to_datetime
+from pipeline.runtime.clock import Clock
+from sinks.pipeline_health import HealthReader
+from sinks.storage import open_storage
 from tests.support.commands import environment
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair
 from tests.support.pipeline import lab
+from tests.support.waiting import until
 
 Dlq = Callable[..., Any]
 
@@ -105,3 +111,23 @@ main()
     assert sent(on_apache) == dict.fromkeys(units, 2)
     assert decisions(dlq("replay")) == {"sent": len(units)}
     assert sent(on_apache) == dict.fromkeys(units, 2)
+
+
+def test_a_worker_reports_that_it_is_stuck_on_a_dead_letter_until_it_is_killed(on_apache: Deployment) -> None:
+    def health():
+        return HealthReader(open_storage(on_apache.settings.lake)).read(Clock().now())
+
+    with on_apache.worker() as worker:
+        worker.until(lambda: any(row.worker for row in health().partitions), "a report")
+        started = Clock().now()
+        worker.until(lambda: health().partitions[0].complete_through > to_datetime(started), "a quiet moment")
+        assert health().status == "healthy"
+
+        name = on_apache.topic("outcome") + ".dlq"
+        admin = AdminClient(on_apache.settings.librdkafka())
+        admin.delete_topics([name])[name].result()
+        on_apache.publish([outcome("u", 1, flagKey="other")])
+        worker.until(lambda: health().status == "stuck" and "topics create" in health().problem.fix, "the fix")
+
+        worker.process.kill()
+        until(lambda: health().status == "missing")

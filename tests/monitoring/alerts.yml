@@ -279,7 +279,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'evidence_records_total{instance="a",topic="outcomes"}', values: 0+100x60}
-      - {series: 'evidence_unjoined_total{instance="a",reason="no_exposure"}', values: 0+8x60}
+      - {series: 'evidence_dead_letters_total{instance="a",reason="no_exposure"}', values: 0+8x60}
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing"}'
         eval_time: 40m
@@ -288,7 +288,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'evidence_records_total{instance="a",topic="outcomes"}', values: 0+100x60}
-      - {series: 'evidence_unjoined_total{instance="a",reason="no_exposure"}', values: 0+1x60}
+      - {series: 'evidence_dead_letters_total{instance="a",reason="no_exposure"}', values: 0+1x60}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing"}', eval_time: 40m}]
 
   - name: EvidenceFactsDoubtful fires

@@ -229,3 +229,13 @@ def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
         == queried
         == sum(each.time < 4 * HOUR for each in of_candidate(drawn, "exposure"))
     )
+
+
+def test_a_fact_window_changes_no_value_of_a_unit(tmp_path):
+    drawn = Drawn(tmp_path, 0, factWindow="1h")
+    drawn.readout = drawn.play.read()
+    with closing(connect(tmp_path, flag="route")) as drawn.connection:
+        test_the_units_view_matches_the_reference_model(drawn)
+        test_the_comparison_view_and_the_export_match_the_reference_model(drawn)
+    test_the_readout_matches_the_reference_model(drawn)
+    test_the_unit_command_matches_the_reference_model(drawn)

@@ -39,7 +39,15 @@ def units_query(
     by_title = {column.title: (column, source) for source in sources for column in source.columns}
     columns = [by_title[title] for title in metrics]
     experiments = [*_experiments(versions)]
-    return render("lake/units.sql", flag_key=flag_key, sources=sources, columns=columns, experiments=experiments)
+    longest_window = max((metric.window_us for metric in metrics.values() if not metric.table), default=0)
+    return render(
+        "lake/units.sql",
+        longest_window=longest_window,
+        flag_key=flag_key,
+        sources=sources,
+        columns=columns,
+        experiments=experiments,
+    )
 
 
 def _experiments(versions: Sequence[Contract]) -> Iterator[_Experiment]:

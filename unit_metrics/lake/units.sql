@@ -108,7 +108,12 @@ revised AS (
 windows AS (
     -- A row is a metric window.
     SELECT
-        epoch, unit_id, variation, window_start AS entered_at, window_end AS known_until, state, flags, fallbacks, failures,
+        epoch, unit_id, variation, window_start AS entered_at, state, flags, fallbacks, failures,
+        -- A metric may outlast its fact, because of `factWindow`.
+        greatest(window_end, least(
+            window_start + INTERVAL {{ longest_window }} MICROSECOND,
+            coalesce((SELECT watermark FROM manifests WHERE manifests.partition = closed.partition), (SELECT min(watermark) FROM manifests), window_end)
+        )) AS known_until,
         attributes, partition, checkpoint, has_events, contract_version, outcomes > 0 AS answered, {{ is_stale }} AS is_stale
         {% for column in events.columns %}
         , {{ metrics.fact_value(column) }} AS cached_{{ column.name }}

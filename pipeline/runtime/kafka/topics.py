@@ -215,8 +215,8 @@ def create_topics(
 def prepare_dead_letter_topics(settings: Settings) -> list[str]:
     """Create the missing dead-letter topics of a worker, and return their names.
 
-    Raises TopicsUnfit if this user may not create a topic, NotPermitted if they may not write to it, and KafkaError with
-    the brokers' reason for any other refusal.
+    Raises TopicsUnfit if this user may not create a topic, NotPermitted if they may not write to it, and KafkaError
+    with the brokers' reason for any other refusal.
     """
     client = await_brokers(settings.librdkafka())
     created = []

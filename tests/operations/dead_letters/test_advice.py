@@ -1,5 +1,8 @@
 """`dlq show` explains a dead letter, and its commands select only the letters that the explanation is about."""
 
+import json
+import re
+
 import pytest
 
 from contracts.flags import read_contracts
@@ -54,3 +57,23 @@ def test_an_old_exposure_is_not_reported_as_missing(tmp_path):
 
     assert "205 days before this record" in describe_nearest_exposure(lake, letter(offset=0, flag="route"))
     assert "has no exposure of its unit" in describe_nearest_exposure(lake, letter(offset=1, flag="route"))
+
+
+@pytest.mark.parametrize(
+    ("variation", "fields", "suggested"),
+    [
+        ("treatment", {"modelRoute": "b"}, ["candidate"]),
+        ("contrl", {"modelRoute": "b"}, ["candidate"]),
+        (None, {"modelRoute": "b"}, ["candidate"]),
+        ("candidate2", {"modelRoute": "c"}, []),
+        ("candidate2", {"modelRoute": "b", "promptVersion": "newer"}, []),
+        ("candidat", {"modelRoute": "a", "fallbackUsed": True}, ["candidate"]),
+    ],
+)
+def test_a_fix_never_contradicts_the_route_that_ran(variation, fields, suggested):
+    value = json.dumps(json.loads(exposure("u", 12, **fields)) | {"variation": variation}).encode()
+    why = refusal(decode("exposure", arrived(0, value), book=BOOK, now=NOON))
+    shown = letter(value, topic="exposures", reason=why.reason, details=why.details, flag="route", variation=variation)
+
+    commands = " ".join(advice.command for advice in ADVISER.advise(shown))
+    assert re.findall(r"--set variation=(\w+)", commands) == suggested

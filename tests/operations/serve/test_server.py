@@ -20,7 +20,10 @@ from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
+from sinks.worker_reports import write_report
+from tests.support.dead_letters.lakes import lab_on_disk
 from tests.support.pipeline.lab import Lab, exposure
+from tests.support.pipeline.reports import worker_report
 from tests.support.readout.lakes import FLAG
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
@@ -275,3 +278,22 @@ def test_dead_letters_without_a_known_flag_are_counted_and_listed(tmp_path: Path
         for text in ("8 dead letters", "not_json", "&lt;i&gt;typo", "unknown_flag: flagKey", "schema_violation: failed")
     )
     assert all(text in own for text in ("1 dead letter<", "schema_violation: failed"))
+
+
+def test_every_page_warns_of_a_dead_worker_and_one_page_shows_the_pipeline(tmp_path: Path) -> None:
+    lab = lab_on_disk(tmp_path)
+    lab.publish("exposures", exposure("a", 0), exposure("b", 48), b"{")
+    lab.checkpoint(lab.reader(), close=True)
+    write_report(lab.storage, worker_report(lab.now, host="<b>host"))
+
+    with served(tmp_path) as address:
+        for path in ("", "signals/", "dead-letters/", "docs/alerts", "pipeline/"):
+            assert "No worker is running" in get(address + path).text
+        page, status = get(address + "pipeline/").text, json.loads(get(address + "api/pipeline").text)
+
+    assert "&lt;b&gt;host" in page
+    assert "evidence dlq show exposures/0/2" in page
+    assert status["health"]["status"] == "missing"
+    expected = {"facts": 1, "joined": 1, "open": 1, "refused": {"not_json": 1}}
+    assert status["records"].items() >= expected.items()
+    assert status["records"]["read"] == {"exposures": 3, "outcomes": 0, "guardrails": 0}

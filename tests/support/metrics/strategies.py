@@ -133,7 +133,7 @@ def draw_events(rng, number):
 class Drawn:
     """A lake, and what was published to it."""
 
-    def __init__(self, root, seed):
+    def __init__(self, root, seed, **experiment):
         rng = random.Random(seed)  # noqa: S311
         self.metrics = draw_metrics(rng)
         self.rules = draw_rules(rng, self.metrics)
@@ -146,6 +146,7 @@ class Drawn:
             guardrailMetrics=[],
             exclusions=[{"role": "staff"} if seed % 2 else "staff"],
             states=[(state, since / DAY) for state, since in STATES],
+            **experiment,
         )
 
         rows = [["unit", "time", *FIELDS]]
