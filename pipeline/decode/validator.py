@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-import msgspec
 from pydantic import ValidationError
+from pydantic_core import from_json
 
 from contracts.columns import KINDS, Kind
 from contracts.dead_letters import TIMESTAMP_HEADER, RecordNames, RecordRefusal, problem, problems_of, refuse
@@ -205,8 +205,8 @@ def _stated_time(timestamp: object) -> int | None:
 
 def _parse_object(text: bytes) -> Mapping[str, Any]:
     """Return a JSON object; an empty one if the text is something else."""
-    with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
-        body = msgspec.json.decode(replace_half_pairs(text))
+    with suppress(ValueError):
+        body = from_json(replace_half_pairs(text))
         return body if isinstance(body, dict) else {}
     return {}
 
