@@ -8,7 +8,7 @@ from typing import Any, Final, assert_never
 
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import Contract, Metric
-from contracts.records import strip_registry_framing
+from contracts.records import Headers, strip_registry_framing
 from contracts.route_settings import read_settings, step_models
 
 TableRow = dict[str, Any]
@@ -55,7 +55,7 @@ class AuditedEvent:
     cancelled: bool | None = None
     checksum: int | None = None
     settings: str | None = None
-    headers: Sequence[Mapping[str, object]] | None = None
+    headers: Headers = ()
 
 
 _COPIED_COLUMNS: Final = (
@@ -265,7 +265,7 @@ def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa
 def _is_dead_letter(event: AuditedEvent, reason: str, contract: Contract) -> bool:
     """Return whether an unjoined event needs a person: a replayed event does not, nor one that may still count."""
     if reason == "late":
-        return all(header["key"] != REPLAYED_HEADER for header in event.headers or ())
+        return REPLAYED_HEADER not in dict(event.headers)
 
     longer_metrics = [metric for metric in contract.plain_metrics if metric.window_us > contract.window_us]
     counted_later = {(metric.reads, metric.event) for metric in longer_metrics}

@@ -196,6 +196,8 @@ def _to_python(column: pa.Array) -> list[Any]:
         encoded = column.dictionary_encode(null_encoding="encode")
         distinct_strings = encoded.dictionary.to_pylist()
         return [distinct_strings[index] for index in encoded.indices.to_numpy().tolist()]
+    if pa.types.is_list(column.type) and pa.types.is_struct(column.type.value_type):  # a record's headers
+        return [tuple((header["key"], header["value"]) for header in headers or ()) for headers in column.to_pylist()]
     if pa.types.is_map(column.type):  # several times as fast as its own `to_pylist`
         ends = column.offsets.to_pylist()
         keys = _to_python(column.keys)

@@ -131,7 +131,7 @@ def test_letters_are_counted_by_topic_reason_flag_and_variation() -> None:
 
 def test_the_list_of_letters_fits_a_narrow_terminal() -> None:
     group = output.LetterGroup("outcomes", "unknown_variation", "support_answer_model_route", "candidate")
-    group.letters, group.recent, group.example = 98_271, 12_004, "outcomes/11/346810"
+    group.letters, group.recent, group.position = 98_271, 12_004, (1, "outcomes", 11, 346810)
     group.first = group.last = LATER
     assert len(Console(width=80).render_lines(output.groups_table([group], LATER + 45 * MINUTE))) == 2
 

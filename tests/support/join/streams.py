@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from hypothesis import strategies as st
 
+from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import ALLOWED_EARLINESS, ROUTE_DIMENSIONS, Contract
 from tests.support.join.events import EPOCH, HOUR, Event
 from tests.support.join.flags import GROWING, STEADY
@@ -215,7 +216,7 @@ def _event(choices: Choices, unit: str, variations: int, contracts: Sequence[Con
         contract_version=contract.version,
         value=json.dumps({**body, **stamped}, sort_keys=True).encode(),
         key=unit.encode(),
-        headers=choices.pick(((), (("trace", b"\x00\xff"), ("empty", None)))),
+        headers=choices.pick(((), (("trace", b"\x00\xff"), ("empty", None)), ((REPLAYED_HEADER, b"a/0/1"),))),
         **body,
     )
 
