@@ -78,7 +78,7 @@ class Oracle:
         for fact in rows.facts:
             del fact["partition"], fact["checkpoint"]  # the only columns that depend on when closes run
         for row in rows.unjoined:
-            if row["reason"] in {"late", "no_exposure"}:
+            if row["is_dead_letter"]:
                 rows.dead_letters.append(
                     dead_letter_of(row["reason"], self._records[row["topic"], row["offset"]])
                     | {"partition": row["partition"]}
