@@ -4,7 +4,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,13 +18,17 @@ from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.times import format_time
 from signals.evaluation.recent import MAX_EVENTS, sample_units
+from signals.route_histories import RouteHistories, read_histories, with_accepted_changes
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import Detector, RuleSeries, TimeRange, columns_of_all
 from signals.rules.episodes import find_signal_changes
+from signals.rules.gross_harm import GrossHarmDetector
+from signals.rules.route_traffic import RouteTraffic
+from signals.statistics.usual import HISTORY, RECENT, RouteHistory
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
-from signals.unit_values.observations import EventArrays, concatenate
+from signals.unit_values.observations import EventArrays, Observations, concatenate
 from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake_id
@@ -70,6 +74,8 @@ class BacktestEvents:
     """The observations that each rule needs, by rule name."""
     known_until: Mapping[str, int]
     """For each rule that reads warehouse tables, the time up to which the tables are complete."""
+    histories: RouteHistories = field(default_factory=dict)
+    """See `with_route_histories`."""
 
     def input_of(self, detector: Detector[Any]) -> tuple[EventArrays, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
@@ -80,7 +86,9 @@ class BacktestEvents:
             one_in = max(math.ceil(events_in_memory / MAX_EVENTS), 1)
             observations = sample_units(observations, one_in)
         known_until = self.known_until.get(detector.name, NEVER)
-        return observations, TimeRange(self.since, self.until, one_in=one_in, known_until=known_until)
+        return observations, TimeRange(
+            self.since, self.until, one_in=one_in, known_until=known_until, histories=self.histories
+        )
 
     def series_of(self, detector: Detector[Any]) -> list[RuleSeries]:
         """Return a rule's series for the whole flag, or for each variation that had traffic."""
@@ -148,6 +156,34 @@ def read_history(
     return BacktestEvents(first, max(last + STEP, min(evaluated, until)), events, observations, known_until)
 
 
+def with_route_histories(
+    lake: str | Path, detectors: Sequence[Detector[Any]], events: BacktestEvents
+) -> BacktestEvents:
+    """Add what was usual for each variation, as workers knew it: from the week before, and with their restarts."""
+    detector = next((detector for detector in detectors if isinstance(detector, GrossHarmDetector)), None)
+    if detector is None:
+        return events
+    contract = detector.contract
+    week_before = read_history(lake, [detector], contract.version, events.since - HISTORY - RECENT, events.since)
+    calls: Observations = concatenate([part.observations[detector.name] for part in (week_before, events)])
+    if not calls:
+        return events
+
+    storage = open_storage(str(lake))
+    signals = SignalStore(storage)
+    signals.all(contract.flag_key)
+    stored = with_accepted_changes(
+        read_histories(storage, contract.flag_key), signals.accepted_changes(contract.flag_key)
+    )
+
+    traffic = RouteTraffic(calls, since=0)
+    histories = {}
+    for number, name in enumerate(sorted(contract.variations)):
+        restarts = stored.get(name, RouteHistory()).restarts
+        histories[name] = traffic.extend(RouteHistory(restarts=restarts), number, events.until)
+    return replace(events, histories=histories)
+
+
 def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:
     """Yield the events of a span of time."""
     span = "event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)"
@@ -179,6 +215,8 @@ def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
     curves = []
     measurements = []
     for series in all_series:
+        if series.detector != detector:  # a comparison with a route's own past has another scale
+            continue
         points = _downsample(series.until, series.curve, worst)
         curves.append({"variation": series.variation, "segment": series.segment, "points": points})
         measurements += [(point["value"], series.variation) for point in points if point["value"] is not None]

@@ -49,7 +49,7 @@ def explain_signal(lake: str | Path, signal: Signal) -> dict[str, Any]:
     details: dict[str, Any] = {"rule": None, "query": None, "traces": [], "incidents": None}
     for detector in detectors_of(contract):
         if detector.name == signal.rule:
-            details = _explain_rule(lake, signal, detector)
+            details = _explain_rule(lake, signal, detector.explaining(signal))
     return {"signal": signal.model_dump(mode="json", by_alias=True), "owner": contract.owner, **details}
 
 

@@ -20,6 +20,8 @@ RuleKind = Literal[
     "severe_issue", "telemetry_missing", "metric", "fallbacks", "failures", "segment_harm", "comparison", "gross_harm"
 ]
 
+HarmKind = Literal["unusable", "slow", "expensive"]
+
 Severity = Literal["warning", "severe"]
 
 TARGET_IS_HEALTHIER: Final = "target_is_healthier"
@@ -43,6 +45,12 @@ class SignalScope(NamedTuple):
     rule: str
     variation: str | None
     segment: str | None
+    unusual: HarmKind | None = None
+
+    @property
+    def key(self) -> list[str | None]:
+        """The parts from which IDs and file names are made. Those of earlier versions must stay the same."""
+        return [*self] if self.unusual else [*self[:-1]]
 
 
 class _Part(BaseModel):
@@ -86,16 +94,17 @@ class Signal(_Part):
     kind: RuleKind
     variation: str | None = Field(None, description="The harmful variation; absent if the whole flag is affected.")
     segment: str | None = Field(None, description="The segment that is harmed, such as `plan=enterprise`.")
+    unusual: HarmKind | None = Field(None, description="The kind of harm, if a route is compared with its own past.")
     time: Time = Field(description="When the rule fired, in event time.")
     ended: Time | None = Field(None, description="When the harm was over; absent as long as it continues.")
-    severity: Severity = Field(description="`severe` for harm, `warning` for missing telemetry without `rollBack`.")
+    severity: Severity = Field(description="`severe` asks for a rollback, and `warning` only for a look.")
     summary: str = Field(description="What happened, in one sentence.")
     evidence: Evidence
     action: Action = Action()
 
     @property
     def scope(self) -> SignalScope:
-        return SignalScope(self.flag_key, self.rule, self.variation, self.segment)
+        return SignalScope(self.flag_key, self.rule, self.variation, self.segment, self.unusual)
 
     @property
     def rollback_helps(self) -> bool:
@@ -126,4 +135,4 @@ class Signal(_Part):
 
 def signal_id(scope: SignalScope, time: int) -> str:
     """Return the ID of the signal that is raised at `time`, in µs."""
-    return hashlib.sha256(json.dumps([*scope, format_time(time)]).encode()).hexdigest()[:_ID_LENGTH]
+    return hashlib.sha256(json.dumps([*scope.key, format_time(time)]).encode()).hexdigest()[:_ID_LENGTH]

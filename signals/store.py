@@ -41,7 +41,7 @@ _LEGACY_DURATION: Final = DAY
 
 
 class Acknowledgement(BaseModel, frozen=True):
-    """A person's statement that a severe issue no longer blocks its release."""
+    """A person's statement that a severe issue no longer blocks its release, or that a change is intended."""
 
     time: Time
     why: str
@@ -49,7 +49,7 @@ class Acknowledgement(BaseModel, frozen=True):
 
 
 class IssueReview(NamedTuple):
-    """A signal of a severe issue that needs an acknowledgement."""
+    """A signal that a person can acknowledge."""
 
     signal: Signal
     acknowledgement: Acknowledgement | None
@@ -72,17 +72,29 @@ class SignalStore:
         return sorted(signals, key=lambda signal: (signal.time, signal.id))
 
     def reviews(self, flag_key: str | None = None) -> dict[str, IssueReview]:
-        """Return the severe issues that await an acknowledgement or have one, by ID, oldest first.
+        """Return the severe issues and unusual routes that await an acknowledgement or have one, by ID, oldest first.
 
         An acknowledgement does not cover reports that came after it. Raises DamagedFile.
         """
-        issues = [signal for signal in self.all(flag_key) if signal.kind == "severe_issue"]
+        issues = [signal for signal in self.all(flag_key) if signal.kind == "severe_issue" or signal.unusual]
         names = set(self._list(flag_key)) if issues else set()
         reviews = {}
         for signal in issues:
-            if signal.ended is None or self._name(signal) + _HELD in names:
-                reviews[signal.id] = IssueReview(signal, self._acknowledgement(signal, names))
+            acknowledgement = self._acknowledgement(signal, names)
+            if acknowledgement or signal.ended is None or self._name(signal) + _HELD in names:
+                reviews[signal.id] = IssueReview(signal, acknowledgement)
         return reviews
+
+    def accepted_changes(self, flag_key: str) -> list[tuple[Signal, int]]:
+        """Return a flag's acknowledged signals about unusual routes, each with that time in µs. Call `all` first."""
+        accepted = []
+        for name in self._versions:
+            if name.endswith(_ACKNOWLEDGED):
+                signal_name, _, time = name.removesuffix(_ACKNOWLEDGED).rpartition(".")
+                signal = self._files.get(signal_name)
+                if signal and signal.unusual and signal.flag_key == flag_key:
+                    accepted.append((signal, int(time)))
+        return accepted
 
     def acknowledge(self, signal: Signal, acknowledgement: Acknowledgement) -> None:
         """Record the acknowledgement of a signal that `reviews` has returned, durably."""
@@ -210,7 +222,7 @@ class SignalStore:
         return next(name for name, known in self._files.copy().items() if known.id == signal.id).removesuffix(_ENDED)
 
     def _next_name(self, scope: SignalScope) -> str:
-        digest = hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]
+        digest = hashlib.sha256(json.dumps(scope.key).encode()).hexdigest()[:16]
         prefix = f"{_DIRECTORY}/{flag_tag(scope.flag_key)}_{digest}-"
         names = [*self._files]  # another thread may add to them
         numbers = [int(name[len(prefix) :]) for name in names if name.startswith(prefix) and name[-1].isdigit()]

@@ -20,7 +20,7 @@ from pipeline.flag_directory import read_flag_files
 from pipeline.flags_in_use import with_steps
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
-from signals.backtest import latest_contract, read_history
+from signals.backtest import latest_contract, read_history, with_route_histories
 from signals.explanation import explain_signal
 from signals.responses import RollbackReader
 from signals.rules.kinds import detectors_of
@@ -38,7 +38,7 @@ def signals(
 ) -> None:
     """List the rollback signals of all flags, open ones first, or explain one.
 
-    To acknowledge a severe issue: evidence signals ack ID --why TEXT
+    To acknowledge a severe issue or an intended change: evidence signals ack ID --why TEXT
     """
     settings = load()
     lake = settings.lake
@@ -65,7 +65,7 @@ def acknowledge(
     signal: Annotated[str, typer.Argument(metavar="ID", help="The signal's ID, or its first digits.")],
     why: Annotated[str, typer.Option(metavar="TEXT", help="Why the release may continue. Readouts show it.")],
 ) -> None:
-    """Acknowledge a severe issue, so that it no longer blocks the release.
+    """Acknowledge a severe issue or an intended change of a model, so that it no longer blocks the release.
 
     The lake keeps the reason, the time and your user name. Do not put personal data into the reason.
     """
@@ -85,7 +85,9 @@ def acknowledge(
     user = os.environ.get("USER") or os.environ.get("USERNAME") or "unknown"
     store.acknowledge(selected, Acknowledgement(time=_now(), why=safe_text(why.strip()), by=user))
     print_result(f"Acknowledged {selected.id}: {safe_text(selected.summary)}.")
-    if selected.ended is None:
+    if selected.unusual:
+        print_result("The signal ends within minutes. The rule then needs about five hours to learn what is usual now.")
+    elif selected.ended is None:
         print_result(
             "The signal stays open until 30 minutes after the last report. A later report needs a new acknowledgement."
         )
@@ -112,7 +114,7 @@ def backtest(
     history = read_history(settings.lake, detectors, latest.version, parse_time_or_age(since, now) or 0, now)
     if not history.event_count:
         raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
-    report = backtested(detectors, history)
+    report = backtested(detectors, with_route_histories(settings.lake, detectors, history))
     if html is not None:
         from readout.show.web.backtest import page  # noqa: PLC0415
 

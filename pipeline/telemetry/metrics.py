@@ -199,7 +199,8 @@ class WorkerMetrics(Collector):
 
         Only the latest times are kept, so alerts can take the maximum over all workers, including dead workers.
         """
-        labels = signal.flag_key, signal.rule, signal.variation or "", signal.segment or "", signal.severity
+        rule = f"{signal.rule}:{signal.unusual}" if signal.unusual else signal.rule
+        labels = signal.flag_key, rule, signal.variation or "", signal.segment or "", signal.severity
         with self._signals_lock:
             raised, ended = self._signals.get(labels, (0, 0))
             # A late event can raise a signal that is dated before the previous signal ended. Move its time after that

@@ -17,20 +17,23 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
+from signals.evaluation.histories import HistoryKeeper
 from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import RecentEvents
 from signals.lost_values import is_about_values
+from signals.route_histories import RouteHistories, with_accepted_changes
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, TimeRange
 from signals.rules.episodes import find_signal_changes
+from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.kinds import detectors_of
 from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.signal import Signal
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.observations import EventArrays, Observations
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
@@ -107,6 +110,7 @@ class WindowEvaluator:
         self._progress = ReadProgress(out_of_orderness)
         self._recent = RecentEvents(storage, _MAX_EVENTS)
         self._newest = RecentEvents(storage, _MAX_NEWEST_EVENTS, _NEWEST)
+        self._histories = HistoryKeeper(storage)
         self._unsampled = frozenset[Detector[Any]]()
         """The rules of which `evaluate_windows` has all events in memory."""
         self._lake: _CompleteLake | None = None
@@ -234,11 +238,18 @@ class WindowEvaluator:
             delay = detector.lateness(observations, until) if isinstance(detector, MetricThresholdDetector) else 0
             time_range = TimeRange(since, until, one_in=self._recent.one_in(detector)).earlier(delay)
             with _logging_bugs(detector):
+                if isinstance(detector, GrossHarmDetector):
+                    time_range = time_range._replace(histories=self._histories_of(detector, observations, time_range))
                 yield from filter(
                     self._signals.record, self._find_changes(detector, observations, time_range, manifests)
                 )
                 failed.remove(detector)
         return {detector.contract.flag_key for detector in failed}
+
+    def _histories_of(self, detector: GrossHarmDetector, events: Observations, time_range: TimeRange) -> RouteHistories:
+        contract = detector.contract
+        histories = self._histories.update(contract, events, time_range.since - detector.lookback, time_range.until)
+        return with_accepted_changes(histories, self._signals.accepted_changes(contract.flag_key))
 
     def _find_changes(
         self, detector: Detector[Any], observations: EventArrays, time_range: TimeRange, manifests: Sequence[Manifest]

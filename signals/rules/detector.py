@@ -21,6 +21,7 @@ from contracts.flag_files import RollbackRule, TelemetryRule
 from contracts.flags import Contract
 from signals.rules.queries import signal_events_sql, signal_window_sql
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
+from signals.statistics.usual import RouteHistory
 from signals.statistics.windows import STEP
 from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.observing import BASIC_COLUMNS
@@ -69,6 +70,8 @@ class TimeRange(NamedTuple):
     """The limit on the looks of a comparison with control. In a longer range, only every n-th look is taken."""
     known_since: int = 0
     """From when on the events were read, if these are only the newest minutes."""
+    histories: Mapping[str, RouteHistory] = MappingProxyType({})
+    """The stored past of each variation."""
 
     @classmethod
     def before(cls, now: int, signals: Mapping[SignalScope, Signal]) -> Self:
@@ -144,6 +147,8 @@ class RuleSeries:
     """Takes the index of a sliding window, and returns when the variation was last paused before it; 0 if never."""
     successor: Callable[[Signal], Signal | None] = lambda _signal: None
     """Takes a signal that caused no rollback, and returns the signal that replaces it once a rollback would help."""
+    remark: str = ""
+    """Continues a signal's summary with what numbers cannot say."""
 
     @property
     def scope(self) -> SignalScope:
@@ -153,7 +158,8 @@ class RuleSeries:
         """Return the signal that the rule raises if it fires in the sliding window with this number."""
         since = int(self.since[window])
         until = int(self.until[window])
-        return self.detector.signal(self.variation, since, until, self.describe(window), self.segment)
+        signal = self.detector.signal(self.variation, since, until, self.describe(window), self.segment)
+        return signal.model_copy(update={"summary": f"{signal.summary}; {self.remark}"}) if self.remark else signal
 
 
 @dataclass(frozen=True)
@@ -196,6 +202,10 @@ class Detector(ABC, Generic[Rule]):
     def split_by_threshold(self) -> list[Self]:
         """Return a detector for each threshold of the rule. The rule fires if any of them does."""
         return [self]
+
+    def explaining(self, signal: Signal) -> "Detector[Any]":  # noqa: ARG002
+        """Return the detector that explains one of this rule's signals."""
+        return self
 
     def with_rule(self, **fields: float) -> Self:
         """Return a detector of the rule with other values in these fields."""
@@ -256,14 +266,16 @@ class Detector(ABC, Generic[Rule]):
     ) -> Signal:
         """Return the signal of the rule that fired at `until` on these numbers; times are µs."""
         contract = self.contract
+        scope = self.scope(variation, segment)
         signal = Signal(
-            id=signal_id(self.scope(variation, segment), until),
+            id=signal_id(scope, until),
             flag_key=contract.flag_key,
             experiment_key=contract.experiment_key,
             rule=self.name,
             kind=self.kind,
             variation=variation,
             segment=segment,
+            unusual=scope.unusual,
             time=until,
             severity="warning" if isinstance(self.rule, TelemetryRule) and not self.rule.roll_back else "severe",
             summary="",

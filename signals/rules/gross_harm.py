@@ -3,17 +3,37 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE
 from contracts.flag_files import GrossHarmRule
 from contracts.formatting import amount, duration, in_unit
-from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange, first_confirmed
-from signals.rules.harms import HARMS, LIMIT_KEYS, MEDIAN, UNUSABLE, Harm, HarmKind, HarmSizes
+from signals.rules.detector import (
+    ChartScale,
+    Detector,
+    OutageDetector,
+    RuleSeries,
+    SignalNumbers,
+    TimeRange,
+    first_confirmed,
+)
+from signals.rules.harms import (
+    HARMS,
+    LIMIT_KEYS,
+    MEDIAN,
+    RULE_FIELDS,
+    UNUSABLE,
+    Harm,
+    HarmSizes,
+    count_endings,
+    describe_endings,
+    harmed_requests_sql,
+)
+from signals.rules.own_past import OwnPastDetector, watch_own_pasts
 from signals.rules.queries import by_variation_sql
-from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
+from signals.signal import TARGET_IS_HEALTHIER, HarmKind, Signal, SignalScope
 from signals.statistics.gross_harm import BASELINE, LONG_SPANS, Comparison, HarmTest
 from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
@@ -25,29 +45,17 @@ from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.requests import Ending, Requests
 
-_FIELDS: Final[Mapping[HarmKind, str]] = {"unusable": "worse_by", "slow": "latency_factor", "expensive": "cost_factor"}
-"""The field of the rule that belongs to each kind of harm."""
-
 _BACKTEST_MARGINS: Final = (0.01, 0.02, 0.05, 0.1, 0.2)
 _BACKTEST_FACTORS: Final = (1.5, 2, 2.5, 3, 4, 5, 6, 8, 10, 12, 15, 20, 30, 50, 100)
-
-_ENDINGS: Final = {
-    Ending.FAILED: "failed",
-    Ending.CANCELLED: "were cancelled",
-    Ending.REFUSED: "were refused",
-    Ending.FILTERED: "were filtered",
-    Ending.TRUNCATED: "were truncated",
-    Ending.EMPTY: "were empty",
-}
 
 _MIN_CHART_REQUESTS: Final = 20
 
 
 @dataclass(frozen=True)
 class GrossHarmDetector(OutageDetector[GrossHarmRule]):
-    """Compares the answers of each variation with control's."""
+    """Compares the answers of each variation with control's, and without control's traffic with its own past."""
 
-    harm_kinds: tuple[HarmKind, ...] = tuple(_FIELDS)
+    harm_kinds: tuple[HarmKind, ...] = tuple(RULE_FIELDS)
 
     kind = "gross_harm"
     samples_by_variation = True
@@ -55,7 +63,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
 
     @property
     def bound_field(self) -> str:
-        return _FIELDS[self.harm_kinds[0]]
+        return RULE_FIELDS[self.harm_kinds[0]]
 
     def split_by_threshold(self) -> list[Self]:
         return [replace(self, harm_kinds=(kind,)) for kind in self.harm_kinds]
@@ -65,8 +73,21 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         return self.contract.flag.call_event or self.rule.event
 
     def watch(self, observations: CallEvents, time_range: TimeRange) -> Iterator[RuleSeries]:
-        if len(time_range.window_ends()):
-            yield from (watch.series() for watch in self._watches(observations, time_range))
+        if not len(time_range.window_ends()):
+            return
+        yield from (watch.series() for watch in self._watches(observations, time_range))
+
+        if not time_range.known_since:  # the newest minutes alone are too short
+            detectors = [*map(self.own_past, self.harm_kinds)]
+            yield from watch_own_pasts(detectors, observations or CallEvents.empty(self.contract), time_range)
+
+    def own_past(self, harm: HarmKind) -> OwnPastDetector:
+        return OwnPastDetector(self.contract, self.name, self.rule, harm=harm)
+
+    def explaining(self, signal: Signal) -> Detector[Any]:
+        if signal.unusual is None:
+            return self
+        return replace(self.own_past(signal.unusual), chart_limit=signal.evidence.numbers["allowed"])
 
     def find_suspects(self, sample: CallEvents, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
         reported = {scope for scope, signal in signals.items() if signal.ended is None}
@@ -85,7 +106,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
             case "expensive":
                 finding = f"{harmed} cost over {in_unit(amount(numbers['cost_limit']), 'USD')}"
             case "unusable":
-                finding = _describe_endings(numbers, total)
+                finding = describe_endings(numbers, total)
 
         span = duration(numbers["incident_minutes"] * MINUTE)
         sample = "a sample of " if "one_in" in numbers else ""
@@ -94,7 +115,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         if harm.kind == "unusable":
             return f"{summary}; cancelled requests are left out" if harm.without_cancelled else summary
 
-        factor = getattr(self.rule, _FIELDS[harm.kind])
+        factor = getattr(self.rule, RULE_FIELDS[harm.kind])
         quantile = "median" if harm.quantile == MEDIAN else f"p{100 * harm.quantile:.0f}"
         return f"{summary}; that limit is {factor:g} times the {quantile} of {self.contract.control}"
 
@@ -107,14 +128,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         return by_variation_sql(self.harm_sql(signal)[0], "count(*) AS requests, sum(value)::INTEGER AS harmed")
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
-        harm = Harm.of(signal)
-        is_harmed = is_unusable = "(failed OR cancelled OR has_fault)"
-        condition = "AND (has_fault OR NOT cancelled)" if harm.without_cancelled else ""
-        if harm.kind != "unusable":
-            column = "latency" if harm.kind == "slow" else "cost"
-            is_harmed = f"({column} > {signal.evidence.numbers[LIMIT_KEYS[harm.kind]]})"
-            condition = f"AND NOT {is_unusable} AND NOT is_cached AND {column} > 0"
-        return self.units_sql(signal, f"{is_harmed}::DOUBLE", condition), "nullif(value, 0)"
+        return self.units_sql(signal, *harmed_requests_sql(signal)), "nullif(value, 0)"
 
     def _watches(self, observations: CallEvents, time_range: TimeRange) -> list["_Watch"]:
         windows = time_range.window_ends()
@@ -207,8 +221,7 @@ class _Watch:
         if (limit := self.harms[harm].limit) is not None:
             numbers[LIMIT_KEYS[harm.kind]] = np.nanmin(limit[rows])
         else:
-            counts = np.bincount(self.answers.ending[rows], minlength=len(Ending))
-            numbers |= {ending.name.lower(): counts[ending] for ending in _ENDINGS if counts[ending]}
+            numbers |= count_endings(self.answers.ending[rows])
         return self.time_range.scale_up(numbers, self._variation)
 
     def _is_over(self, signal: Signal) -> Booleans:
@@ -290,15 +303,3 @@ class _Watch:
         answers = self.answers
         is_variation = answers.variation == self.detector.variation_number(variation)
         return np.asarray(is_variation & (answers.start >= span.since) & (answers.start < span.until))
-
-
-def _describe_endings(numbers: Mapping[str, float], total: str) -> str:
-    """Return a phrase such as "20 of 33 requests failed and 6 were refused", with the most frequent ending first."""
-    counts = {ending: numbers[ending.name.lower()] for ending in _ENDINGS if ending.name.lower() in numbers}
-    first, *others = sorted(counts, key=counts.__getitem__, reverse=True)
-    subject = "answers" if first >= Ending.REFUSED else "requests"
-    phrases = [f"{counts[first]:,.0f} of {total} {subject} {_ENDINGS[first]}"]
-    for ending in others:
-        verb = _ENDINGS[ending].replace("were", "was") if counts[ending] == 1 else _ENDINGS[ending]
-        phrases.append(f"{counts[ending]:,.0f} {verb}")
-    return " and ".join(phrases)

@@ -1,18 +1,32 @@
 """The ways in which the rule for gross harm looks at requests. Pure."""
 
 from collections.abc import Mapping
-from typing import Final, Literal, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 import numpy as np
 
 from contracts.flag_files import GrossHarmRule
-from signals.signal import Signal
+from signals.signal import HarmKind, Signal
 from signals.statistics.gross_harm import Tolerance, normal_values
-from sinks.formats.arrays import Booleans
+from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.requests import Ending, Requests
 
-HarmKind = Literal["unusable", "slow", "expensive"]
+RULE_FIELDS: Final[Mapping[HarmKind, str]] = {
+    "unusable": "worse_by",
+    "slow": "latency_factor",
+    "expensive": "cost_factor",
+}
+"""The field of the rule that belongs to each kind of harm."""
+
+_ENDINGS: Final = {
+    Ending.FAILED: "failed",
+    Ending.CANCELLED: "were cancelled",
+    Ending.REFUSED: "were refused",
+    Ending.FILTERED: "were filtered",
+    Ending.TRUNCATED: "were truncated",
+    Ending.EMPTY: "were empty",
+}
 
 LIMIT_KEYS: Final[Mapping[HarmKind, str]] = {"slow": "latency_limit", "expensive": "cost_limit"}
 """The key of a signal's numbers that has the limit of a kind of harm. A signal about unusable answers has neither."""
@@ -88,3 +102,33 @@ HARMS: Final = (
     *(Harm("slow", quantile) for quantile in _QUANTILES),
     *(Harm("expensive", quantile) for quantile in _QUANTILES),
 )
+
+
+def count_endings(endings: Integers) -> dict[str, float]:
+    """Return a signal's numbers for the ways in which requests were unusable."""
+    counts = np.bincount(endings, minlength=len(Ending))
+    return {ending.name.lower(): counts[ending] for ending in _ENDINGS if counts[ending]}
+
+
+def describe_endings(numbers: Mapping[str, float], total: str) -> str:
+    """Return a phrase such as "20 of 33 requests failed and 6 were refused", with the most frequent ending first."""
+    counts = {ending: numbers[ending.name.lower()] for ending in _ENDINGS if ending.name.lower() in numbers}
+    first, *others = sorted(counts, key=counts.__getitem__, reverse=True)
+    subject = "answers" if first >= Ending.REFUSED else "requests"
+    phrases = [f"{counts[first]:,.0f} of {total} {subject} {_ENDINGS[first]}"]
+    for ending in others:
+        verb = _ENDINGS[ending].replace("were", "was") if counts[ending] == 1 else _ENDINGS[ending]
+        phrases.append(f"{counts[ending]:,.0f} {verb}")
+    return " and ".join(phrases)
+
+
+def harmed_requests_sql(signal: Signal) -> tuple[str, str]:
+    """Return SQL for whether a request has a signal's harm, as 1 or 0, and the condition for counting a request."""
+    harm = Harm.of(signal)
+    is_harmed = is_unusable = "(failed OR cancelled OR has_fault)"
+    condition = "AND (has_fault OR NOT cancelled)" if harm.without_cancelled else ""
+    if harm.kind != "unusable":
+        column = "latency" if harm.kind == "slow" else "cost"
+        is_harmed = f"({column} > {signal.evidence.numbers[LIMIT_KEYS[harm.kind]]})"
+        condition = f"AND NOT {is_unusable} AND NOT is_cached AND {column} > 0"
+    return f"{is_harmed}::DOUBLE", condition

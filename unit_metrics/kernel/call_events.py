@@ -8,6 +8,7 @@ from typing import Final, Self
 from zlib import crc32
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -59,6 +60,8 @@ class CallEvents(Attempts, CallOutcomes):
     """A hash of `event`."""
     version: Integers
     """The version of a relayed outcome. The highest version counts."""
+    model: npt.NDArray[np.object_]
+    """The model that an exposure names, or None. Rows share their texts."""
 
     @classmethod
     def of(cls, contract: Contract, events: pa.Table, call_event: str | None = None) -> Self:
@@ -72,6 +75,7 @@ class CallEvents(Attempts, CallOutcomes):
             content = hash_rows(rows.time, checksum, is_exposure.astype(np.int64))
             columns["call_id"] = np.where(columns["call_id"] == 0, content, columns["call_id"])
 
+        models = DictionaryColumn.encode(events["model_route"])
         return cls(
             **vars(rows),
             **columns,
@@ -79,6 +83,7 @@ class CallEvents(Attempts, CallOutcomes):
             trace=hash_texts(events["trace_id"]),
             marks=_read_marks(contract, events),
             is_exposure=is_exposure,
+            model=np.array(models.values, object)[models.codes],
             name=named.names.map_to_integers(lambda name: crc32((name or "").encode()), np.uint32),
             version=np.fmax(named.numbers(VERSION_MARKER), 0).astype(np.int64),
         )

@@ -1,0 +1,114 @@
+"""What is usual for a route: a summary of each of its hours, and the limits that follow from the last week. Pure.
+
+The median of the hours is *typical*, and their 95th percentile is the *worst ordinary* value. For example, the hours'
+mean latency is typically 2 s, and 3.5 s on busy afternoons. The limit is then 7 s, twice the worst ordinary value.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple, Self
+
+import msgspec
+import numpy as np
+
+from contracts.durations import DAY, HOUR
+from signals.signal import HarmKind
+from unit_metrics.kernel.arrays import Floats
+
+MIN_HOURS: Final = 3
+"""How many hours must have a summary before anything counts as usual."""
+
+MIN_VISITS: Final = 5
+"""An hour with fewer visits has no summary."""
+
+HISTORY: Final = 7 * DAY
+RECENT: Final = 2 * HOUR
+"""An hour counts from this long after its start, so that harm in the current and the previous hour is not usual."""
+
+QUANTILES: Final = (0.5, 0.9)
+
+_UNUSABLE_MARGIN: Final = 0.25
+_MAX_UNUSABLE_MARGIN: Final = 0.5
+_FACTOR: Final = 2
+_MAX_FACTOR: Final = 8
+"""The maximums apply to the typical value. Without them, a long incident would hide its own repeat."""
+
+
+class Figures(NamedTuple):
+    """The latency or cost of some requests. For unusable answers, only the mean matters: it is their share."""
+
+    mean: float
+    median: float
+    p90: float
+
+    @classmethod
+    def of(cls, values: Floats, weights: Floats) -> Self:
+        quantiles = np.quantile(values, QUANTILES, weights=weights, method="inverted_cdf")
+        figures = [np.average(values, weights=weights), *quantiles]
+        return cls(*(float(f"{figure:.4g}") for figure in figures))  # short, because they are stored
+
+
+class HourSummary(msgspec.Struct, frozen=True):
+    """The requests of a variation that ended in one hour."""
+
+    start: int
+    """In µs."""
+    figures: Mapping[HarmKind, Figures]
+    """A kind is absent if too few requests report it."""
+    model: str | None = None
+    """The model that gave the most answers, with its snapshot."""
+
+
+class UsualRange(NamedTuple):
+    """The 5th, 50th and 95th percentile of the hours' figures."""
+
+    best: Figures
+    typical: Figures
+    worst: Figures
+    hours: int
+    model: str | None
+    """That of the newest hour."""
+
+    @classmethod
+    def of(cls, hours: Sequence[HourSummary], kind: HarmKind) -> Self | None:
+        """Return the range of these hours; None if they are too few."""
+        figures = [hour.figures[kind] for hour in hours if kind in hour.figures]
+        if len(figures) < MIN_HOURS:
+            return None
+        best, typical, worst = map(Figures._make, np.percentile(figures, [5, 50, 95], axis=0).tolist())
+        return cls(best, typical, worst, len(figures), hours[-1].model)
+
+    def unusable_limit(self, min_margin: float) -> float:
+        """Return the share of unusable answers above which harm is gross: 25 points above the worst ordinary share."""
+        return min(self.worst.mean + max(_UNUSABLE_MARGIN, min_margin), self.typical.mean + _MAX_UNUSABLE_MARGIN)
+
+    def limits(self, min_factor: float) -> Figures:
+        """Return the latency or cost above which harm is gross. It is at least `min_factor` times the typical value."""
+        typical = np.array(self.typical)
+        limits = np.minimum(_FACTOR * np.array(self.worst), _MAX_FACTOR * typical)
+        return Figures._make(np.maximum(limits, min_factor * typical).tolist())
+
+
+class RouteHistory(msgspec.Struct, frozen=True):
+    """The past of one variation. Times are µs."""
+
+    hours: Sequence[HourSummary] = ()
+    """Oldest first."""
+    through: int = 0
+    """All hours that began before this time are summarised."""
+    route: Mapping[str, str] = {}
+    """The `parts` of the variation's route in the flag file."""
+    restarts: Sequence[tuple[int, HarmKind | None]] = ()
+    """When the past stopped counting: for all kinds with a new route, and for one kind with an acknowledgement."""
+
+    def restart_times(self, kind: HarmKind) -> list[int]:
+        return [time for time, restarted in self.restarts if restarted in {None, kind}]
+
+    def hours_at(self, time: int, kind: HarmKind) -> list[HourSummary]:
+        """Return the hours of the week before a time, since the last restart."""
+        restart = max((restart for restart in self.restart_times(kind) if restart <= time), default=0)
+        since = max(restart, time - RECENT - HISTORY + 1)
+        return [hour for hour in self.hours if since <= hour.start <= time]
+
+    def usual_at(self, time: int, kind: HarmKind) -> UsualRange | None:
+        """Return what counts as usual at a time; None without enough history."""
+        return UsualRange.of([hour for hour in self.hours_at(time, kind) if hour.start <= time - RECENT], kind)
