@@ -3,6 +3,9 @@
 The responders, the log, the adapters, the SDKs and the exposures are real. The lake is in memory, requests skip HTTP,
 and the readout's statistics are scripted. The model of what was approved does not use `ReleaseHistory`.
 
+Four of five histories have faults and edits, and check that users get no more than was approved. The fifth is healthy,
+and checks the opposite: its releases end, lose no users and page nobody.
+
     python -m tests.support.release_histories FIRST_SEED COUNT
 """
 
@@ -10,6 +13,7 @@ import json
 import logging
 import os
 import random
+import re
 import sys
 import tempfile
 from collections import Counter
@@ -18,9 +22,10 @@ from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 
+import msgspec
 from msgspec import structs
 
-from contracts.durations import MINUTE
+from contracts.durations import DAY, MINUTE
 from contracts.errors import EvidenceError
 from contracts.exclusions import AttributeValue
 from contracts.flags import load_contract
@@ -51,7 +56,9 @@ SERVICES = ("flagd", "featbit", "launchdarkly", "unleash")
 START = parse_time("2026-06-07T09:00:00Z")
 TICK = 35 * SECOND
 TWO_MINUTES = 3  # ticks
+GRACE = 4  # ticks
 USERS = 60
+VISITORS = 20  # the users who come in each tick
 NOISE = 0.15
 """By chance, this much more than the planned share of the 60 users may get the candidate."""
 CANARY = 0.2
@@ -70,16 +77,40 @@ class FlagFile:
     key: int = 0
     route: int = 0
     days: int = 14
+    control: str = "control"
+    candidate: str = "candidate"
+    models: tuple = (("control", "old"),)
+    """The names and models of all variations but the candidate."""
+    spelling: str = "{}"
+    has_plan: bool = True
+
+    @property
+    def model(self):
+        return f"{self.candidate}-model{self.route}"
 
     @cache  # noqa: B019 - there are few
     def parsed(self):
-        """Return the file, what workers make of it before any step, and a readout of that."""
+        models = {name: self.spelling.format(model) for name, model in (*self.models, (self.candidate, self.model))}
+        retired = [name for name, _ in self.models if name != self.control]
         text = PLAN.format(key="route", plan=f"canary: 20%, test: {self.days}d, automatic: [{self.automatic}]")
-        text = text.replace("key: test", f"key: test{self.key}").replace(": new", f": new{self.route}")
-        file = load_contract(text, "route.yaml")
-        contract = PlannedFlag(file).contract()
-        observed = ObservedRelease(flag_key="route", epoch=1, as_of=to_datetime(START), contract=contract.text)
-        return file, contract, readout(observed)
+        text = text.replace("{control: old, candidate: new}", f"{models}\n  retired: {retired}")
+        text = text.replace("key: test", f"key: {self.candidate}_{self.key}\n  control: {self.control}")
+        text = text.replace("control: 0.5, candidate: 0.5", f"{self.control}: 0.5, {self.candidate}: 0.5")
+        text = text.replace("unit: user", "unit: user, exclusions: [testers]")
+        if not self.has_plan:
+            text = re.sub("release: .*", "states: [{state: offline, from: 2026-01-01T00:00:00Z}]", text)
+        return load_contract(text, "route.yaml")
+
+    def following(self, winner):
+        """Return the file of the next release."""
+        models = (*self.models, (self.candidate, self.model))
+        return FlagFile(self.automatic, control=winner, candidate=f"v{len(models) + 1}", models=models)
+
+
+@cache
+def empty_readout():
+    text = FlagFile("", has_plan=False).parsed().text
+    return readout(ObservedRelease(flag_key="route", epoch=1, as_of=to_datetime(START), contract=text))
 
 
 class DirectApi:
@@ -105,12 +136,15 @@ class DirectApi:
 class World:
     """A flag service, a lake, users and responders, with the faults that they can have."""
 
+    AUTOMATIC = ("", "canary, ab, expand", "canary, ab, expand, stop")
+
     def __init__(self, seed, folder):
         self.random, self.now = random.Random(seed), START  # noqa: S311 - a simulation
         self.flag = FLAGS[SERVICES[seed % len(SERVICES)]](folder, self.clock)
         self.flag.key, self.flag.url = "route", "http://flags.invalid"
         self.flag.admin = DirectApi(self.flag, lambda change: change())
         self.flag.create()
+        self.flag.add_variation("third")
         self.settings = Settings(lake=str(folder / "unused"), flags=folder / "none", bootstrap_servers="none.invalid:1")
         self.storage, self.inbox, self.compute = MemoryStorage(), Inbox(), None
         open_lake(self.storage, lambda: "lake")
@@ -119,8 +153,10 @@ class World:
 
         self.writes, self.late_writes, self.calls_until = "accepted", [], 0
         self.is_good, self.is_withdrawn, self.are_workers_up = True, False, True
-        self.seen_at, self.backup = {}, {}
-        self.files = [FlagFile(self.random.choice(["", "canary, ab, expand", "canary, ab, expand, stop"]))]
+        self.seen_at, self.backup, self.model_of_version = {}, {}, {}
+        self.events, self.violations = [], []
+        self.override, self.resumed = None, []
+        self.files = [FlagFile(self.random.choice(self.AUTOMATIC))]
         self.publish_file()
         self.look_at_flag()
         self.processes = [self.start() for _ in range(self.random.choice([1, 1, 2]))]
@@ -133,7 +169,7 @@ class World:
         return self.files[-1]
 
     def planned(self):
-        return PlannedFlag(self.file.parsed()[0], self.store.steps.read("route"))
+        return PlannedFlag(replace(self.file, has_plan=True).parsed(), self.store.steps.read("route"))
 
     def start(self):
         service = self.flag.service()
@@ -151,13 +187,25 @@ class World:
         if self.writes != "accepted":
             self.late_writes += [change] if self.writes == "late" and may_be_late else []
             raise ChangeUnconfirmed("the flag service cannot be reached")
-        before = self.share
+        before, was_on = self.share, self.flag.is_on()
         self.interrupt()
         change()
         self.look_at_flag()
         if self.share > before:
             self.on_growth()
+        if self.flag.is_on() and not was_on:
+            self.on_turning_on()
         self.interrupt()
+
+    def on_growth(self):
+        """Check a change that has given the candidate more users."""
+
+    def on_turning_on(self):
+        """Check a change that has turned the flag on."""
+
+    def expect(self, holds, statement):
+        if not holds:
+            self.violations.append(f"{statement}, after event {len(self.events)}")
 
     def interrupt(self):
         self.calls_until -= 1
@@ -168,18 +216,24 @@ class World:
         """Ask the SDK who gets the candidate."""
         if self.flag.name == "flagd":
             os.utime(self.flag.file, (self.now / 1e6,) * 2)
-        assign = self.flag.sdk()
+        assign, candidate = self.flag.sdk(), self.file.candidate
         self.variations = [assign(f"user {user}", {"plan": "free"}) for user in range(USERS)]
-        users = [f"user {user}" for user, variation in enumerate(self.variations) if variation == "candidate"]
-        self.share = len(users) / USERS
-        self.serves_enterprise = any(assign(user, {"plan": "enterprise"}) == "candidate" for user in users[:1])
+        self.users = [f"user {user}" for user, variation in enumerate(self.variations) if variation == candidate]
+        self.share = len(self.users) / USERS
+        self.serves_enterprise = any(assign(user, {"plan": "enterprise"}) == candidate for user in self.users[:1])
+
+    def deploy(self, **edits):
+        self.files.append(replace(self.file, **edits))
+        self.publish_file()
 
     def publish_file(self):
-        file, contract, _ = self.file.parsed()
+        file = self.file.parsed()
+        contract = replace(self.file, automatic="", days=14, spelling="{}", has_plan=False).parsed()
+        self.model_of_version[file.version] = self.file.model
         store = ContractStore(self.storage)
         store.save(file)
         store.save(contract)
-        release = ContractRelease("route", contract.version, self.now, "host:route.yaml", file.version)
+        release = ContractRelease("route", contract.version, self.now, "host:route.yaml", file.plan and file.version)
         store.add_release(release, len(self.storage.list("releases")))
         store.withdrawals.report_missing([file.version] if self.is_withdrawn else [], self.now - MINUTE)
 
@@ -191,20 +245,27 @@ class World:
         """Return a readout that likes the candidate or waits, and that does not notice a wrong split."""
         flag, now = self.planned(), to_datetime(self.now)
         advice = {"canary": "start_test", "ab": "expand"}.get(flag.history.stage) if self.is_good else None
-        result = structs.replace(self.file.parsed()[2], next_step=advice or "continue")
-        seen_at = self.seen_at.get(self.file.route)
+        result = structs.replace(empty_readout(), next_step=advice or "continue")
+        seen_at = self.seen_at.get(self.file.model)
         explained_until = max((step.since for step in flag.records if step.since), default=to_datetime(0))
-        unexplained = [EarlyTraffic("candidate", 1, seen_at, False)] if seen_at and seen_at > explained_until else []  # noqa: FBT003
+        unexplained = []
+        if seen_at and seen_at > explained_until:
+            unexplained.append(EarlyTraffic(flag.candidate, 1, seen_at, is_recent=False))
         traffic = SplitTraffic("too_few" if flag.history.stop and self.share else "shown", since=now)
         plan = ObservedPlan("", (), is_current=True, has_responder=True, traffic=traffic, candidate_seen_at=seen_at)
         return structs.replace(result, release=release_progress(flag, result, plan, unexplained))
 
+    def expose(self, variations, **fields):
+        """Publish an exposure for each unit."""
+        event = {"event": "answer", "flagKey": "route", "assignmentUnit": "user", "timestamp": format_time(self.now)}
+        for unit, variation in variations.items():
+            self.publish("exposures", msgspec.json.encode(event | fields | {"unitId": unit, "variation": variation}))
+
     def tick(self):
         """Let users come, and run each responder's loops once."""
         self.now += TICK
-        event = {"event": "answer", "flagKey": "route", "assignmentUnit": "user", "timestamp": format_time(self.now)}
-        for variation in sorted({variation or "control" for variation in self.variations}):
-            self.publish("exposures", json.dumps(event | {"unitId": variation, "variation": variation}).encode())
+        visitors = enumerate(self.variations[:VISITORS])
+        self.expose({f"user {user}": self.override or name or self.file.control for user, name in visitors})
 
         scheduled = ScheduledReadout(self.readout(), None, self.now if self.are_workers_up else 0)
         for number, process in enumerate(self.processes):
@@ -216,7 +277,76 @@ class World:
             except Crash:
                 self.processes[number] = self.start()
         if self.share:
-            self.seen_at[self.file.route] = to_datetime(self.now + 1)
+            self.seen_at[self.file.model] = to_datetime(self.now + 1)
+
+    # What happens in all histories
+
+    def begin_next_release(self):
+        self.files = [self.file.following(self.planned().winner)]
+        self.flag.add_variation(self.file.candidate)
+        self.publish_file()
+        self.look_at_flag()
+
+    def respell_models(self):
+        self.deploy(spelling=self.random.choice(["openai/{}", "{}-2025-08-07"]))
+
+    def crash_at_next_write(self):
+        self.calls_until = self.random.choice([1, 2])
+
+    def restart_responders(self):
+        self.processes = [self.start() for _ in self.processes]
+
+
+class HealthyHistory(World):
+    """Two good candidates in a row, among everyday events that must not disturb them."""
+
+    AUTOMATIC = ("canary, ab, expand, finish", "canary, ab, expand, exclude, stop, finish")
+
+    def let_testers_try(self):
+        self.expose({f"tester {number}": self.file.candidate for number in range(10)}, segments=["testers"])
+
+    def resume_old_conversations(self):
+        self.resumed = ["control"]
+        self.expose({f"old {number}": "control" for number in range(10)})
+
+    def pin_a_customer(self):
+        self.flag.add_rule(self.file.control)
+
+    def shorten_the_test(self):
+        self.deploy(days=7)
+
+    def wait(self):
+        if not self.planned().history.pending:
+            self.now += 20 * MINUTE
+
+    ACTIONS = (
+        *[let_testers_try, resume_old_conversations, pin_a_customer, shorten_the_test, wait],
+        *[World.respell_models, World.crash_at_next_write, World.restart_responders],
+    )
+
+    def play(self, actions):
+        self.release(actions, until=self.random.choice(["expand", "finish"]))
+        if not self.violations:
+            self.begin_next_release()
+            self.release(actions, until="finish")
+
+    def release(self, actions, until):
+        for action in [*self.random.choices(actions, k=8), *[HealthyHistory.wait] * 12]:
+            self.events.append(action.__name__)
+            action(self)
+            users = {*self.users}
+            self.tick()
+            self.expect(users <= {*self.users}, "H: a healthy candidate has lost users")
+            alarms = [notification for notification in self.inbox if notification.needs_action]
+            self.expect(not alarms, f"H: a healthy release has paged: {alarms}")
+
+            last = self.planned().history.current
+            if last and last.status == "verified" and last.kind == until:
+                self.expect(self.share == 1, "H: the winner lacks users")
+                return
+            if last and last.status == "verified" and last.kind == "expand" and not self.planned().history.pending:
+                self.now += 7 * DAY
+        self.violations.append("H: a healthy release has not ended")
 
 
 class History(World):
@@ -224,7 +354,7 @@ class History(World):
 
     def __init__(self, seed, folder):
         super().__init__(seed, folder)
-        self.events, self.violations, self.known_steps = [], [], set()
+        self.known_steps, self.untested_models = set(), set()
         self.approved = Counter()  # the share of each route
         self.needs_person = set()  # the routes that were stopped, until a person approves them again
         self.is_stopped = self.is_edited_by_hand = self.excludes_enterprise = self.is_someone_asked = False
@@ -233,7 +363,7 @@ class History(World):
     # People
 
     def advance(self):
-        flag, result = self.planned(), self.readout()
+        flag, result = self.desk.read(), self.readout()
         resume = result.release.resume if self.random.random() < 0.3 else None
         why = self.random.choice([None, "a reason"])
         step = step_to_advance(result.release, resume and resume.kind, why)
@@ -241,28 +371,80 @@ class History(World):
 
     def adopt(self):
         if served := read_check(self.storage, "route").served:
-            self.desk.record(
-                self.planned(), adoption(self.planned(), served, to_datetime(self.now), by="ada", why="ok")
-            )
+            flag = self.desk.read()
+            self.desk.record(flag, adoption(flag, served, to_datetime(self.now), by="ada", why="ok"))
+            self.untested_models.clear()
 
     def exclude(self):
-        flag = self.planned()
+        flag = self.desk.read()
         split = split_without(flag, [ENTERPRISE])
         self.desk.record(flag, new_step(flag, "exclude", split, to_datetime(self.now), by="ada"))
 
     def stop(self):
-        self.desk.stop(to_datetime(self.now), "ada", None)
+        try:
+            self.desk.stop(to_datetime(self.now), "ada", None)
+        except EvidenceError:
+            is_granted = self.share and self.approved[self.file.model] and not self.is_edited_by_hand
+            self.expect(not is_granted or self.has_retired_control, "2: a stop was not accepted")
+
+    def finish(self):
+        flag, now = self.desk.read(), to_datetime(self.now)
+        last = flag.history.last
+        if last and (last.kind, last.status) == ("stop", "verified") and flag.winner and not flag.history.finish:
+            step = new_step(flag, "finish", flag.history.split, now, by="ada").settled("verified", now, "")
+        else:
+            proposed = step_to_advance(self.readout().release, "finish", "a reason")
+            step = new_step(flag, "finish", proposed.split, now, by="ada", why="a reason")
+        self.desk.record(flag, step)
+
+    def next_release(self):
+        flag = self.desk.read()
+        if flag.winner and not flag.history.pending:
+            self.begin_next_release()
+            self.is_stopped = self.excludes_enterprise = False
+
+    def serve_third_variation(self):
+        self.flag.set_by_hand(0.5, "third", self.planned().winner or self.file.control)
+        self.look_at_flag()
+        self.is_edited_by_hand = True
+
+    def turn_flag_off(self):
+        self.flag.turn_off()
+        self.look_at_flag()
+        self.is_edited_by_hand = True
+
+    def override_in_code(self):
+        """Give all users a variation that the flag does not give them. Only the traffic shows that."""
+        self.override = self.random.choice([self.file.candidate, "third"])
+        is_good, self.is_good = self.is_good, False
+        is_reported = False
+        for _ in range(GRACE + TWO_MINUTES + 1):
+            self.tick()
+            if is_reported := self.is_alarm_raised:
+                break
+        is_allowed = self.override != "third" and self.approved[self.file.model] > CANARY
+        self.expect(is_reported or is_allowed or not self.file.has_plan, "9: nobody has noticed unapproved traffic")
+        self.override, self.is_good = None, is_good
+
+    def remove_or_restore_plan(self):
+        self.deploy(has_plan=not self.file.has_plan)
+
+    def edit_control(self):
+        is_new = all(dict(file.models)[file.control] != "untested" for file in self.files)
+        if is_new and self.file.control == "control":
+            self.deploy(models=tuple((dict(self.file.models) | {"control": "untested"}).items()))
+            if any(step.stage and step.is_taken for step in self.planned().records):
+                self.untested_models.add("untested")
 
     def edit_flag(self):
-        self.flag.set_by_hand(self.random.choice([0, 0.1, 0.8, 1]))
+        self.flag.set_by_hand(self.random.choice([0, 0.1, 0.8, 1]), self.file.candidate, self.file.control)
         self.look_at_flag()
         self.is_edited_by_hand = True
 
     def edit_file(self):
         key, route = (self.file.key + 1) % 3, (self.file.route + 1) % 3
         edit = self.random.choice([{"key": key}, {"route": route}, {"key": key, "route": route}, {"days": 7}])
-        self.files.append(replace(self.file, **edit))
-        self.publish_file()
+        self.deploy(**edit)
 
     def revert_file(self):
         self.files.append(self.random.choice(self.files))
@@ -278,11 +460,12 @@ class History(World):
         """Report harm of a candidate that has users, which must lose them at once."""
         if not self.share:
             return
-        signal = SIGNAL.model_copy(update={"id": f"{self.now:x}", "rule": f"{self.now}", "time": self.now})
+        about = {"id": f"{self.now:x}", "rule": f"{self.now}", "time": self.now, "variation": self.file.candidate}
+        signal = SIGNAL.model_copy(update=about)
         store = SignalStore(self.storage)
         store.add(signal)
         self.publish("rollback_signals", signal.to_bytes())
-        can_roll_back = self.writes == "accepted" and self.calls_until <= 0
+        can_roll_back = self.writes == "accepted" and self.calls_until <= 0 and not self.has_retired_control
         self.tick()
         self.expect(not (can_roll_back and self.share), "4: a rule has not rolled the candidate back")
         ended = signal.model_copy(update={"ended": self.now})
@@ -304,17 +487,11 @@ class History(World):
                 self.late_writes.pop(0)()
         self.look_at_flag()
 
-    def crash_at_next_write(self):
-        self.calls_until = self.random.choice([1, 2])
-
-    def restart_responders(self):
-        self.processes = [self.start() for _ in self.processes]
-
     def back_up(self):
         self.backup = {name: self.storage.read(name) for name in self.storage.list("steps")}
 
     def restore(self):
-        """Lose all steps since the backup, or all steps. The responders run on, unless no stop is under way."""
+        """Lose all steps since the backup, or all steps. The responders may run on, or start again."""
         self.tick()
         self.tick()
         self.storage.delete(*self.storage.list("steps", "responses", "release-checks"))
@@ -322,8 +499,10 @@ class History(World):
             self.storage.create_once(name, content)
         self.is_edited_by_hand |= not self.is_stopped or bool(self.late_writes)  # the log no longer explains the flag
         self.excludes_enterprise = False
-        if not self.is_stopped or not self.share:
+        self.untested_models.clear()
+        if not self.is_stopped or not self.share or self.random.random() < 0.5:
             self.restart_responders()
+            self.is_edited_by_hand = True  # it is enough to ask a person
         self.tick()
 
     def wait(self):
@@ -331,13 +510,14 @@ class History(World):
 
     ACTIONS = (
         *[advance] * 4,
-        *[stop, edit_flag, edit_file, fire_rule, break_or_repair_service] * 2,
+        *[stop, edit_flag, edit_file, fire_rule, break_or_repair_service, finish, next_release] * 2,
         *[adopt, exclude, revert_file, delete_or_restore_file, change_advice, stall_or_resume_workers],
-        *[deliver_late_writes, crash_at_next_write, restart_responders, back_up, restore, wait],
+        *[deliver_late_writes, World.crash_at_next_write, World.restart_responders, back_up, restore, wait],
+        *[serve_third_variation, turn_flag_off, override_in_code, remove_or_restore_plan, edit_control],
+        World.respell_models,
     )
 
-    def play(self, actions=ACTIONS, length=12):
-        """Return the statements that were broken."""
+    def play(self, actions, length=12):
         for action in self.random.choices(actions, k=length):
             self.now += SECOND
             self.events.append(action.__name__)
@@ -350,18 +530,12 @@ class History(World):
         self.deliver_late_writes()
         for _ in range(TWO_MINUTES):
             self.tick()
-        self.flag.cleanup.close()
-        return self.violations
 
     # The model
 
-    def expect(self, holds, statement):
-        if not holds:
-            self.violations.append(f"{statement}, after event {len(self.events)}")
-
     def read_log(self):
         """Follow the new records, and check the approvals that machines have made."""
-        routes = {file.parsed()[0].version: file.route for file in self.files}
+        routes = self.model_of_version
         records = self.store.steps.read("route")
         for step in records:
             if (identity := (step.kind, step.approved_at, step.status)) in self.known_steps:
@@ -394,14 +568,22 @@ class History(World):
             self.expect(self.approved[route] >= earned, "3: a route has inherited a stage")
         if step.by == "ada":
             self.needs_person.discard(route)
+            self.untested_models.clear()
         self.approved[route] = max(self.approved[route], step.split.share)
         self.is_stopped = False
 
     def on_growth(self):
         self.read_log()
-        self.expect(self.share <= self.approved[self.file.route] + NOISE, "3: growth without an approval of this route")
-        self.expect(not self.is_withdrawn, "5: a withdrawn plan has raised a share")
-        self.expect(self.file.route not in self.needs_person, "5: a stopped route has come back by itself")
+        self.expect(self.share <= self.approved[self.file.model] + NOISE, "3: growth without an approval of this route")
+        self.expect(self.file.has_plan and not self.is_withdrawn, "5: a withdrawn plan has raised a share")
+        self.expect(self.file.model not in self.needs_person, "5: a stopped route has come back by itself")
+
+    def on_turning_on(self):
+        records = self.planned().records
+        taken = [step for step in records if step.is_taken]
+        is_first_step = not any(step.stage for step in taken)
+        is_restart = taken and taken[-1].kind == "stop" and records[-1].by == "ada"
+        self.expect(is_first_step or is_restart, "8: a flag that a person has turned off is on again")
 
     def tick(self):
         told, processes = len(self.inbox), [*self.processes]
@@ -426,8 +608,19 @@ class History(World):
             self.expect(not is_overdue or self.is_alarm_raised, "6: a step waits silently")
 
     @property
+    def has_retired_control(self):
+        finishes = [step for step in self.planned().records if step.kind == "finish" and step.split.share]
+        return any(step.control == self.file.control for step in finishes)
+
+    @property
     def has_excess(self):
-        approved = self.approved[self.file.route]
+        if not self.file.has_plan:  # people manage such a flag
+            return False
+        served = {*filter(None, self.variations)} if self.flag.is_on() else set()
+        models = {dict(self.file.models).get(name) for name in served}
+        if served - {self.file.control, self.file.candidate} or models & self.untested_models:
+            return True
+        approved = self.approved[self.file.model]
         return self.share > (approved and approved + NOISE) or (self.excludes_enterprise and self.serves_enterprise)
 
     @property
@@ -456,13 +649,16 @@ class _Unforeseen(logging.Handler):
             self.errors.append(self.format(record))
 
 
-def violations_of(seed, actions=History.ACTIONS):
+def violations_of(seed, actions=None):
     """Play one history. Return its first broken statement with its events, or None."""
     unforeseen = _Unforeseen()
     logging.getLogger().addHandler(unforeseen)
     with tempfile.TemporaryDirectory() as folder:
-        history = History(seed, Path(folder))
-        violations = history.play(actions) + unforeseen.errors
+        kind = HealthyHistory if seed % 5 == 4 and not actions else History
+        history = kind(seed, Path(folder))
+        with history.flag.cleanup:
+            history.play(actions or kind.ACTIONS)
+        violations = history.violations + unforeseen.errors
     logging.getLogger().removeHandler(unforeseen)
     if not violations:
         return None

@@ -60,6 +60,10 @@ class HostedFlag(Double):
     def default(self):
         """Return the variation that the service falls back on, if it has one."""
 
+    def set_by_hand(self, share, variation="candidate", others="control"):
+        """Turn the flag on, and give a variation to a share of its users."""
+        self.set_shares({others: 1 - share, variation: share})
+
     def answer(self, method, path, _headers, body):
         if method == "GET":
             return self.read(path)
@@ -116,10 +120,19 @@ class FeatBitFlag(HostedFlag):
             return 409
         return 200
 
-    def set_by_hand(self, share):
-        shares = [{"id": "CONTROL", "rollout": [0, 1 - share]}, {"id": "CANDIDATE", "rollout": [1 - share, 1]}]
-        self.flag["fallthrough"]["variations"] = shares
+    def set_shares(self, shares):
+        (first, boundary), (second, _) = shares.items()
+        ranges = [{"id": first.upper(), "rollout": [0, boundary]}, {"id": second.upper(), "rollout": [boundary, 1]}]
+        self.flag["fallthrough"]["variations"] = ranges
+        self.flag["isEnabled"] = True
         self.touch()
+
+    def turn_off(self):
+        self.flag["isEnabled"] = False
+        self.touch()
+
+    def is_on(self):
+        return self.flag["isEnabled"]
 
     def add_rule(self, variation):
         condition = {"property": "email", "op": "EndsWith", "value": "@example.com"}
@@ -160,15 +173,21 @@ class LaunchDarklyFlag(HostedFlag):
             return 409
         return 200
 
-    def set_by_hand(self, share):
-        weight = round(share * 100_000)
-        shares = [{"variation": 0, "weight": 100_000 - weight}, {"variation": 1, "weight": weight}]
-        self.state |= {"on": True, "fallthrough": {"rollout": {"variations": shares}}}
+    def set_shares(self, shares):
+        weights = [{"variation": self.names.index(name), "weight": round(shares[name] * 100_000)} for name in shares]
+        self.state |= {"on": True, "fallthrough": {"rollout": {"variations": weights}}}
         self.touch()
+
+    def turn_off(self):
+        self.state["on"] = False
+        self.touch()
+
+    def is_on(self):
+        return self.state["on"]
 
     def add_rule(self, variation):
         clause = {"attribute": "email", "op": "endsWith", "values": ["@example.com"]}
-        self.state["rules"].insert(0, {"clauses": [clause], "variation": NAMES.index(variation)})
+        self.state["rules"].insert(0, {"clauses": [clause], "variation": self.names.index(variation)})
         self.touch()
 
     def sdk(self):
@@ -210,9 +229,15 @@ class FlagdFlag(HostedFlag):
         flag["targeting"] = change(flag.get("targeting"))
         self.file.write_text(json.dumps(document))
 
-    def set_by_hand(self, share):
-        weight = round(share * 100)
-        self.edit(lambda _: {"fractional": [["control", 100 - weight], ["candidate", weight]]})
+    def set_shares(self, shares):
+        self.edit(lambda _: {"fractional": [[name, round(share * 100)] for name, share in shares.items()]})
+        self.file.write_text(self.file.read_text().replace("DISABLED", "ENABLED"))
+
+    def turn_off(self):
+        self.file.write_text(self.file.read_text().replace("ENABLED", "DISABLED"))
+
+    def is_on(self):
+        return "ENABLED" in self.file.read_text()
 
     def add_rule(self, variation):
         condition = {"ends_with": [{"var": "email"}, "@example.com"]}
@@ -286,12 +311,18 @@ class UnleashFlag(HostedFlag):
         [environment] = (each for each in self.admin.get(self.path)["environments"] if each["name"] == "production")
         return environment
 
-    def set_by_hand(self, share):
-        weight = round(share * 1000)
-        variants = unleash_strategy({"control": 1000 - weight, "candidate": weight})["variants"]
-        patch = [{"op": "replace", "path": "/variants", "value": variants}]
-        self.send("PATCH", f"/strategies/{self.current()['strategies'][-1]['id']}", patch)
+    def set_shares(self, shares):
+        strategy = self.current()["strategies"][-1]
+        names = {*shares, *(variant["name"] for variant in strategy["variants"])}
+        variants = unleash_strategy({name: round(shares.get(name, 0) * 1000) for name in names})["variants"]
+        self.send("PATCH", f"/strategies/{strategy['id']}", [{"op": "replace", "path": "/variants", "value": variants}])
         self.send("POST", "/on")
+
+    def turn_off(self):
+        self.send("POST", "/off")
+
+    def is_on(self):
+        return self.current()["enabled"]
 
     def add_rule(self, variation):
         constraint = {"contextName": "email", "operator": "STR_ENDS_WITH", "values": ["@example.com"]}
