@@ -23,9 +23,10 @@ from responder.flag_services import SERVICE_NAMES, ServiceName, flag_service
 from responder.flag_services.rollback import FlagService
 from responder.notifications.notifier import Notifier
 from responder.notifications.updates import STATUS_TITLES, ReleaseUpdate, StepChange, Update
-from responder.release.policy import ResponsePolicy
+from responder.policy import ResponsePolicy
 from responder.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
+from responder.rollbacks.signal_feed import publish_copy
 from sinks.storage import open_storage
 
 
@@ -100,6 +101,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         storage=open_storage(settings.lake),
         open_reader=partial(KafkaReader, settings),
         release_service=_flag_service(service, url, project, environment),
+        publish=partial(publish_copy, settings),
         compute=partial(compute_in_child, children, settings),
         notifier=notifier,
         show=show,

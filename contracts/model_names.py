@@ -73,6 +73,11 @@ def is_snapshot_of(name: str, alias: str) -> bool:
     return is_same_provider and dated.model == undated.model and bool(dated.snapshot) and not undated.snapshot
 
 
+def is_same_model(first: str, second: str) -> bool:
+    """Return whether a flag file with either name accepts the other name, as for `gpt-5` and `openai/gpt-5`."""
+    return bool(re.fullmatch(model_name_pattern(first), second) or re.fullmatch(model_name_pattern(second), first))
+
+
 @lru_cache(maxsize=4096)
 def model_name_pattern(planned: str) -> str:
     """Return a regular expression for all names of a model that a flag file names.

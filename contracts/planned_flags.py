@@ -4,7 +4,7 @@ Workers publish the result to the lake, so the join, the rules, the views and th
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, time, timedelta
 from functools import cached_property, lru_cache
 from typing import Final
@@ -16,8 +16,8 @@ from contracts.exclusions import AttributeValue
 from contracts.flag_files import State
 from contracts.flags import Contract, load_contract
 from contracts.release_history import ReleaseHistory, last_stage_step
-from contracts.release_plan import SHARE_DIGITS, STAGES, ReleasePlan, Stage
-from contracts.release_steps import RouteParts, Split, Step, StepTerms
+from contracts.release_plan import REDUCTIONS, SHARE_DIGITS, STAGES, ReleasePlan, Stage
+from contracts.release_steps import ADOPTED, EVERYONE, RouteParts, Split, Step, StepTerms, route_changes
 from contracts.times import MIN_TIME, format_time, to_microseconds
 from contracts.yaml_edits import add_exclusions, add_retired, dump_yaml, inline
 from contracts.yaml_lines import read_yaml
@@ -82,7 +82,7 @@ class PlannedFlag:
         stage = self.history.stage
         if self.history.finish:
             return None
-        if stage is None or self.history.stop:
+        if stage is None or self.history.is_stopped:
             return self.plan.stages[0]
         return next((later for later in self.plan.stages if STAGES.index(later) > STAGES.index(stage)), None)
 
@@ -90,7 +90,7 @@ class PlannedFlag:
     def winner(self) -> str | None:
         """The variation that the release has left with all users; None while it runs, and before it begins."""
         history = self.history
-        last = history.finish or history.stop or history.current
+        last = history.finish or (history.stop if history.is_stopped else history.current)
         if last is None or last.is_pending:
             return None
         if not last.split.serves_candidate:
@@ -103,6 +103,65 @@ class PlannedFlag:
         if self.history.is_control_retired:
             return self.control
         return self.candidate if self.history.finish and self.winner == self.control else None
+
+    @property
+    def roles(self) -> Contract:
+        """The flag file with all retired variations. A rollback needs no more of `contract`, which takes 80 ms."""
+        if self.retired is None:
+            return self.file
+        retired = (*self.file.flag.retired, self.retired)
+        return replace(self.file, flag=self.file.flag.model_copy(update={"retired": retired}))
+
+    @cached_property
+    def allowed(self) -> Mapping[str, Split]:
+        """The audience that each variation may have with its present route. A variation without an entry has none.
+
+        The baseline and a declared fallback may have all users. So may a variation without a route, such as `false`.
+        """
+        rollback = self.file.flag.rollback
+        unlimited = {name for name in self.file.variations if not _route_parts(self.file, name)}
+        if rollback and rollback.default_variation:
+            unlimited.add(rollback.default_variation)
+        unlimited -= {self.control, self.candidate, *self.file.flag.retired}
+        if self.is_baseline(self.control) and self.retired != self.control:
+            unlimited.add(self.control)
+
+        # After a revert of the flag file, its candidate may be the control of a later release.
+        last = self.history.last_taken
+        if last and last.control == self.candidate and self.is_baseline(self.candidate):
+            unlimited.add(self.candidate)
+        return {self.candidate: self.history.allowed} | dict.fromkeys(unlimited, EVERYONE)
+
+    @property
+    def former_variations(self) -> set[str]:
+        """The variations that have had users under a step, and are allowed none now."""
+        granted = self.history.controls | {step.candidate for step in self.history.taken if step.stage}
+        with_users = {name for name, audience in self.allowed.items() if audience.serves_candidate}
+        is_control_edited = not self.is_baseline(self.control)
+        return granted - with_users - ({self.control} if is_control_edited else set())
+
+    def is_baseline(self, variation: str) -> bool:
+        """Return whether a variation runs the route of the last approval's control, or of its winner.
+
+        A change that both variations of that approval have got, such as a shared prompt, keeps the approval.
+        """
+        taken = self.history.taken
+        approvals = [step for step in taken if step.kind not in REDUCTIONS or step.detail == ADOPTED]
+        terms = approvals[-1].terms if approvals else None
+        if terms is None or terms.is_inferred:
+            return True
+
+        # Each approved route, with the name and the route of the variation that it was compared with.
+        baselines = [(terms.control_route, terms.candidate, terms.route)]
+        if approvals[-1].split.share == 1:
+            baselines.append((terms.route, terms.control, terms.control_route))
+        for route, other, other_route in baselines:
+            changes = route_changes(route, _route_parts(self.file, variation))
+            if other != variation and other in self.file.variations:
+                changes -= route_changes(other_route, _route_parts(self.file, other))
+            if not changes:
+                return True
+        return False
 
     @property
     def test_end(self) -> datetime | None:
@@ -119,7 +178,7 @@ class PlannedFlag:
     def stage_deadline(self) -> datetime | None:
         """When the running stage must be decided. Before the test, that is a week after the stage could have ended."""
         step = last_stage_step(self.history.attempt)
-        if step is None or step.since is None or self.history.stop or self.next_stage is None:
+        if step is None or step.since is None or self.history.state != "running":
             return None
         if step.kind == "ab":
             return self.test_end
@@ -175,6 +234,27 @@ class PlannedFlag:
         if self.retired:
             add_retired(content["flag"], self.retired)
         return load_contract(dump_yaml(content), self.file.file)
+
+
+def describe_route(file: Contract, variation: str) -> str:
+    """Return a variation's name with what it runs, as in `v3 (gpt-5)`."""
+    route = _route_text(file, variation)
+    return f"{variation} ({route})" if route else variation
+
+
+def describe_role(file: Contract, variation: str) -> str:
+    """Return a variation's role and model, unless its name is its role: `the control gpt-5 (variation candidate)`."""
+    role = "candidate" if variation in file.allocation else "fallback"
+    if variation == file.control:
+        role = "control"
+    if variation == role or variation not in file.variations:
+        return variation
+    return " ".join(filter(None, ["the", role, _route_text(file, variation), f"(variation {variation})"]))
+
+
+def _route_text(file: Contract, variation: str) -> str:
+    parts = _route_parts(file, variation) if variation in file.variations else ()
+    return ", ".join(value for _, value in parts)
 
 
 def _route_parts(file: Contract, variation: str) -> RouteParts:

@@ -2,14 +2,17 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from functools import cached_property
 from itertools import pairwise, takewhile
+from typing import Literal
 
 from msgspec.structs import replace
 
 from contracts.release_plan import STAGES, Stage
 from contracts.release_steps import Split, Step, StepTerms
+
+ReleaseState = Literal["not_started", "running", "expanded", "stopping", "stopped", "finished"]
+"""Where a release is. docs/architecture.md has the diagram."""
 
 
 @dataclass(frozen=True)
@@ -26,6 +29,30 @@ class ReleaseHistory:
     terms: StepTerms
 
     @cached_property
+    def state(self) -> ReleaseState:
+        """The state into which the log folds. A stop counts from its approval, and any other step once it is taken."""
+        if self.stop:
+            return "stopped" if self.stop.status == "verified" else "stopping"
+        if self.finish:
+            return "finished"
+        if self.current is None:
+            return "not_started"
+        return "expanded" if self.split.share == 1 else "running"
+
+    @cached_property
+    def stop(self) -> Step | None:
+        """The stop that is pending or in effect. A stop of an earlier release counts until it is verified."""
+        step = self.pending if self.pending and self.pending.kind == "stop" else self.last_taken
+        if step is None or step.kind != "stop":
+            return None
+        return step if step.experiment_key == self.experiment_key or step.status != "verified" else None
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a stop is pending, or has ended this release's last attempt."""
+        return self.stop is not None and (self.stop.is_pending or self.stop.experiment_key == self.experiment_key)
+
+    @cached_property
     def all_steps(self) -> list[Step]:
         """The steps of all releases."""
         return newest_records(self.records)
@@ -38,7 +65,7 @@ class ReleaseHistory:
     @cached_property
     def steps(self) -> list[Step]:
         """The steps of this release, and a step of the previous release for which it still waits."""
-        awaited = (self.pending, self.open_stop)
+        awaited = (self.pending, self.stop)
         return [step for step in self.all_steps if step.experiment_key == self.experiment_key or step in awaited]
 
     @property
@@ -54,17 +81,13 @@ class ReleaseHistory:
         return self.last if self.last and self.last.is_pending else None
 
     @property
-    def pending_stop(self) -> Step | None:
-        return self.pending if self.pending and self.pending.kind == "stop" else None
-
-    @property
-    def pending_since(self) -> datetime | None:
-        """When the pending step was approved, or the first of the equal steps that it has replaced."""
+    def pending_since(self) -> int | None:
+        """When the pending step was approved, or the first of the equal steps that it has replaced, in µs."""
         pending = self.pending
         if pending is None:
             return None
         waiting = takewhile(lambda step: step.kind == pending.kind and not step.settled_at, reversed(self.all_steps))
-        return min(step.approved_at for step in waiting)
+        return min(step.approved_us for step in waiting)
 
     @property
     def last_taken(self) -> Step | None:
@@ -104,11 +127,10 @@ class ReleaseHistory:
                 retired_by = None if route in {step.terms.route, step.terms.control_route} else retired_by
         return retired_by is not None
 
-    @property
-    def is_control_stopped(self) -> bool:
-        """Whether the flag file's control is the candidate that the last step has rolled back."""
-        last = self.last_taken
-        return bool(last and last.terms and last.terms.candidate == self.terms.control and last.kind == "stop")
+    @cached_property
+    def controls(self) -> set[str]:
+        """The variations that were the control of a release. A person's rule may keep users on them."""
+        return {step.control for step in self.taken}
 
     @property
     def later_release(self) -> Step | None:
@@ -152,44 +174,6 @@ class ReleaseHistory:
     def stage(self) -> Stage | None:
         """The furthest stage of the attempt, even if it was stopped."""
         return _stage_of(self.attempt)
-
-    @property
-    def stop(self) -> Step | None:
-        """The rollback that is pending, or that has ended this release's last attempt."""
-        if self.pending_stop:
-            return self.pending_stop
-        step = self.last_taken
-        return step if step and step.kind == "stop" and step.experiment_key == self.experiment_key else None
-
-    @property
-    def open_stop(self) -> Step | None:
-        """The rollback, of any release, that the traffic has yet to show."""
-        step = self.pending_stop or self.last_taken
-        return step if step and step.kind == "stop" and step.status != "verified" else None
-
-    @property
-    def enforced_stop(self) -> Step | None:
-        """The open stop, unless a later step is pending."""
-        return self.open_stop if self.pending in {None, self.open_stop} else None
-
-    @property
-    def unconfirmed_writes(self) -> list[Step]:
-        """The recent writes that a responder has begun without success. They may still reach the flag service.
-
-        Once a later stage is taken, such a write gives the candidate to nobody new, unless that stage is stopped.
-        """
-        stages = [step.number for step in self.last_attempt if step.stage]
-        first = min(stages, default=0) if self.stop else max(stages, default=0) + 1
-        confirmed = {step.begun_at for step in self.taken}
-        settled = {step.number for step in self.all_steps if step.is_taken or step.status == "dropped"}
-        writes = (step for step in self.records if step.status == "applying" and step.begun_at not in confirmed)
-        return [step for step in writes if step.number >= first and step.number in settled and not step.is_legacy]
-
-    @property
-    def restarted_at(self) -> datetime | None:
-        """When a candidate last got users after a stop. Harm before that time belongs to an earlier attempt."""
-        restarts = [step for before, step in pairwise(self.taken) if before.kind == "stop" and step.stage]
-        return restarts[-1].since if restarts else None
 
     @property
     def is_first_attempt(self) -> bool:

@@ -4,14 +4,16 @@ The lake keeps a log of records per flag. Each record is a whole `Step` with a n
 """
 
 from collections.abc import Iterable
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from contracts.exclusions import AttributeValue
+from contracts.model_names import is_same_model
 from contracts.release_plan import SHARE_DIGITS, STAGES, Stage, StepKind
+from contracts.times import to_microseconds
 
 StepStatus = Literal["approved", "applying", "applied", "verified", "dropped", "refused"]
 """A step is `approved`, then `applying` while a responder changes the flag, `applied` once the flag service has its
@@ -19,8 +21,8 @@ split, and `verified` once the traffic shows it. It is `dropped` if its approval
 flag service is not as the release left it, or rejects the change.
 """
 
-WRITE_TIME: Final = timedelta(seconds=30)
-"""How long a responder may take to change a flag. After that time, another responder tries again."""
+WRITE_TIME: Final = 30_000_000
+"""How long a responder may take to change a flag, in µs. After that time, another responder tries again."""
 
 BY_PLAN: Final = "the plan"
 """The approver of an automatic step."""
@@ -28,12 +30,15 @@ BY_PLAN: Final = "the plan"
 BY_RESPONDER: Final = "the responder"
 """The approver of a stop that takes back what is no longer allowed."""
 
+ADOPTED: Final = "Adopted from the flag."
+"""The detail of a step that approves what the flag already serves."""
+
 RouteParts = tuple[tuple[str, str], ...]
 """The sorted names and values of what a variation runs."""
 
 
 class Split(Struct, frozen=True):
-    """Who gets the candidate. Create it with `of`, so that equal splits compare equal."""
+    """The audience of a variation; in a step, that of the candidate. Create it with `of`, which sorts it."""
 
     share: float = 0.0
     """The candidate's share of the users who are neither included nor excluded."""
@@ -87,6 +92,10 @@ class Split(Struct, frozen=True):
         return " and ".join(audience) + exceptions
 
 
+NOBODY: Final = Split()
+EVERYONE: Final = Split(1)
+
+
 class StepTerms(Struct, frozen=True, kw_only=True):
     """What the flag file said when a step was approved. A later edit of the file does not change the approval."""
 
@@ -101,11 +110,8 @@ class StepTerms(Struct, frozen=True, kw_only=True):
 
     def has_same_candidate(self, other: "StepTerms") -> bool:
         """Return whether the candidate's route is unchanged, apart from changes that control has got too."""
-        added = {*other.route} - {*self.route}
-        removed = {*self.route} - {*other.route}
-        added_to_control = {*other.control_route} - {*self.control_route}
-        removed_from_control = {*self.control_route} - {*other.control_route}
-        return self.candidate == other.candidate and added <= added_to_control and removed <= removed_from_control
+        own_changes = route_changes(self.route, other.route) - route_changes(self.control_route, other.control_route)
+        return self.candidate == other.candidate and not own_changes
 
 
 class Step(Struct, frozen=True, kw_only=True):
@@ -157,6 +163,25 @@ class Step(Struct, frozen=True, kw_only=True):
         return self.status in {"applied", "verified"}
 
     @property
+    def approved_us(self) -> int:
+        """`approved_at` in µs, in which the responder computes all times."""
+        return to_microseconds(self.approved_at)
+
+    @property
+    def begun_us(self) -> int | None:
+        return to_microseconds(self.begun_at) if self.begun_at else None
+
+    @property
+    def since_us(self) -> int:
+        """From when the split applies, or else the time of the approval."""
+        return to_microseconds(self.since or self.approved_at)
+
+    @property
+    def settled_us(self) -> int:
+        """When the step was settled, or else approved."""
+        return to_microseconds(self.settled_at or self.approved_at)
+
+    @property
     def stage(self) -> Stage | None:
         """The stage that the step begins; None for the steps that give the candidate to nobody new."""
         return next((stage for stage in STAGES if stage == self.kind), None)
@@ -185,6 +210,16 @@ class Step(Struct, frozen=True, kw_only=True):
         """Return the step with the result of its approval."""
         since = now if status in {"applied", "verified"} else None
         return replace(self, status=status, since=since, settled_at=now, detail=detail)
+
+
+def route_changes(before: RouteParts, after: RouteParts) -> set[tuple[str, str | None, str | None]]:
+    """Return each part that differs, with its old and its new value. Another name of the same model is no change."""
+    old = dict(before)
+    new = dict(after)
+    changed = {part for part in old | new if old.get(part) != new.get(part)}
+    if "model_route" in changed & old.keys() & new.keys() and is_same_model(old["model_route"], new["model_route"]):
+        changed.remove("model_route")
+    return {(part, old.get(part), new.get(part)) for part in changed}
 
 
 def _in_order(segments: Iterable[AttributeValue]) -> tuple[AttributeValue, ...]:

@@ -31,6 +31,10 @@ def capitalize_first(text: str) -> str:
     return text[:1].upper() + text[1:]
 
 
+def sentence(clause: str) -> str:
+    return f"{capitalize_first(clause)}."
+
+
 def unit_name(unit: str | None) -> str:
     """Return the assignment unit as a plural noun: `user_id` gives `users`, and None gives `units`."""
     noun = (unit or "unit").removesuffix("_id").removesuffix("Id").replace("_", " ").lower()

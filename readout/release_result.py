@@ -1,6 +1,6 @@
 """The part of a readout that describes a release plan. The field names are those of the JSON, and must not change."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Literal
 
@@ -48,7 +48,9 @@ class ProposedStep(Struct, frozen=True):
     """For `finish`: when the plan takes it, or asks for it. A person may take it earlier."""
 
 
-ProblemCode = Literal["unapproved", "rollback_failing", "overdue", "stalled", "halted", "traffic", "withdrawn"]
+ProblemCode = Literal[
+    "unapproved", "rollback_failing", "overdue", "stalled", "halted", "traffic", "withdrawn", "stop_missing"
+]
 """See the table of problems in docs/responder.md."""
 
 
@@ -58,6 +60,8 @@ class ReleaseProblem(Struct, frozen=True):
     code: ProblemCode
     text: str
     fix: str
+    variation: str | None = None
+    """For `unapproved`: the variation, unless it is the candidate."""
 
 
 class ReleaseCheck(Struct, frozen=True):
@@ -68,6 +72,8 @@ class ReleaseCheck(Struct, frozen=True):
     problems: tuple[ReleaseProblem, ...] = ()
     version: str = ""
     """The version of the flag file that was checked."""
+    audiences: Mapping[str, Split] | None = None
+    """Who gets each variation according to the flag service; None if that is unknown."""
 
 
 class ObservedPlan(Struct, frozen=True):
@@ -95,6 +101,7 @@ class ObservedPlan(Struct, frozen=True):
     """Whether no worker has the flag file any more."""
     candidate_seen_at: datetime | None = None
     check: ReleaseCheck = ReleaseCheck()
+    resumed: Sequence[str] = ()
 
 
 class ReleaseProgress(Struct, frozen=True, kw_only=True):
@@ -135,6 +142,14 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     """When the running stage ends, or asks a person."""
     releases: Sequence[ReleaseSummary] = ()
     """All releases of the flag that have a step, oldest first."""
+    audiences: Mapping[str, Split] | None = None
+    """Each variation that the flag serves, with its share and its segments; null if no responder can read that."""
+    resumed: Sequence[str] = ()
+    """The former variations whose recent units all had them before the last step, as old conversations do."""
+
+    @property
+    def is_stop_missing(self) -> bool:
+        return any(problem.code == "stop_missing" for problem in self.problems)
 
     def stage_step(self, stage: StepKind) -> ProposedStep | None:
         """Return the step that would begin a stage; None if that stage cannot come next."""

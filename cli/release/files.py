@@ -15,6 +15,7 @@ from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import routes_to_keep
+from readout.observe.release_checks import read_check
 from responder.release.approvals import (
     StepNotPossible,
 )
@@ -48,7 +49,8 @@ def next_release(  # noqa: PLR0913 - the options of the command
     route = {field: decode_argument(value) for field, value in named.items() if value}
     if not route:
         raise SettingsError("say what the next candidate runs, with --candidate MODEL, --prompt or --retrieval")
-    planned = open_desk(flag).read()
+    desk = open_desk(flag)
+    planned = desk.read()
     local = local_file(flag)
     if local is None or local.plan is None:
         raise SettingsError(f"EVIDENCE_FLAGS has no file with a release plan for {flag}; run this where that file is")
@@ -63,7 +65,8 @@ def next_release(  # noqa: PLR0913 - the options of the command
         print_result(after.file.text.rstrip("\n"))
         return
     save_flag_file(after.file, overwrite=True)
-    for line in [*_describe_next_release(after), *routes_to_keep(before).values()]:
+    audiences = read_check(desk.storage, flag).audiences
+    for line in [*_describe_next_release(after), *routes_to_keep(before, audiences).values()]:
         print_result(safe_text(line))
 
 

@@ -12,7 +12,7 @@ from contracts.errors import SettingsError
 from contracts.exclusions import AttributeValue
 from contracts.limits import MAX_NAME_LENGTH
 from contracts.lookalikes import hidden_in_name
-from contracts.planned_flags import PlannedFlag
+from contracts.planned_flags import PlannedFlag, describe_route
 from contracts.release_plan import Milestone, read_share
 from contracts.release_steps import Split, Step
 from contracts.text import safe_text
@@ -23,6 +23,7 @@ from responder.release.approvals import (
     StepNotPossible,
     adoption,
     approve,
+    confirmation,
     new_step,
     split_without,
     step_to_advance,
@@ -120,7 +121,7 @@ def stop(
     desk = open_desk(flag)
     step = desk.stop(session.now(), _user(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
-        instruction = words.instruction(step, is_control_retired=desk.read().history.is_control_retired)
+        instruction = words.instruction(step, is_control_retired=desk.read_to_stop().history.is_control_retired)
         print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {instruction}"))
         return
 
@@ -134,11 +135,8 @@ def stop(
         if step.detail
         else "No responder has answered; check that it runs."
     )
-    print_result(
-        safe_text(
-            f"Approved step {step.number}, but it has not taken effect. {cause} {words.by_hand(step, desk.read())}"
-        )
-    )
+    by_hand = words.by_hand(step, desk.read_to_stop())
+    print_result(safe_text(f"Approved step {step.number}, but it has not taken effect. {cause} {by_hand}"))
     raise typer.Exit(ExitCode.PARTLY)
 
 
@@ -158,7 +156,13 @@ def adopt(
         raise SettingsError("no readout has proposed this split, so it needs a reason; add --why REASON")
     desk = open_desk(flag)
     planned, readout, progress = read_release(desk)
-    step = adoption(planned, _split_to_adopt(planned, progress.served, share), session.now(), by=_user(), why=reason)
+    split = _split_to_adopt(planned, progress.served, share)
+    has_same_users = str(split) == str(planned.history.split)
+    if has_same_users and (progress.is_stop_missing or not planned.is_baseline(planned.control)):
+        step = confirmation(planned, session.now(), by=_user(), why=reason)
+        print_result(safe_text(f"{flag}: Approve {describe_route(planned.file, planned.control)} as the control."))
+    else:
+        step = adoption(planned, split, session.now(), by=_user(), why=reason)
     print_result(
         safe_text(f"{flag}: Adopt {words.describe_split(step.split, step.candidate)}, as the step {step.kind}.")
     )
@@ -174,10 +178,10 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
     desk = open_desk(flag)
     planned = desk.read()
     history = planned.history
-    if not history.stop or history.finish:
+    if not history.is_stopped or history.finish:
         advance(flag, to="finish", why=why, yes=yes)
         return
-    if history.open_stop or history.pending:
+    if history.state == "stopping" or history.pending:
         raise StepNotPossible("the rollback is not verified yet, or a restart is pending; see: evidence release status")
 
     _, readout, _ = read_release(desk)
@@ -190,7 +194,8 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
 def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step, readout: BaseReadout) -> None:
     desk.record(planned, step, readout)
     finished = PlannedFlag(planned.file, (*planned.records, step))
-    print_result(safe_text(f"Recorded step {step.number}. {describe_cleanup(finished)}"))
+    cleanup = describe_cleanup(finished, readout.release.audiences if readout.release else None)
+    print_result(safe_text(f"Recorded step {step.number}. {cleanup}"))
 
 
 def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
@@ -211,12 +216,12 @@ def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) 
             raise StepNotPossible("no responder can read the flag's split now; name its share, such as --share 20%")
         return served
     try:
-        stated = read_share(share)
+        stated = 0 if share == "0%" else read_share(share)
     except ValueError as error:
         raise SettingsError(f"--share {error}") from None
     if served and served.share != stated:
         raise StepNotPossible(f"the flag serves {flag.candidate} to {served}; leave out --share, or change the flag")
-    segments = flag.split_of("canary")
+    segments = flag.split_of("canary") if stated else flag.history.split
     return served or Split.of(stated, segments.included, segments.excluded)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
 from contracts.formatting import share
-from contracts.planned_flags import PlannedFlag
+from contracts.planned_flags import PlannedFlag, describe_role
 from contracts.release_plan import STAGES, StepKind
 from contracts.release_steps import Split, Step, StepStatus
 from contracts.release_summaries import ReleaseSummary
@@ -142,7 +142,10 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
     if progress.served and str(progress.served) != str(progress.split):
         yield "Flag", f"{describe_split(progress.served, progress.candidate, 'The')}."
     if traffic := progress.traffic:
-        yield "Observed", f"{describe_traffic(traffic)}. {_TRAFFIC_VERDICTS[traffic.status]}"
+        verdict = _TRAFFIC_VERDICTS[traffic.status]
+        if any(problem.variation for problem in progress.problems):
+            verdict = "That counts only the candidate; see the problem."
+        yield "Observed", f"{describe_traffic(traffic)}. {verdict}"
     if progress.steps and progress.steps[-1].status in {"dropped", "refused"}:
         last = progress.steps[-1]
         yield last.status.capitalize(), f"{ACTIONS[last.kind]}: {last.detail}"
@@ -199,7 +202,8 @@ def by_hand(step: Step, flag: PlannedFlag) -> str:
     """Say what a person can set while a responder fails to."""
     if not step.split.serves_candidate:
         target = flag.rollback_target if step.control == flag.retired else step.control
-        return f"To do it by hand, serve {target} to all users of {step.candidate} in your flag service."
+        title = describe_role(flag.file, target)
+        return f"To do it by hand, serve {title} to all users of {step.candidate} in your flag service."
     return f"To do it by hand, set {describe_split(step.split, step.candidate)} in your flag service."
 
 

@@ -22,11 +22,11 @@ from responder.flag_services.rollback import (
 from responder.flag_services.splits import (
     ServiceSplit,
     Targeting,
-    TargetingNotUnderstood,
     TargetingRule,
     interpret_targeting,
     name_variations,
     new_default,
+    not_understood,
     only_variation,
     rules_for,
     segments_of,
@@ -63,7 +63,7 @@ class FeatBit(HttpService):
         )
         except_users = f", except {targeted_users:,} who are targeted individually" if targeted_users else ""
         rollback.authorize(
-            self._changed_at(rollback, flag), "change the flag in FeatBit", rollback.target + except_users
+            self._changed_at(rollback, flag), "change the flag in FeatBit", rollback.target_title + except_users
         )
 
         rules = {"/fallthrough": flag["fallthrough"]}
@@ -81,14 +81,14 @@ class FeatBit(HttpService):
             patch.append({"op": "replace", "path": "/disabledVariationId", "value": target})
         self._send_change("PATCH", path, patch)
         warning = ". Delete its scheduled changes, which could serve it again" if self._has_schedule(path) else ""
-        return f"Replaced the variation in FeatBit, so its users get {rollback.target}{except_users}{warning}"
+        return f"Replaced the variation in FeatBit, so its users get {rollback.target_title}{except_users}{warning}"
 
     def read_split(self, flag: PlannedFlag) -> ServiceSplit:
         """Return the split that the flag has in FeatBit. Raises RollbackRefused if the flag is off."""
         definition = self.api.get(self._flag_path(flag.file.flag_key))["data"]
         if not definition["isEnabled"]:
-            raise RollbackRefused(f"the flag is off in FeatBit; turn it on, and serve {flag.control}")
-        names = {identifier: name for name, identifier in _variation_ids(flag, definition).items()}
+            raise RollbackRefused("the flag is off in FeatBit; if the release should go on, turn it on")
+        names = _variation_names(flag, definition)
 
         rules = []
         for rule in definition.get("rules") or ():
@@ -98,14 +98,21 @@ class FeatBit(HttpService):
         weights = [(names[share["id"]], _user_share(share)) for share in shares]
         default = names.get(definition.get("disabledVariationId"))
         targeting = Targeting(
-            rules, weights, is_on=True, revision=definition["revision"], native=definition, default=default
+            rules,
+            weights,
+            [*names.values()],
+            is_on=True,
+            revision=definition["revision"],
+            native=definition,
+            default=default,
+            targeted={names[users["variationId"]] for users in definition.get("targetUsers") or () if users["keyIds"]},
         )
         return interpret_targeting(flag, targeting)
 
     def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:
         """Replace the flag's rules and percentage rollout by the step's split. Fails if the revision has changed."""
         definition = current.targeting.native
-        identifiers = _variation_ids(flag, definition)
+        identifiers = {name: identifier for identifier, name in _variation_names(flag, definition).items()}
         # FeatBit gives each variation a range of the users between 0 and 1.
         weights = weights_for(flag, step.split, current.targeting, _TOTAL_WEIGHT, first=_safe_first_variation(flag))
         (first, first_weight), (second, _) = weights
@@ -188,11 +195,11 @@ def _safe_first_variation(flag: PlannedFlag) -> str:
     return flag.control if is_in_first_half else flag.candidate
 
 
-def _variation_ids(flag: PlannedFlag, definition: Json) -> dict[str, str]:
-    """Return FeatBit's ID of each variation, by the flag file's name."""
+def _variation_names(flag: PlannedFlag, definition: Json) -> dict[str, str]:
+    """Return the flag file's name of each variation, by FeatBit's ID."""
     variations = definition["variations"]
-    names = name_variations(flag, variations, "FeatBit")
-    return {name: variation["id"] for name, variation in zip(names, variations, strict=True)}
+    names = name_variations(flag, variations)
+    return {variation["id"]: name for name, variation in zip(names, variations, strict=True)}
 
 
 def _rollout_entry(variation: str, start: float, end: float) -> Json:
@@ -222,7 +229,7 @@ def _segments(rule: Json) -> list[AttributeValue]:
 def _new_rule(rule: TargetingRule, variation: str) -> Json:
     """Return a new rule in FeatBit's format, which serves the variation with this ID to the rule's segments."""
     if rule.attribute in _SEGMENT_PROPERTIES:
-        raise TargetingNotUnderstood(f"FeatBit reserves the attribute {rule.attribute!r}; rename it")
+        raise not_understood(f"FeatBit reserves the attribute {rule.attribute!r}; rename it")
     condition = {"id": str(uuid4()), "property": rule.attribute, "op": "IsOneOf", "value": json.dumps(rule.values)}
     return {
         "id": str(uuid4()),

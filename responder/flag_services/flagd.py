@@ -71,9 +71,9 @@ class FlagdFile:
             revision = self._versions[key].revision
 
         if definition.get("state") == "DISABLED":
-            raise RollbackRefused(f"the flag is disabled in {self._path.name}; enable it, and serve {flag.control}")
+            raise RollbackRefused(f"the flag is disabled in {self._path.name}; if the release should go on, enable it")
         variants = _variants(definition)
-        file_names = name_variations(flag, variants, self._path.name)
+        file_names = name_variations(flag, variants)
         names = {variant["name"]: name for variant, name in zip(variants, file_names, strict=True)}
         plain_definition = json.loads(json.dumps(definition, default=str))  # without the YAML parser's types
         return interpret_targeting(flag, read_targeting(flag, plain_definition, names, revision))
@@ -133,7 +133,7 @@ class FlagdFile:
             raise RollbackRefused(f"the flag is disabled in {path.name}, so users get {CODE_DEFAULT}; change that")
 
         edited_at = self._versions[key].edited_at
-        rollback.authorize(edited_at, f"change the flag in {path.name}", rollback.target)
+        rollback.authorize(edited_at, f"change the flag in {path.name}", rollback.target_title)
         for part in flag.keys() & {"defaultVariant", "targeting"}:
             rule = json.loads(json.dumps(flag[part]))  # a copy, because flags may share a rule through a YAML anchor
             flag[part] = replace_variants(rule, harmful, target)
@@ -146,8 +146,9 @@ class FlagdFile:
         # Keep the earlier edit time, so that our own change does not count as someone else's restart.
         self._versions[key] = _FlagVersion(_canonical_definition(flag, document), edited_at)
         if serves_only_target:
-            return f"Set the flag to {rollback.target} in {self._path.name}"
-        return f"Replaced {' and '.join(sorted(harmful))} by {target} in {self._path.name}"
+            return f"Set the flag to {rollback.target_title} in {self._path.name}"
+        served = rollback.target_title if rollback.may_restart else target
+        return f"Replaced {' and '.join(sorted(harmful))} by {served} in {self._path.name}"
 
     def _write(self, document: object, yaml: YAML) -> None:
         """Replace the file atomically, and keep a backup.

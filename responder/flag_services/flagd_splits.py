@@ -15,8 +15,8 @@ from responder.flag_services.flagd_targeting import Rule, variant_name
 from responder.flag_services.splits import (
     SEED_PREFIX,
     Targeting,
-    TargetingNotUnderstood,
     TargetingRule,
+    not_understood,
     rules_for,
     segments_of,
     weights_for,
@@ -31,7 +31,7 @@ class _FlagdDetails(NamedTuple):
 
 
 def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str], revision: str) -> Targeting:
-    """Parse a flag's JsonLogic into its rules and its percentage split. Raises TargetingNotUnderstood.
+    """Parse a flag's JsonLogic into its rules and its percentage split. Raises UnfitTargeting.
 
     `names` maps flagd's variant names to the flag file's variation names.
     """
@@ -62,14 +62,17 @@ def read_targeting(flag: PlannedFlag, definition: Json, names: Mapping[str, str]
         result, weight, *_ = [*bucket, 1]  # the default weight is 1
         variation = served_by(result)
         if variation is None or not isinstance(weight, int):
-            raise TargetingNotUnderstood("it must end in a variant, or in a fractional with whole-number weights")
+            raise not_understood("it must end in a variant, or in a fractional with whole-number weights")
         weights.append((variation, weight))
-    if default == flag.candidate and any(weight and name != default for name, weight in weights):
-        raise TargetingNotUnderstood(f"its defaultVariant is {flag.candidate}; make it {flag.control}")
 
     variants = {name: variant for variant, name in names.items()}
     details = _FlagdDetails(variants, [bucket for bucket in buckets if not isinstance(bucket, list)])
-    return Targeting(rules, weights, is_on=True, revision=revision, native=details, default=default)
+    targeting = Targeting(
+        rules, weights, [*names.values()], is_on=True, revision=revision, native=details, default=default
+    )
+    if default == flag.candidate and any(weight and name != default for name, weight in weights):
+        raise not_understood(f"its defaultVariant is {flag.candidate}; make it {flag.control}", targeting)
+    return targeting
 
 
 def write_targeting(flag: PlannedFlag, split: Split, current: Targeting, seed: str | None) -> Rule:

@@ -40,7 +40,7 @@ class LaunchDarkly(HttpService):
         if not served:
             return self._turn_off(rollback, flag, target)
 
-        rollback.authorize(state["lastModified"] * 1000, "replace the variation in LaunchDarkly", rollback.target)
+        rollback.authorize(state["lastModified"] * 1000, "replace the variation in LaunchDarkly", rollback.target_title)
         patch = [*_replacements(state, harmful, target)]
         if not patch:
             return "No rule in LaunchDarkly serves the variation any more"
@@ -54,7 +54,7 @@ class LaunchDarkly(HttpService):
             if serves_third_variation:  # turning the flag off would take it from its users
                 raise
             return self._turn_off(rollback, flag, target)  # a running experiment of LaunchDarkly locks its rule
-        return f"Replaced the variation in LaunchDarkly, so its users get {rollback.target}{warning}"
+        return f"Replaced the variation in LaunchDarkly, so its users get {rollback.target_title}{warning}"
 
     def read_split(self, flag: PlannedFlag) -> ServiceSplit:
         definition, state = self._read(flag.file.flag_key)
@@ -90,7 +90,7 @@ class LaunchDarkly(HttpService):
     def _turn_off(self, rollback: RollbackRequest, flag: Json, target: int) -> str:
         """Turn the flag off, with the target as its off variation. LaunchDarkly's default is the last variation."""
         state = flag["environments"][self.environment]
-        served = f"{rollback.target}, {_DEPENDENTS}"
+        served = f"{rollback.target_title}, {_DEPENDENTS}"
         rollback.authorize(state["lastModified"] * 1000, "turn the flag off in LaunchDarkly", served)
 
         instructions = [{"kind": "turnFlagOff"}]

@@ -9,9 +9,9 @@ from contracts.release_steps import Split
 from responder.flag_services.base import Json
 from responder.flag_services.splits import (
     Targeting,
-    TargetingNotUnderstood,
     TargetingRule,
     name_variations,
+    not_understood,
     only_variation,
     rules_for,
     segments_of,
@@ -22,18 +22,15 @@ _TOTAL_WEIGHT: Final = 100_000
 
 
 def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -> Targeting:
-    """Parse the state of an environment into its rules and its percentage split. Raises TargetingNotUnderstood."""
-    names = name_variations(flag, variations, "LaunchDarkly")
+    """Parse the state of an environment into its rules and its percentage split. Raises UnfitTargeting."""
+    names = name_variations(flag, variations)
     rollout = state["fallthrough"].get("rollout") or {}
     if rollout.get("kind") == "experiment" or rollout.get("experimentAllocation") or rollout.get("seed"):
-        raise TargetingNotUnderstood("its split belongs to an experiment or a rollout of LaunchDarkly; end that first")
+        raise not_understood("its split belongs to an experiment or a rollout of LaunchDarkly; end that first")
     serves_off_variation = not state["on"] or state.get("prerequisites")  # users who fail a prerequisite get it
-    if (
-        serves_off_variation
-        and state.get("offVariation") == names.index(flag.candidate)
-        and flag.winner != flag.candidate
-    ):
-        raise TargetingNotUnderstood(f"its off variation is {flag.candidate}; make it {flag.control}")
+    default = None if state.get("offVariation") is None else names[state["offVariation"]]
+    if serves_off_variation and default == flag.candidate != flag.winner:
+        raise not_understood(f"its off variation is {flag.candidate}; make it {flag.control}")
 
     rules = []
     for rule in state.get("rules") or ():
@@ -41,14 +38,17 @@ def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -
         segments = _segments(rule, _context_kind(state))
         rules.append(TargetingRule(only_variation(served), segments, rule))
     weights = _weights(state["fallthrough"], names)
+    targets = [*(state.get("targets") or ()), *(state.get("contextTargets") or ())]
     return Targeting(
         rules,
         weights,
+        names,
         is_on=state["on"],
         revision=str(state["version"]),
         native=(state, names),
         conditions=state.get("prerequisites") or [],
-        default=None if state.get("offVariation") is None else names[state["offVariation"]],
+        default=default,
+        targeted={names[target["variation"]] for target in targets if target.get("values")},
     )
 
 

@@ -8,6 +8,7 @@ from typing import Final, Protocol, runtime_checkable
 
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, variations_serving
+from contracts.planned_flags import describe_role
 from signals.signal import Signal
 
 CODE_DEFAULT: Final = "the default in your code"
@@ -53,6 +54,11 @@ class RollbackRequest:
     """When our earlier rollbacks and release steps of this flag began and ended, in µs. Such changes are our own."""
     may_restart: bool = False
     """Whether a release plan may restart the flag, and needs its targeting rules for that."""
+
+    @property
+    def target_title(self) -> str:
+        """The target in a message. Under a release plan, roles move from name to name, so the name alone misleads."""
+        return describe_role(self.contract, self.target) if self.contract and self.may_restart else self.target
 
     def variations(self, name: str | None, value: object) -> set[str]:
         """Return the flag file's variations that match a flag service's variation, by its name or else its value."""

@@ -6,25 +6,31 @@ service translates its own format to and from `Targeting`.
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby, takewhile
 from typing import Any, Final, Protocol, runtime_checkable
 
 from contracts.exclusions import AttributeValue
 from contracts.flags import variations_serving
-from contracts.planned_flags import PlannedFlag
+from contracts.planned_flags import PlannedFlag, describe_route
 from contracts.release_steps import Split, Step
 from responder.flag_services.rollback import RollbackRefused, rollback_target
 
 SEED_PREFIX: Final = "release-"
 
 
-class TargetingNotUnderstood(RollbackRefused):
-    """A release cannot tell who gets the candidate, so it leaves the flag alone."""
+class UnfitTargeting(RollbackRefused):
+    """A release cannot work with a flag as it is, so it leaves the flag alone."""
 
-    def __init__(self, problem: str) -> None:
-        super().__init__(f"the flag's targeting is not understood: {problem}")
+    def __init__(self, problem: str, targeting: "Targeting | None" = None) -> None:
+        super().__init__(problem)
+        self.targeting = targeting
+        """What could be read of the flag. It still shows which variations have users."""
+
+
+def not_understood(problem: str, targeting: "Targeting | None" = None) -> UnfitTargeting:
+    return UnfitTargeting(f"the flag's targeting is not understood: {problem}", targeting)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +61,8 @@ class Targeting:
     rules: Sequence[TargetingRule]
     weights: Sequence[tuple[str, float]]
     """The percentage split, by the flag file's names."""
+    variations: Sequence[str]
+    """All variations that the split can serve."""
     is_on: bool
     revision: str
     native: Any
@@ -63,6 +71,22 @@ class Targeting:
     """Further conditions that limit who takes part in the split, in the service's format."""
     default: str | None = None
     """The variation for a flag that is off, or for a user whom the split cannot assign, if the service has one."""
+    targeted: Collection[str] = ()
+    """The variations of users who are targeted individually."""
+
+    @property
+    def audiences(self) -> dict[str, Split]:
+        """Who gets each variation while the flag is on. A split is empty if its users are no share and no segment."""
+        total = sum(weight for _, weight in self.weights) or 1
+        names = {name for name, weight in self.weights if weight}
+        names.update(self.targeted, (rule.variation for rule in self.rules if rule.variation))
+
+        audiences = {}
+        for name in sorted(names):
+            share = sum(weight for other, weight in self.weights if other == name) / total
+            segments = [segment for rule in self.rules if rule.variation == name for segment in rule.segments]
+            audiences[name] = Split.of(share, segments)
+        return audiences
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,17 +131,28 @@ def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit
     """Return the split that a flag's targeting stands for: the candidate's share, and who is included or excluded.
 
     A rule that serves the candidate includes its segments, and a rule that serves another variation excludes its
-    segments. Other rules are only fingerprinted. Raises TargetingNotUnderstood if it is unclear who gets the candidate.
+    segments. Other rules are only fingerprinted. Raises UnfitTargeting if it is unclear who gets the candidate.
     """
+    for required in (flag.control, flag.candidate):
+        if required not in targeting.variations:
+            missing = f"the flag service has no variation {describe_route(flag.file, required)} for the flag's split"
+            raise UnfitTargeting(f"{missing}; add it under that name, with a fixed share of 0%", targeting)
+        if targeting.variations.count(required) > 1:
+            raise not_understood(f"several variations stand for {required}; give one of them that name", targeting)
+
     included: list[AttributeValue] = []
     excluded: list[AttributeValue] = []
     other_rules = []
     for number, rule in enumerate(targeting.rules, 1):
         if rule.variation is None:
-            raise TargetingNotUnderstood(f"rule {number} has a split of its own; keep only one split, after all rules")
+            raise not_understood(
+                f"rule {number} has a split of its own; keep only one split, after all rules", targeting
+            )
         if rule.variation == flag.candidate and not rule.segments:
             fix = "remove it, and name its users by one attribute in release.internal"
-            raise TargetingNotUnderstood(f"rule {number} serves {flag.candidate} under a condition of its own; {fix}")
+            raise not_understood(
+                f"rule {number} serves {flag.candidate} under a condition of its own; {fix}", targeting
+            )
 
         if rule.variation == flag.candidate:
             included += rule.segments
@@ -126,7 +161,10 @@ def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit
         else:
             excluded += rule.segments
 
-    split = Split.of(_candidate_share(flag, targeting.weights), included, excluded)
+    # Users whom the flag file leaves out of the test may try the candidate, until a step excludes them from it.
+    approved = flag.history.allowed
+    testers = {*flag.exclusions} - {*approved.included, *approved.excluded}
+    split = Split.of(_candidate_share(flag, targeting), {*included} - testers, excluded)
     other_rules_json = json.dumps([other_rules, targeting.conditions], sort_keys=True, default=str)
     return ServiceSplit(split, hashlib.sha256(other_rules_json.encode()).hexdigest()[:16], targeting)
 
@@ -194,11 +232,8 @@ def new_seed(flag: PlannedFlag, step: Step, current: ServiceSplit) -> str | None
     return SEED_PREFIX + hashlib.sha256(f"{step.flag_key} {step.experiment_key}".encode()).hexdigest()[:12]
 
 
-def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]], service: str) -> list[str]:
-    """Return the flag file's name for each of a service's variations, matched by its name or else by its value.
-
-    Raises TargetingNotUnderstood unless there is exactly one control and one candidate.
-    """
+def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the flag file's name for each of a service's variations, matched by its name or else by its value."""
     service_names = [str(variation.get("name")) for variation in variations]
     names = []
     for name, variation in zip(service_names, variations, strict=True):
@@ -209,12 +244,6 @@ def name_variations(flag: PlannedFlag, variations: Sequence[Mapping[str, Any]], 
         unclaimed.sort(key=flag.file.flag.retired.__contains__)  # a new candidate may repeat a retired route
         is_matched_by_value = unclaimed and name not in flag.file.variations
         names.append(unclaimed[0] if is_matched_by_value else name)
-
-    for required in (flag.control, flag.candidate):
-        if names.count(required) != 1:
-            raise TargetingNotUnderstood(
-                f"it needs one variation {required} in {service}; add it under that name, for 0% of users"
-            )
     return names
 
 
@@ -239,19 +268,20 @@ def _missing_rules(
     return [TargetingRule(variation, [*group]) for _, group in groupby(missing, lambda segment: segment.attribute)]
 
 
-def _candidate_share(flag: PlannedFlag, weights: Sequence[tuple[str, float]]) -> float:
+def _candidate_share(flag: PlannedFlag, targeting: Targeting) -> float:
     """Return the candidate's share of a percentage split: 0.05 for the weights 5 and 95.
 
-    Raises TargetingNotUnderstood if the split serves a third variation, or lists a variation twice beside the
+    Raises UnfitTargeting if the split serves a third variation, or lists a variation twice beside the
     candidate.
     """
+    weights = targeting.weights
     served = [name for name, weight in weights if weight]
     # After a rollback, the rollback target stands in the candidate's place.
     expected = {flag.control, flag.candidate if flag.candidate in served else rollback_target(flag.file)}
     if others := sorted({*served} - expected):
-        raise TargetingNotUnderstood(f"its split also serves {others[0]}; a release compares only two variations")
+        raise not_understood(f"its split also serves {others[0]}; a release compares only two variations", targeting)
     has_repeated_variation = len(served) > len({*served})
     if not served or (flag.candidate in served and has_repeated_variation):
-        raise TargetingNotUnderstood("its split must give each variation one range; simplify it")
+        raise not_understood("its split must give each variation one range; simplify it", targeting)
     candidate_weight = sum(weight for name, weight in weights if name == flag.candidate)
     return candidate_weight / sum(weight for _, weight in weights)

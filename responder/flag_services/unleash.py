@@ -13,10 +13,10 @@ from responder.flag_services.rollback import CODE_DEFAULT, RollbackRefused, Roll
 from responder.flag_services.splits import (
     ServiceSplit,
     Targeting,
-    TargetingNotUnderstood,
     TargetingRule,
     interpret_targeting,
     new_seed,
+    not_understood,
     rules_for,
 )
 from responder.flag_services.unleash_splits import (
@@ -52,11 +52,11 @@ class Unleash(HttpService):
                 replacements = _replacement_variants(request, active_strategies(environment))
                 if replacements is None:
                     continue
-                request.authorize(changed_at, "replace the variant in Unleash", request.target)
+                request.authorize(changed_at, "replace the variant in Unleash", request.target_title)
                 for strategy_id, variants in replacements.items():
                     patch = [{"op": "replace", "path": "/variants", "value": variants}]
                     self.api.send("PATCH", self._path(key, "strategies", strategy_id), patch)
-                return f"Replaced the variant in Unleash, so its users get {request.target}"
+                return f"Replaced the variant in Unleash, so its users get {request.target_title}"
 
         served = CODE_DEFAULT
         if dependent_flags:
@@ -69,7 +69,7 @@ class Unleash(HttpService):
     def read_split(self, flag: PlannedFlag) -> ServiceSplit:
         _, environment = self._read(flag.file.flag_key)
         if self._has_milestone(flag.file.flag_key, environment):
-            raise TargetingNotUnderstood("a milestone of Unleash comes before its strategies; remove that release plan")
+            raise not_understood("a milestone of Unleash comes before its strategies; remove that release plan")
         return interpret_targeting(flag, read_targeting(flag, environment))
 
     def set_split(self, flag: PlannedFlag, step: Step, current: ServiceSplit) -> None:

@@ -14,9 +14,9 @@ from responder.flag_services.base import Json
 from responder.flag_services.rollback import RollbackRefused
 from responder.flag_services.splits import (
     Targeting,
-    TargetingNotUnderstood,
     TargetingRule,
     name_variations,
+    not_understood,
     only_variation,
     segments_of,
 )
@@ -36,14 +36,14 @@ def variant_value(variant: Json) -> object:
 def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
     """Parse an environment's strategies: the last is the percentage split, and the others are the rules.
 
-    Raises TargetingNotUnderstood if the strategies have another shape.
+    Raises UnfitTargeting if the strategies have another shape.
     """
     strategies = active_strategies(environment)
     if not strategies or not _is_for_everyone(strategies[-1]) or not strategies[-1].get("variants"):
         fix = f"end with a rollout to 100% that has the variants {flag.control} and {flag.candidate}"
-        raise TargetingNotUnderstood(f"its strategies must {fix}")
+        raise not_understood(f"its strategies must {fix}")
     *earlier, last = strategies
-    file_names = name_variations(flag, _named_values(last), "the last strategy")
+    file_names = name_variations(flag, _named_values(last))
     names = {variant["name"]: name for variant, name in zip(last["variants"], file_names, strict=True)}
 
     def weights(strategy: Json) -> list[tuple[str, float]]:
@@ -54,13 +54,19 @@ def read_targeting(flag: PlannedFlag, environment: Json) -> Targeting:
     for number, strategy in enumerate(earlier, 1):
         served = {name for name, weight in weights(strategy) if weight}
         if not served:
-            raise TargetingNotUnderstood(f"strategy {number} has no variant; give it one")
+            raise not_understood(f"strategy {number} has no variant; give it one")
         rules.append(TargetingRule(only_variation(served), _segments(strategy, last), strategy))
 
     conditions = [last.get("constraints") or [], last.get("segments") or [], last.get("parameters")]
     revision = hashlib.sha256(json.dumps([environment["enabled"], strategies]).encode()).hexdigest()[:16]
     return Targeting(
-        rules, weights(last), is_on=environment["enabled"], revision=revision, native=last, conditions=conditions
+        rules,
+        weights(last),
+        file_names,
+        is_on=environment["enabled"],
+        revision=revision,
+        native=last,
+        conditions=conditions,
     )
 
 

@@ -4,6 +4,8 @@ import hashlib
 from typing import Final, Literal, NamedTuple
 from urllib.parse import quote
 
+from contracts.release_steps import Step
+from readout.show.release_words import describe_record
 from signals.signal import Signal
 
 IncidentStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
@@ -48,6 +50,11 @@ Update = IncidentUpdate | ReleaseUpdate | StepChange
 
 def flag_link(pages_url: str, flag_key: str) -> str:
     return f"{pages_url.rstrip('/')}/{quote(flag_key, safe='')}"
+
+
+def record_update(step: Step, pages_url: str) -> ReleaseUpdate:
+    """Return the line for a new record in a release's log."""
+    return ReleaseUpdate(step.flag_key, describe_record(step), flag_link(pages_url, step.flag_key))
 
 
 def response_name(signal_id: str, step: str) -> str:

@@ -2,5 +2,5 @@
 
 Git holds the plan, the lake the steps, and the flag service the split. Commands record approvals at the `desk`. In the
 responder, the `conductor` visits each flag in turn: `witnesses` reads its `situation`, the pure `decision` and
-`problems` say what to do, and `notices` words that. A rule's rollback does not wait for this loop.
+`problems` say what to do, and `notices` words that. `responder.rollbacks` carries out its stops.
 """

@@ -10,7 +10,7 @@ from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_history import ReleaseHistory
 from contracts.release_plan import Milestone, Stage, StepKind
-from contracts.release_steps import Split, Step
+from contracts.release_steps import ADOPTED, Split, Step
 from readout.release_result import ProposedStep, ReleaseProgress
 from readout.show import release_words as words
 from sinks.committing.step_store import log_id
@@ -64,7 +64,7 @@ def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> S
 
 def lost_stop(before: PlannedFlag, after: PlannedFlag) -> Step | None:
     """Return the stop that a restore of the lake has removed from a flag's log, as a new approval."""
-    stop = before.history.open_stop or before.history.stop
+    stop = before.history.stop
     if stop is None or any(step.kind == "stop" and step.approved_at >= stop.approved_at for step in after.records):
         return None
     again = new_stop(after, stop.approved_at, by=stop.by, why=stop.why)
@@ -84,18 +84,36 @@ def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: st
         raise StepNotPossible("nobody has the candidate; use evidence release advance, or evidence release stop")
     if history.finish and split.share < 1:
         raise StepNotPossible("the release is finished; begin the next one with evidence release next")
-    if split == history.split == history.allowed and not history.stop:
+    if split == history.split == history.allowed and not history.is_stopped:
         raise StepNotPossible("the flag already has the split of the release; see: evidence release status")
 
     stage: Stage = "canary" if split.share else "internal"
-    is_reduced_test = history.stage == "ab" and not history.stop and split.share > flag.plan.canary
+    is_reduced_test = history.stage == "ab" and not history.is_stopped and split.share > flag.plan.canary
     if split.share == 1:
         stage = "expand"
     elif flag.plan.test and (split.share >= flag.file.allocation[flag.candidate] or is_reduced_test):
         stage = "ab"
-    only_excludes = not history.stop and history.split != split == history.split.without(split.excluded)
+    only_excludes = not history.is_stopped and history.split != split == history.split.without(split.excluded)
     step = new_step(flag, "exclude" if only_excludes else stage, split, now, by=by, why=why)
-    return step.settled("applied", now, "Adopted from the flag.")
+    return step.settled("applied", now, ADOPTED)
+
+
+def confirmation(flag: PlannedFlag, now: datetime, *, by: str, why: str) -> Step:
+    """Return the record that repeats the last step under the present flag file, and so approves control's route.
+
+    Raises StepNotPossible.
+    """
+    history = flag.history
+    if history.pending or history.state == "stopping":
+        raise StepNotPossible("a step is not applied or verified yet; see: evidence release status")
+    if history.state == "not_started":
+        raise StepNotPossible("the release has not begun; approve its first step with evidence release advance")
+
+    kind: StepKind = history.stage or "stop"
+    if history.state in {"stopped", "finished"}:
+        kind = "stop" if history.state == "stopped" else "finish"
+    step = replace(new_step(flag, kind, history.split, now, by=by, why=why), signal_id=None)
+    return step.settled("applied" if step.stage else "verified", now, ADOPTED)
 
 
 def step_to_advance(progress: ReleaseProgress, stage: Milestone | None, why: str | None) -> ProposedStep:
@@ -131,7 +149,7 @@ def split_without(flag: PlannedFlag, segments: Sequence[AttributeValue]) -> Spli
         raise StepNotPossible(
             "the release is finished, so it has no other route for the segment; change the flag by hand"
         )
-    if history.stop or not history.split.serves_candidate:
+    if history.is_stopped or not history.split.serves_candidate:
         raise StepNotPossible("nobody has the candidate; add the segment to the flag file's exclusions instead")
     if history.pending and history.pending.status == "applying":
         raise StepNotPossible(f"step {history.pending.number} is being applied; try again in a moment")

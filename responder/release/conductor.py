@@ -1,46 +1,40 @@
 """The control loop of releases: visits each flag, reads its situation, and does what `decision` says. Times are µs.
 
-It runs beside the responder's loop for signals, in a thread and with connections of its own.
+It runs beside the loop of rollbacks, in a thread and with connections of its own.
 """
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from contracts.durations import MINUTE
-from contracts.errors import EvidenceError
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from contracts.times import to_datetime, to_microseconds
+from contracts.times import to_datetime
 from operations.retrying import ErrorLog
+from readout.format import sentence
 from readout.observe.release_checks import write_check
-from readout.observe.step_readouts import keep_readout
 from readout.release_result import ReleaseCheck, ReleaseProblem
-from readout.show import release_words as words
 from responder.flag_services.rollback import (
-    FlagService,
-    FlagServiceUnavailable,
     RollbackRefused,
     malformed_answers_as_outage,
-    roll_back,
 )
 from responder.flag_services.splits import SplitService
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
-from responder.notifications.updates import IncidentUpdate, ReleaseUpdate, Update, flag_link
+from responder.notifications.updates import ReleaseUpdate, Update, flag_link, record_update
 from responder.release.approvals import lost_stop
-from responder.release.decision import applied_record, decide, needs_rollback
+from responder.release.decision import applied_record, decide
 from responder.release.notices import ReleaseNotice, problems_directory, requests_to_act, step_notice
-from responder.release.problems import find_problems, sentence
-from responder.release.rollbacks import rollback_request
-from responder.release.situation import ReleaseSituation, RollbackAttempt
+from responder.release.problems import find_problems
+from responder.release.situation import ReleaseSituation
 from responder.release.witnesses import ReleaseWitnesses
+from responder.rollbacks.state import Rollback
 
 PASS_TIME: Final = 2_000_000
-"""The pause between two passes. After this time, a pass also begins no further visit, so a new stop comes first."""
+"""The pause between two passes. After this time, a pass also begins no further visit, so a new stop is found soon."""
 
 _MIN_ROUTINE_INTERVAL: Final = 15_000_000
 _TIME_PER_FLAG: Final = 1_200_000
@@ -63,16 +57,21 @@ class _Visit:
 class ReleaseConductor:
     """Follows the flags that have a release plan. Any number of conductors may share a lake."""
 
-    def __init__(self, witnesses: ReleaseWitnesses, notifier: Notifier, show: Callable[[Update], None]) -> None:
+    def __init__(
+        self,
+        witnesses: ReleaseWitnesses,
+        rollbacks: Callable[[], Sequence[Rollback]],
+        notifier: Notifier,
+        show: Callable[[Update], None],
+    ) -> None:
         self._witnesses = witnesses
+        self._rollbacks = rollbacks
         self._policy = witnesses.policy
         self._tracker = witnesses.tracker
         self._outbox = Outbox(witnesses.storage, notifier)
         self._show = show
         self._errors = ErrorLog()
         self._visits: dict[str, _Visit] = {}
-        self.failed_at: dict[str, int] = {}
-        """By flag: when a stop last failed."""
         self.is_lake_readable = True
 
     def problems_of(self, flag_key: str) -> Sequence[ReleaseProblem]:
@@ -81,7 +80,7 @@ class ReleaseConductor:
         return (visit.problems if visit else None) or ()
 
     def step(self, clock: Callable[[], int]) -> None:
-        """Make one pass: visit each flag with a stop that is due, and then some of the other flags that are due."""
+        """Make one pass: look for new steps, and visit some of the flags that are due."""
         began = clock()
         is_lake_readable = False
         with self._errors.catching("the plans and steps in the lake"):
@@ -92,12 +91,8 @@ class ReleaseConductor:
 
         flags = self._tracker.flags()
         due = sorted((flag for flag in flags if self._due_at(flag) <= began), key=self._due_at)
-        for flag in filter(_has_pending_stop, due):
-            self._visit(flag, len(flags), clock)
-
         deadline = clock() + PASS_TIME
-        others = [flag for flag in due if not _has_pending_stop(flag)]
-        for flag in others[: math.ceil(len(flags) / _PASSES_PER_ROUND)]:
+        for flag in due[: math.ceil(len(flags) / _PASSES_PER_ROUND)]:
             if clock() < deadline:
                 self._visit(flag, len(flags), clock)
 
@@ -114,62 +109,38 @@ class ReleaseConductor:
             self._conduct(visit, clock)
 
         last = visit.flag.history.last
-        age = clock() - (to_microseconds(last.approved_at) if last else 0)
+        age = clock() - (last.approved_us if last else 0)
         routine_interval = min(max(flag_count * _TIME_PER_FLAG, _MIN_ROUTINE_INTERVAL), MINUTE)
         visit.next_at = clock() + min(age // 4, routine_interval)
 
     def _conduct(self, visit: _Visit, clock: Callable[[], int]) -> None:
         """Record and carry out decisions until there is nothing left to do, and then tell people what remains."""
-        attempts: dict[int, RollbackAttempt] = {}  # by the number of the stop; a visit tries each stop once
         while flag := self._tracker.flag(visit.flag.file.flag_key):
             if stop := lost_stop(visit.flag, flag):
                 self._append(flag, stop)
                 continue
             visit.flag = flag
-            situation = self._read(visit, attempts, clock)
+            situation = self._read(visit, clock)
             if situation is None:
                 continue
 
-            stop = flag.history.open_stop
-            if stop and self._policy.service and needs_rollback(situation) and stop.number not in attempts:
-                attempts[stop.number] = self._roll_back(self._policy.service, situation, stop)
-                continue
             step = decide(situation)
             if step is None or step.number == flag.history.next_number:  # the last step has got as far as it can
                 self._send(situation, filter(None, [step_notice(situation)]))
             if step is None:
                 self._report(visit, situation)
                 return
-            self._keep_readout(situation, step)
+            with self._errors.catching(f"the readout of step {step.number} of {step.flag_key}"):
+                self._witnesses.keep_readout(step)
             if self._append(flag, step) and step.status == "applying" and self._policy.splits:
                 with self._errors.catching(f"step {step.number} of {step.flag_key}"):
                     self._set_split(self._policy.splits, situation, step, clock)
 
-    def _read(
-        self, visit: _Visit, attempts: dict[int, RollbackAttempt], clock: Callable[[], int]
-    ) -> ReleaseSituation | None:
+    def _read(self, visit: _Visit, clock: Callable[[], int]) -> ReleaseSituation | None:
         """Return the situation of a flag, confirmed if it calls for action; None if the flag has changed meanwhile."""
-        stop = visit.flag.history.open_stop
-        situation = replace(self._witnesses.read(visit.flag, clock), rollback=attempts.get(stop.number if stop else 0))
-        if situation.rollback is None and _has_pending_stop(visit.flag):
-            with suppress(EvidenceError):  # a stop does not wait for the lake
-                return self._witnesses.confirm(situation, clock())
-            return situation
-        has_work = needs_rollback(situation) or decide(situation)
-        is_routine = not has_work and find_problems(situation) == visit.problems
+        situation = self._witnesses.read(visit.flag, self._rollbacks(), clock)
+        is_routine = not decide(situation) and find_problems(situation) == visit.problems
         return situation if is_routine else self._witnesses.confirm(situation, clock())
-
-    def _roll_back(self, service: FlagService, situation: ReleaseSituation, stop: Step) -> RollbackAttempt:
-        recommendation = situation.readout.result.next_step if situation.readout else None
-        request = rollback_request(self._witnesses.as_stopped(situation.flag), stop, recommendation, situation.now)
-        try:
-            change = roll_back(service, request)
-        except (FlagServiceUnavailable, RollbackRefused) as error:
-            self.failed_at[stop.flag_key] = request.signal.time
-            return RollbackAttempt(problem=str(error), needs_person=isinstance(error, RollbackRefused))
-        self.failed_at.pop(stop.flag_key, None)
-        self._show(IncidentUpdate(request.signal, "changed", f"{change}."))
-        return RollbackAttempt(change)
 
     def _set_split(
         self, service: SplitService, situation: ReleaseSituation, step: Step, clock: Callable[[], int]
@@ -185,18 +156,11 @@ class ReleaseConductor:
         if situation.service.split is None:  # the service cannot be read, like a webhook
             self._append(flag, applied_record(step, None, to_datetime(clock())))
 
-    def _keep_readout(self, situation: ReleaseSituation, step: Step) -> None:
-        """Keep the newest readout for a step that has no readout yet. A stop changes the flag first."""
-        if situation.readout and (step.kind != "stop" or step.is_taken):
-            with self._errors.catching(f"the readout of step {step.number} of {step.flag_key}"):
-                keep_readout(self._witnesses.storage, step, situation.readout.result)
-
     def _append(self, flag: PlannedFlag, step: Step) -> bool:
         """Add a record to the release's log, and print it. Return False if another process added a record first."""
         is_added = self._tracker.steps.append(step, flag.records)
         if is_added and step.status != "applying":
-            link = flag_link(self._policy.pages_url, step.flag_key)
-            self._show(ReleaseUpdate(step.flag_key, words.describe_record(step), link))
+            self._show(record_update(step, self._policy.pages_url))
         return is_added
 
     def _report(self, visit: _Visit, situation: ReleaseSituation) -> None:
@@ -215,7 +179,9 @@ class ReleaseConductor:
 
         visit.problems = problems
         if self._policy.apply:
-            check = ReleaseCheck(situation.served, tuple(problems), situation.flag.file.version)
+            check = ReleaseCheck(
+                situation.served, tuple(problems), situation.flag.file.version, situation.service.audiences
+            )
             write_check(self._witnesses.storage, flag_key, check)
 
     def _send(self, situation: ReleaseSituation, notices: Iterable[ReleaseNotice]) -> None:
@@ -224,17 +190,9 @@ class ReleaseConductor:
         for notice in notices:
             notification = Notification(notice.title, notice.lines, link, notice.needs_action)
             name = f"{self._policy.directory}/{notice.name}"
-            self._outbox.send(
-                name, notification, to_microseconds(situation.now), partial(self._print, flag_key, notice)
-            )
+            self._outbox.send(name, notification, situation.now, partial(self._print, flag_key, notice))
 
     def _print(self, flag_key: str, notice: ReleaseNotice) -> None:
         """Print a notice, unless it only repeats a record."""
-        if notice.update:
-            self._show(notice.update)
-        elif notice.needs_action:
+        if notice.needs_action:
             self._show(ReleaseUpdate(flag_key, " ".join(notice.lines), flag_link(self._policy.pages_url, flag_key)))
-
-
-def _has_pending_stop(flag: PlannedFlag) -> bool:
-    return flag.history.pending_stop is not None

@@ -4,7 +4,7 @@
     as allowed                           verifies the step; the next step may follow
     less, and a step is approved         applies it, if a readout with all records up to the approval still agrees
     less, because a person reduced it    leaves it
-    more, by a split that we set         takes it back with a stop, and retries until the traffic agrees
+    more, by a split that we set         takes it back with a stop, which a rollback carries out
     more, for another reason             leaves it, unless the plan's automatic stop applies
 
 Whatever it leaves is a problem that people are told about: see `problems`.
@@ -13,33 +13,26 @@ The intent is recorded before a change. After a crash, the step is finished if t
 again if it has the old split, and refused otherwise.
 """
 
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 from msgspec.structs import replace
 
+from contracts.durations import MINUTE
+from contracts.planned_flags import PlannedFlag
+from contracts.release_history import ReleaseHistory
 from contracts.release_plan import REDUCTIONS
-from contracts.release_steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step
+from contracts.release_steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step, StepTerms, route_changes
 from readout.decide.explain.release_steps import UNAPPROVED, WITHDRAWN
+from readout.format import sentence
 from readout.release_result import ReleaseProgress
 from readout.result import STOP_STEPS
 from responder.flag_services.splits import ServiceSplit
 from responder.release.approvals import approve, new_stop, verify_by_traffic
-from responder.release.problems import STAGE_DEADLINE, find_problems, sentence
+from responder.release.problems import STAGE_DEADLINE, find_problems
 from responder.release.situation import ReleaseSituation
 
-_MAX_RETRY_PAUSE: Final = timedelta(minutes=5)
-
-
-def needs_rollback(situation: ReleaseSituation) -> bool:
-    """Return whether to ask the flag service now to take the candidate away: for a new stop, or once more."""
-    history = situation.history
-    stop = history.open_stop
-    if stop is None or not situation.rolls_back:
-        return False
-    if history.pending or stop.is_legacy:
-        return stop.is_pending
-    return situation.served.serves_candidate if situation.served else situation.traffic.outlasts_stop
+_MAX_RETRY_PAUSE: Final = 5 * MINUTE
 
 
 def decide(situation: ReleaseSituation) -> Step | None:
@@ -49,10 +42,10 @@ def decide(situation: ReleaseSituation) -> Step | None:
     """
     history = situation.history
     pending = history.pending
-    if stop := history.enforced_stop:
-        return _continue_stop(situation, stop)
+    if situation.awaits_rollback:
+        return None
     if pending and (service := situation.service.split) and service.has_taken(situation.flag, pending):
-        return applied_record(pending, service, situation.now)
+        return applied_record(pending, service, situation.timestamp)
     if not history.is_control_retired and (stop := _take_back(situation) or _stop_unapproved(situation)):
         return stop
 
@@ -70,29 +63,6 @@ def applied_record(step: Step, service: ServiceSplit | None, now: datetime) -> S
     return replace(step, revision=service.targeting.revision, other_rules=service.other_rules, detail=detail)
 
 
-def _continue_stop(situation: ReleaseSituation, stop: Step) -> Step | None:
-    """Return the next record of a stop. It is never dropped or refused, and stays open while a witness disagrees."""
-    now = situation.now
-    attempt = situation.rollback
-    served = situation.served
-    verdict = situation.traffic.stop_verdict
-    if served is None or not served.serves_candidate:
-        if stop.is_pending and attempt and (attempt.change or served):
-            return stop.settled("applied", now, sentence(attempt.change or "the flag serves the candidate to nobody"))
-        if verdict and verdict.status == "rolled_back":
-            return (
-                stop.settled("verified", now, "Set by hand.") if stop.is_pending else replace(stop, status="verified")
-            )
-        if verified := _verify(situation):
-            return verified
-
-    if stop.is_pending and attempt:
-        problem = attempt.problem or "the flag service has accepted the change, but still serves the candidate"
-        failure = replace(stop, detail=sentence(problem))
-        return None if failure in situation.flag.records else failure
-    return None
-
-
 def _take_back(situation: ReleaseSituation) -> Step | None:
     """Return a stop if a split that a responder has set gives the candidate to more users than are allowed now."""
     flag = situation.flag
@@ -105,25 +75,56 @@ def _take_back(situation: ReleaseSituation) -> Step | None:
     last = history.last_taken
     if last and last.terms and not last.is_legacy and last.split.serves_candidate and not history.covers(last):
         is_still_set = service is None or (situation.service_exceeds and not service.served.exceeds(last.split))
-        if is_still_set and last.terms.candidate == flag.candidate:
+        if is_still_set and _runs_another_route(flag, last.terms):
             why = f"Step {last.number} was approved for another route of {flag.candidate}"
-            stop = new_stop(flag, situation.now, by=BY_RESPONDER, why=why)
+            stop = new_stop(flag, situation.timestamp, by=BY_RESPONDER, why=why)
             return replace(stop, experiment_key=last.experiment_key, terms=last.terms)  # it ends that route's attempt
 
     # A write has reached the service after it was given up.
-    for step in history.unconfirmed_writes if situation.has_excess else ():
+    for step in _unconfirmed_writes(history) if situation.has_excess else ():
         if service is None or service.serves(step.split) or service.serves(step.split.without(history.split.excluded)):
             why = f"A change of step {step.number} has reached the flag too late"
-            return new_stop(flag, situation.now, by=BY_RESPONDER, why=why)
+            return new_stop(flag, situation.timestamp, by=BY_RESPONDER, why=why)
     return None
+
+
+def _runs_another_route(flag: PlannedFlag, approved: StepTerms) -> bool:
+    """Return whether exposures of an approved candidate would now be drift.
+
+    An edit that only names more or fewer parts of the route may describe the same traffic, so a person is asked.
+    """
+    if approved.candidate != flag.candidate:
+        return False
+    route = flag.file.variations[flag.candidate]
+    changes = route_changes(approved.route, flag.terms.route)
+    conflicts = {part: old for part, old, new in changes if old is not None and new is not None}
+    if "model_route" in conflicts and route.accepts_model(conflicts["model_route"]):
+        del conflicts["model_route"]
+    return bool(conflicts) or not approved.route  # without a route, the experiment key has changed
+
+
+def _unconfirmed_writes(history: ReleaseHistory) -> list[Step]:
+    """Return the recent writes that a responder has begun without success. They may still reach the flag service.
+
+    Once a later stage is taken, such a write gives the candidate to nobody new, unless that stage is stopped.
+    """
+    stages = [step.number for step in history.last_attempt if step.stage]
+    first = min(stages, default=0) if history.is_stopped else max(stages, default=0) + 1
+    confirmed = {step.begun_at for step in history.taken}
+    settled = {step.number for step in history.all_steps if step.is_taken or step.status == "dropped"}
+    writes = (step for step in history.records if step.status == "applying" and step.begun_at not in confirmed)
+    return [step for step in writes if step.number >= first and step.number in settled and not step.is_legacy]
 
 
 def _stop_unapproved(situation: ReleaseSituation) -> Step | None:
     """Return the plan's automatic stop, if unapproved users get a candidate that was stopped, or that is harmful."""
     stop = situation.history.stop
     is_known_as_bad = (stop and not stop.is_legacy) or situation.recommendation == "roll_back"
-    if situation.has_excess and is_known_as_bad and "stop" in situation.flag.plan.automatic:
-        return new_stop(situation.flag, situation.now, by=BY_PLAN, why="Users got the candidate without an approval")
+    would_change_flag = situation.served is None or situation.served.serves_candidate
+    if situation.has_excess and is_known_as_bad and would_change_flag and "stop" in situation.flag.plan.automatic:
+        return new_stop(
+            situation.flag, situation.timestamp, by=BY_PLAN, why="Users got the candidate without an approval"
+        )
     return None
 
 
@@ -131,7 +132,7 @@ def _verify(situation: ReleaseSituation) -> Step | None:
     progress = situation.progress
     if progress is None or situation.has_excess:
         return None
-    return verify_by_traffic(situation.history, progress, situation.now)
+    return verify_by_traffic(situation.history, progress, situation.timestamp)
 
 
 def _approve_automatically(situation: ReleaseSituation) -> Step | None:
@@ -141,7 +142,7 @@ def _approve_automatically(situation: ReleaseSituation) -> Step | None:
         return None
     if proposed.kind not in REDUCTIONS and (situation.has_open_signal or find_problems(situation)):
         return None
-    return approve(situation.flag, proposed, situation.now, by=BY_PLAN, readout=situation.recommendation)
+    return approve(situation.flag, proposed, situation.timestamp, by=BY_PLAN, readout=situation.recommendation)
 
 
 def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
@@ -150,28 +151,28 @@ def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
     # If the flag service cannot be read, only the traffic can show that a person has applied the step.
     if situation.service.split is None and (verified := _verify(situation)):
         return verified
-    if step.begun_at and now < step.begun_at + WRITE_TIME:
+    if step.begun_us and now < step.begun_us + WRITE_TIME:
         return None  # another responder may be writing
 
     takeover = situation.describe_takeover(step.split)
     if refusal := situation.service.refusal or (takeover and f"a person has taken over: {takeover}"):
-        return step.settled("refused", now, sentence(refusal))
+        return step.settled("refused", situation.timestamp, sentence(refusal))
     if step.kind != "exclude" and (objection := _objection(situation, step)):
-        return step.settled("dropped", now, objection)
+        return step.settled("dropped", situation.timestamp, objection)
 
     # Each attempt adds a record, so the pause grows while the service keeps failing.
-    is_paused = step.begun_at and now - step.begun_at < min((step.begun_at - step.approved_at) / 4, _MAX_RETRY_PAUSE)
+    is_paused = step.begun_us and now - step.begun_us < min((step.begun_us - step.approved_us) / 4, _MAX_RETRY_PAUSE)
     has_evidence = not _needs_readout(situation, step) or situation.progress_through(step)
     if situation.sets_splits and has_evidence and not is_paused and not situation.service.outage:
-        return replace(step, status="applying", begun_at=now)
+        return replace(step, status="applying", begun_at=situation.timestamp)
     return None
 
 
 def _needs_readout(situation: ReleaseSituation, step: Step) -> bool:
     """Return whether a step waits for the lake. Every stage does, except a fresh order to undo a rollback."""
     is_urgent = step.why and situation.traffic.failing
-    undoes_rollback = situation.history.stop and (step.kind != situation.flag.next_stage or is_urgent)
-    return step.stage is not None and not (undoes_rollback and situation.now < step.approved_at + _MAX_RETRY_PAUSE)
+    undoes_rollback = situation.history.is_stopped and (step.kind != situation.flag.next_stage or is_urgent)
+    return step.stage is not None and not (undoes_rollback and situation.now < step.approved_us + _MAX_RETRY_PAUSE)
 
 
 def _objection(situation: ReleaseSituation, step: Step) -> str | None:
@@ -185,7 +186,8 @@ def _objection(situation: ReleaseSituation, step: Step) -> str | None:
         "The flag file was changed after the approval.": is_edited,
         "A rollback rule has fired.": situation.has_open_signal and (needs_readout or not step.why),
         WITHDRAWN: situation.is_withdrawn,
-        f"{UNAPPROVED}.": situation.sets_splits and situation.traffic.excess,
+        f"{UNAPPROVED}.": situation.sets_splits and situation.flag.candidate in situation.unapproved_traffic,
+        "The lake has lost a later stop.": situation.is_stop_missing,
     }
     for objection, applies in objections.items():
         if applies:
@@ -205,7 +207,7 @@ def _readout_objection(situation: ReleaseSituation, step: Step, progress: Releas
     # A restored lake may have the approval of a start, but lack the stop that followed it.
     is_start = not situation.history.split.serves_candidate
     has_run_since = is_start and progress.candidate_seen_at and progress.candidate_seen_at > step.approved_at
-    has_fresh_reason = step.why and situation.now < step.approved_at + STAGE_DEADLINE
+    has_fresh_reason = step.why and situation.now < step.approved_us + STAGE_DEADLINE
     if (has_run_since and not has_fresh_reason) or (step.by == BY_PLAN and not stage.is_automatic):
         return "Users have had the candidate without a step for that. To go ahead anyway, approve it with --why."
 

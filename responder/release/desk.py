@@ -12,6 +12,7 @@ from readout.observe.live.protection import running_responders
 from readout.observe.step_readouts import keep_readout
 from readout.result import BaseReadout
 from responder.release.approvals import StepNotPossible, new_stop
+from responder.release.tracker import last_plan
 from signals.responses import ResponderPresence, read_presences
 from sinks.committing.contract_store import ContractRelease, ContractStore, planned_flag, releases_of
 from sinks.committing.lineage import read_lake_id
@@ -32,6 +33,19 @@ class ReleaseDesk:
             fix = "replace states and decisionDate by a line such as release: {canary: 5%, test: 14d}"
             raise EvidenceError(f"the flag file of {self.flag_key} has no release plan; {fix}")
         return flag
+
+    def read_to_stop(self) -> PlannedFlag:
+        """Like `read`. If an edit has removed the plan, return the last plan, since its split may still have users."""
+        store = ContractStore(self.storage)
+        published = self._published_file()
+        last = None if published.plan else last_plan(store, store.steps.read(self.flag_key))
+        if last is None:
+            return self.read()
+
+        file = store.load(published.version)
+        has_target = last.rollback_target in file.variations and last.rollback_target not in file.flag.retired
+        is_frozen = last.history.current and last.contract().states[0] in file.states
+        return last if has_target and not is_frozen else self.read()
 
     def find(self) -> PlannedFlag | None:
         """Like `read`, but return None while the workers have no plan of this flag."""
@@ -60,12 +74,12 @@ class ReleaseDesk:
     def stop(self, now: datetime, by: str, why: str | None) -> Step:
         """Record and return the approval of a rollback. A pending rollback is kept, unless it has failed before."""
         while True:
-            flag = self.read()
+            flag = self.read_to_stop()
             if flag.rollback_target == flag.candidate:
                 fix = "name an emergency route in rollback.defaultVariation, or change the flag by hand"
                 raise StepNotPossible(f"{flag.control} is retired, so a rollback has no route to serve; {fix}")
-            stop = flag.history.pending_stop
-            if stop and not stop.detail:
+            stop = flag.history.stop
+            if stop and stop.is_pending and not stop.detail:
                 return stop
             step = new_stop(flag, now, by=by, why=why)
             if ContractStore(self.storage).steps.append(step, flag.records):

@@ -4,19 +4,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from contracts.release_plan import REDUCTIONS
-from contracts.release_steps import BY_PLAN, Step
+from contracts.release_steps import BY_PLAN
 from readout.decide.explain import release_steps
 from readout.decide.release.ending import describe_cleanup
 from readout.release_result import ProblemCode, ReleaseProblem
 from readout.show import release_words as words
-from responder.notifications.updates import STATUS_TITLES, IncidentStatus, IncidentUpdate, response_name
-from responder.release.problems import is_overdue
-from responder.release.rollbacks import is_requested, stop_as_signal
 from responder.release.situation import ReleaseSituation
 from sinks.committing.step_store import log_id
 
 _PROBLEM_TITLES: Final[Mapping[ProblemCode, str]] = {
-    "unapproved": release_steps.UNAPPROVED,
+    "stop_missing": "A stop is missing",
     "rollback_failing": "Requests fail after the rollback",
     "overdue": "Step overdue",
     "stalled": "Stage undecided",
@@ -34,8 +31,6 @@ class ReleaseNotice(NamedTuple):
     title: str
     lines: Sequence[str]
     needs_action: bool = True
-    update: IncidentUpdate | None = None
-    """For a stop: the line to print, which has the same form as for a rule's rollback."""
 
 
 def problems_directory(flag_key: str) -> str:
@@ -46,10 +41,8 @@ def problems_directory(flag_key: str) -> str:
 def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     """Return the notice about the flag's last step: its result, or that it must be applied by hand."""
     step = situation.history.last
-    if step is None:
+    if step is None or step.kind == "stop":  # its rollback reports a stop
         return None
-    if step.kind == "stop":
-        return _stop_notice(situation, step) if is_requested(step) else None  # an incident reports a rule's rollback
 
     action = words.ACTIONS[step.kind]
     name = _name(step.flag_key, step.experiment_key, f"{step.number}-{step.kind}")
@@ -58,8 +51,8 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
             f"The flag serves {words.describe_split(step.split, step.candidate)}.",
             release_steps.describe_approval(step),
         ]
-        if step == situation.history.finish:
-            lines[0] = describe_cleanup(situation.flag)
+        if step.kind == "finish" and situation.history.finish:
+            lines[0] = describe_cleanup(situation.flag, situation.service.audiences)
         return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines, needs_action=False)
     # If the plan's approval is dropped, the plan approves the step again when it is due.
     if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
@@ -81,14 +74,18 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
     file = situation.flag.file
     history = situation.history
     for problem in problems:
-        is_about_stop = problem.code == "overdue" or (problem.code == "unapproved" and not situation.has_excess)
-        if history.open_stop and history.open_stop is history.last and is_about_stop:
-            continue  # the stop's own notices report that
+        variation = problem.variation or situation.flag.candidate
+        is_in_flag = variation in situation.unapproved_audiences
+        is_still_exposed = problem.code == "unapproved" and not (is_in_flag or problem.variation)
+        if situation.awaits_rollback and (problem.code == "overdue" or is_still_exposed):
+            continue  # the rollback reports that
+
         name = f"{problems_directory(file.flag_key)}/{log_id(problem.text)}"
-        if problem.code in {"unapproved", "rollback_failing", "traffic"} and not situation.service_exceeds:
+        if problem.code in {"unapproved", "rollback_failing", "traffic"} and not is_in_flag:
             # Findings in the traffic come and go with chance, so they are notified once per step and day.
-            name = _name(file.flag_key, problem.text, f"{history.next_number}-{situation.now.date()}")
-        yield ReleaseNotice(name, f"{_PROBLEM_TITLES[problem.code]}: {file.flag_key}", [problem.text, problem.fix])
+            name = _name(file.flag_key, problem.text, f"{history.next_number}-{situation.timestamp.date()}")
+        title = _PROBLEM_TITLES.get(problem.code) or release_steps.unapproved_headline(problem)
+        yield ReleaseNotice(name, f"{title}: {file.flag_key}", [problem.text, problem.fix])
 
     progress = situation.progress
     step = situation.ready_step
@@ -105,42 +102,6 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
             )
         name = _name(file.flag_key, file.experiment_key, f"{history.next_number}-{step.kind}")
         yield ReleaseNotice(name, f"Approval needed: {file.flag_key}", lines)
-
-
-def _stop_notice(situation: ReleaseSituation, stop: Step) -> ReleaseNotice | None:
-    news = _stop_status(situation, stop)
-    if news is None:
-        return None
-    status, detail = news
-    signal = stop_as_signal(situation.flag, stop, situation.now)
-    return ReleaseNotice(
-        response_name(signal.id, "closed" if status == "rolled_back" else status),
-        f"{STATUS_TITLES[status]}: {signal.variation} of {stop.flag_key}",
-        [f"The release was {signal.summary}.", detail],
-        needs_action=status != "rolled_back",
-        update=IncidentUpdate(signal, status, detail),
-    )
-
-
-def _stop_status(situation: ReleaseSituation, stop: Step) -> tuple[IncidentStatus, str] | None:
-    """Return how far a stop has got, if people should know that."""
-    if stop.status == "verified":
-        return "rolled_back", f"{stop.detail} The traffic shows it."
-    if stop.is_taken:
-        verdict = situation.traffic.stop_verdict
-        is_bad_news = verdict and verdict.status != "rolled_back"
-        return (verdict.status, verdict.describe(stop.detail.rstrip("."))) if verdict and is_bad_news else None
-
-    by_hand = words.by_hand(stop, situation.flag)
-    if not situation.rolls_back:
-        return "needs_action", f"No automatic rollback: this responder runs without --apply. {by_hand}"
-    attempt = situation.rollback
-    if attempt is None or not stop.detail:
-        return None
-    detail = f"{stop.detail} The responder keeps trying. {by_hand}"
-    if attempt.needs_person:
-        return "needs_action", detail
-    return ("retrying", detail) if is_overdue(situation) else None
 
 
 def _name(flag_key: str, subject: str | None, key: str) -> str:

@@ -1,28 +1,31 @@
-"""Finds everything about a release that needs a person. Pure.
+"""Finds everything about a release that needs a person. Pure; times are µs.
 
 Each problem is notified once, shown in the status and on the page, and exported as a metric. While a release has a
 problem, its plan approves no stage.
 """
 
-from datetime import timedelta
+from collections.abc import Iterator
 from typing import Final
 
+from contracts.durations import MINUTE
+from contracts.planned_flags import describe_route
 from contracts.release_history import last_stage_step
 from contracts.release_plan import REDUCTIONS
-from contracts.release_steps import Step
+from contracts.release_steps import Split, Step
+from contracts.times import to_datetime
 from readout.decide.explain.release_steps import WITHDRAWN, command
-from readout.format import capitalize_first, join_names, moment
+from readout.format import join_names, moment, sentence
 from readout.release_result import ReleaseProblem
 from readout.show import release_words as words
 from responder.release.situation import ReleaseSituation
 
-STAGE_DEADLINE: Final = timedelta(minutes=15)
+STAGE_DEADLINE: Final = 15 * MINUTE
 """How long a stage may be pending. It waits for a checkpoint and a readout, which take minutes for a large flag."""
 
-REDUCTION_DEADLINE: Final = timedelta(minutes=1)
+REDUCTION_DEADLINE: Final = MINUTE
 """How long a stop or an exclusion may be pending."""
 
-PROPAGATION_TIME: Final = timedelta(minutes=10)
+PROPAGATION_TIME: Final = 10 * MINUTE
 """How long the readout's traffic may differ from a new split."""
 
 _CHECK_THE_SDK: Final = (
@@ -32,20 +35,21 @@ _CHECK_THE_SDK: Final = (
 
 def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
     """Return the problems of a release, the most urgent first. A text stays the same while its problem does."""
-    difference = _unapproved_users(situation) or _halt(situation) or _differing_traffic(situation)
+    unapproved = [*filter(None, [_unapproved_candidate(situation)]), *_unapproved_routes(situation)]
+    differences = unapproved or [_halt(situation) or _differing_traffic(situation)]
     delay = _overdue_step(situation) or _stalled_stage(situation)
-    return [*filter(None, [_failing_rollback(situation), difference, delay, _withdrawal(situation)])]
+    problems = [_failing_rollback(situation), _missing_stop(situation), *differences, delay, _withdrawal(situation)]
+    return [*filter(None, problems)]
 
 
-def is_overdue(situation: ReleaseSituation) -> bool:
-    """Return whether a step has been pending beyond its deadline."""
-    history = situation.history
-    deadline = REDUCTION_DEADLINE if history.pending and history.pending.kind in REDUCTIONS else STAGE_DEADLINE
-    return history.pending_since is not None and situation.now >= history.pending_since + deadline
-
-
-def sentence(clause: str) -> str:
-    return f"{capitalize_first(clause)}."
+def _missing_stop(situation: ReleaseSituation) -> ReleaseProblem | None:
+    if not situation.is_stop_missing:
+        return None
+    key = situation.flag.file.flag_key
+    text = f"The lake has lost the stop of {moment(to_datetime(situation.stopped_at))} UTC, as after a restore."
+    go_on = "adopt" if situation.history.split.serves_candidate else "advance"
+    fix = f"Repeat it ({command('stop', key)}), or go on ({command(f'{go_on} --why REASON', key)})."
+    return ReleaseProblem("stop_missing", text, fix)
 
 
 def _failing_rollback(situation: ReleaseSituation) -> ReleaseProblem | None:
@@ -57,30 +61,57 @@ def _failing_rollback(situation: ReleaseSituation) -> ReleaseProblem | None:
     return ReleaseProblem("rollback_failing", text, f"To give the candidate to {reached.split} again: {undo}")
 
 
-def _unapproved_users(situation: ReleaseSituation) -> ReleaseProblem | None:
+def _unapproved_candidate(situation: ReleaseSituation) -> ReleaseProblem | None:
     history = situation.history
-    if history.pending_stop and not history.pending_stop.detail:  # its first attempt is under way
+    if history.stop and history.stop.is_pending and not history.stop.detail:  # its first attempt is under way
         return None
     flag_key = situation.flag.file.flag_key
     approval = f"Its route is approved for {history.allowed}."
-    if situation.service_exceeds:
-        text = f"The flag serves the candidate to {situation.served}. {approval}"
+    candidate = situation.flag.candidate
+    if audience := situation.unapproved_audiences.get(candidate):
+        text = f"The flag serves the candidate to {_describe_audience(audience)}. {approval}"
         return ReleaseProblem("unapproved", text, _adopt_or_stop(flag_key))
 
-    verdict = situation.traffic.stop_verdict
-    groups = sorted(str(group.segment or "users") for group in situation.traffic.excess)
-    if groups or (verdict and verdict.status == "still_exposed"):
+    groups = sorted(str(group.segment or "users") for group in situation.unapproved_traffic.get(candidate, ()))
+    if groups or situation.is_still_exposed:
         text = f"The exposures of {join_names(groups or ['users'])} show too much of the candidate. {approval}"
         fix = f"To roll back: {command('stop', flag_key)}" if situation.served else _adopt_or_stop(flag_key)
         return ReleaseProblem("unapproved", text, f"{_CHECK_THE_SDK} {fix}")
     return None
 
 
+def _unapproved_routes(situation: ReleaseSituation) -> Iterator[ReleaseProblem]:
+    """Yield a problem for each other variation that has users without an approval."""
+    flag = situation.flag
+    audiences = situation.unapproved_audiences
+    for name in sorted({*audiences, *situation.unapproved_traffic} - {flag.candidate}):
+        route = describe_route(flag.file, name)
+        if name == flag.control and flag.retired != name:
+            approval = "advance" if situation.history.state == "not_started" else "adopt --why REASON"
+            text = f"The flag file makes {route} the control, but no step has approved that route."
+            fix = (
+                f"Revert the edit and test the route in a release, or keep it: {command(approval, flag.file.flag_key)}"
+            )
+        elif name in audiences:
+            text = (
+                f"The flag serves {route} to {_describe_audience(audiences[name])}. That route is approved for nobody."
+            )
+            fix = "In the flag service, give it a fixed share of 0%. If a rule serves testers, add them to exclusions."
+        else:
+            text = f"The exposures show that users get {route}. That route is approved for nobody."
+            fix = "Check the flag, cached flags and the default in your code. Add testers to exclusions."
+        yield ReleaseProblem("unapproved", text, fix, name)
+
+
+def _describe_audience(audience: Split) -> str:
+    return str(audience) if audience.serves_candidate else "the users of a rule"
+
+
 def _halt(situation: ReleaseSituation) -> ReleaseProblem | None:
     """Return the problem that the flag is not as the release has left it."""
     flag = situation.flag
     history = situation.history
-    if history.pending or situation.has_open_signal:  # the change may be that step, or a rule's rollback
+    if history.pending or situation.awaits_rollback or situation.has_open_signal:  # the change may be our own
         return None
     if situation.service.refusal:
         # The flag of a complete release may have been cleaned up.
@@ -88,16 +119,19 @@ def _halt(situation: ReleaseSituation) -> ReleaseProblem | None:
         fix = "Until that is corrected, the release takes no step, and only the traffic shows who gets the candidate."
         return None if is_complete else ReleaseProblem("halted", sentence(situation.service.refusal), fix)
 
-    is_served = history.split.serves_candidate or (situation.served and situation.served.serves_candidate)
-    if is_served and (takeover := situation.describe_takeover(None)):
+    has_users = history.split.serves_candidate or (situation.served and situation.served.serves_candidate)
+    takeover = situation.describe_takeover(None)
+    if takeover and has_users:
         return ReleaseProblem("halted", sentence(takeover), _adopt_or_stop(flag.file.flag_key))
+    if takeover and history.state == "not_started":
+        return ReleaseProblem("halted", sentence(takeover), "The release waits until you turn the flag on.")
     return None
 
 
 def _differing_traffic(situation: ReleaseSituation) -> ReleaseProblem | None:
     step = situation.history.current
     traffic = situation.progress.traffic if situation.progress else None
-    if step is None or step.since is None or situation.now < step.since + PROPAGATION_TIME:
+    if step is None or situation.now < step.since_us + PROPAGATION_TIME:
         return None
     if traffic is None or traffic.status != "differs" or situation.history.pending:
         return None
@@ -108,7 +142,10 @@ def _differing_traffic(situation: ReleaseSituation) -> ReleaseProblem | None:
 
 def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
     step = situation.history.pending
-    if step is None or not is_overdue(situation):
+    since = situation.history.pending_since
+    if step is None or since is None:
+        return None
+    if situation.now < since + (REDUCTION_DEADLINE if step.kind in REDUCTIONS else STAGE_DEADLINE):
         return None
     text = f"Step {step.number}, {step.kind}, was approved on {moment(step.approved_at)} UTC, and is not applied yet."
     return ReleaseProblem("overdue", text, _explain_delay(situation, step))
@@ -131,7 +168,7 @@ def _stalled_stage(situation: ReleaseSituation) -> ReleaseProblem | None:
     flag = situation.flag
     progress = situation.progress
     deadline = flag.stage_deadline
-    if deadline is None or situation.now < deadline or progress is None or progress.ready or progress.pending:
+    if deadline is None or situation.timestamp < deadline or progress is None or progress.ready or progress.pending:
         return None
     if progress.stage == "ab" and situation.recommendation == "continue":  # it only waits for its last values
         return None
@@ -143,7 +180,7 @@ def _stalled_stage(situation: ReleaseSituation) -> ReleaseProblem | None:
 
 def _withdrawal(situation: ReleaseSituation) -> ReleaseProblem | None:
     flag = situation.flag
-    if not situation.is_withdrawn or flag.next_stage is None or not situation.history.split.serves_candidate:
+    if not situation.is_withdrawn or situation.history.state != "running":
         return None
     return ReleaseProblem("withdrawn", WITHDRAWN, f"Restore the file, or run: {command('stop', flag.file.flag_key)}")
 

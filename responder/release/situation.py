@@ -1,22 +1,29 @@
-"""Everything that a responder knows about a release, and how what is served compares with what is allowed. Pure."""
+"""Everything that a responder knows about a release, and how what is served compares with what is allowed.
 
-from collections.abc import Sequence
+Pure; times are µs.
+"""
+
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final, NamedTuple
 
+from contracts.durations import MINUTE
 from contracts.planned_flags import PlannedFlag
 from contracts.release_history import ReleaseHistory
-from contracts.release_steps import Split, Step
-from contracts.times import to_microseconds
+from contracts.release_steps import BY_PLAN, NOBODY, Split, Step
+from contracts.times import to_datetime
 from operations.readouts.schedule import ScheduledReadout
 from readout.release_result import GroupTraffic, ProposedStep, ReleaseProgress
 from readout.result import NextStep
-from responder.flag_services.splits import ServiceSplit
-from responder.traffic.rollbacks import RollbackVerdict
+from responder.flag_services.splits import ServiceSplit, Targeting
+from responder.release.traffic import ReleaseTraffic
 
-MAX_LAKE_LAG: Final = timedelta(minutes=30)
+MAX_LAKE_LAG: Final = 30 * MINUTE
 """How old the evidence for a stage may be. It must also be newer than the approval."""
+
+RESUMPTION_WAIT: Final = 75_000_000
+"""How long exposures of a former variation wait for a readout, which tells old conversations from new users."""
 
 
 class ServiceReport(NamedTuple):
@@ -27,28 +34,21 @@ class ServiceReport(NamedTuple):
     """Why the service or its flag cannot be used, until a person acts."""
     outage: str = ""
     """Why the service has not answered."""
+    targeting: Targeting | None = None
+    """The flag's rules and weights, even if they are no split of this release."""
 
+    @property
+    def served(self) -> Mapping[str, Split] | None:
+        """The audience of each variation that has users now; None if that is unknown."""
+        if self.targeting is None:
+            return None
+        return self.targeting.audiences if self.targeting.is_on else {}
 
-class TrafficReport(NamedTuple):
-    """What the latest exposures say."""
-
-    excess: Sequence[GroupTraffic] = ()
-    """The groups of users in which the candidate has far more than its allowed share."""
-    stop_verdict: RollbackVerdict | None = None
-    """Whether a stop that is not verified has worked; None if it is too early to tell."""
-    failing: Sequence[str] = ()
-    """The variations that mostly fail since a recent stop has sent users to them."""
-    outlasts_stop: bool = False
-    """Whether requests of the candidate still begin, well after that stop."""
-
-
-class RollbackAttempt(NamedTuple):
-    """The result of a request to take the candidate away."""
-
-    change: str = ""
-    """What was done to the flag; empty if the request has failed."""
-    problem: str = ""
-    needs_person: bool = False
+    @property
+    def audiences(self) -> Mapping[str, Split] | None:
+        """All variations that the flag needs, on or off; None if a rule with its own split may serve further ones."""
+        is_complete = self.targeting and all(rule.variation for rule in self.targeting.rules)
+        return self.targeting.audiences if self.targeting and is_complete else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,20 +56,36 @@ class ReleaseSituation:
     """Everything that a decision depends on."""
 
     flag: PlannedFlag
-    now: datetime
+    now: int
     service: ServiceReport
-    traffic: TrafficReport
+    traffic: ReleaseTraffic
     readout: ScheduledReadout | None
-    rolls_back: bool
-    """Whether this responder may change the flag."""
     sets_splits: bool
-    """Whether it also can set a split."""
+    """Whether this responder may and can set a split."""
     has_open_signal: bool
     """Whether a severe signal about the candidate is open now, which may be later than the readout."""
     is_withdrawn: bool
     """Whether no worker has the flag file any more."""
-    rollback: RollbackAttempt | None = None
-    """The attempt that this responder has just made."""
+    is_still_exposed: bool
+    """Whether the rollback of the release's stop has failed to move the traffic."""
+    stopped_at: int
+    """When the newest stop was approved that the topic of signals has a copy of; 0 if there is none."""
+
+    @property
+    def timestamp(self) -> datetime:
+        """The present time, as records store it."""
+        return to_datetime(self.now)
+
+    @property
+    def awaits_rollback(self) -> bool:
+        """Whether the release is stopping, and no later step is pending."""
+        return self.history.state == "stopping" and self.history.pending in {None, self.history.stop}
+
+    @property
+    def is_stop_missing(self) -> bool:
+        """Whether a restore has removed a stop from the log, and no person has decided since."""
+        decisions = (step for step in self.history.all_steps if step.kind == "stop" or step.by != BY_PLAN)
+        return self.stopped_at > max((step.approved_us for step in decisions), default=0)
 
     @property
     def history(self) -> ReleaseHistory:
@@ -83,12 +99,37 @@ class ReleaseSituation:
     @property
     def service_exceeds(self) -> bool:
         """Whether the flag service gives the candidate to more users than were approved."""
-        return self.served is not None and self.served.exceeds(self.history.allowed)
+        return self.served is not None and self.served.exceeds(self.flag.allowed[self.flag.candidate])
+
+    @property
+    def unapproved_audiences(self) -> dict[str, Split]:
+        """The variations that the flag service gives users whom they are not allowed, with their audiences."""
+        flag = self.flag
+        served = self.service.served or {}
+        unapproved = {name: audience for name, audience in served.items() if self._is_unapproved(name, audience)}
+        if self.served:  # the release's own reading of the flag also knows the candidate's exclusions
+            unapproved.pop(flag.candidate, None)
+        if self.served and self.service_exceeds:
+            unapproved[flag.candidate] = self.served
+        return unapproved
+
+    @property
+    def unapproved_traffic(self) -> dict[str, Sequence[GroupTraffic]]:
+        """The variations with far more exposures than they are allowed, apart from old conversations that resume."""
+        excess = dict(self.traffic.excess)
+        progress = self.readout.result.release if self.readout else None
+        for name in excess.keys() & self.flag.former_variations:
+            since = self.traffic.excess_since[name]
+            is_checked = self.readout and self.readout.read_through >= since
+            is_waiting = not is_checked and self.now < since + RESUMPTION_WAIT
+            if is_waiting or (progress and name in progress.resumed):
+                del excess[name]
+        return excess
 
     @property
     def has_excess(self) -> bool:
         """Whether either witness shows more of the candidate than was approved."""
-        return self.service_exceeds or bool(self.traffic.excess)
+        return self.service_exceeds or self.flag.candidate in self.unapproved_traffic
 
     @property
     def progress(self) -> ReleaseProgress | None:
@@ -110,7 +151,7 @@ class ReleaseSituation:
         if progress is None:
             return None
         finish = progress.finish
-        is_due = finish and finish.status == "ready" and finish.due_at and finish.due_at <= self.now
+        is_due = finish and finish.status == "ready" and finish.due_at and finish.due_at <= self.timestamp
         return progress.ready or (finish if is_due and not progress.pending else None)
 
     def progress_through(self, step: Step) -> ReleaseProgress | None:
@@ -139,11 +180,31 @@ class ReleaseSituation:
                 else f"the flag should serve the candidate to {before}, but {service}"
             )
 
+        # A rollback that had to turn the flag off has left the candidate in its split.
+        is_off_by_rollback = history.is_stopped and service.split.serves_candidate
+        if not service.targeting.is_on and any(step.stage for step in history.taken) and not is_off_by_rollback:
+            return "the flag is off, and a step would turn it on for all users"
         if service.served.share in {0, after.share} and {*service.split.included} <= {*after.included}:
             return None
         return f"the release has given the candidate to nobody, but the flag's targeting gives it to {service.split}"
 
+    def _is_unapproved(self, variation: str, audience: Split) -> bool:
+        """Return whether a variation has too large a share, or a rule gives it to users who are not exempt.
 
-def evidence_needed_through(step: Step, now: datetime) -> int:
-    """Return the time, in µs, up to which a readout must include all records before a stage may be applied."""
-    return to_microseconds(max(step.approved_at, now - MAX_LAKE_LAG))
+        A rule may keep a customer on a former control, and give anything to users whom the flag file excludes.
+        """
+        flag = self.flag
+        allowed = flag.allowed.get(variation, NOBODY)
+        if audience.share > allowed.share:
+            return True
+        is_pinned = variation in self.history.controls & flag.former_variations
+        if allowed.serves_candidate or is_pinned:
+            return False
+        # A variation that the flag file lacks may only switch the feature off. Then it has no exposures.
+        has_segment = variation in flag.file.variations and not {*audience.included} <= {*flag.exclusions}
+        return has_segment or variation in self.traffic.seen
+
+
+def evidence_needed_through(step: Step, now: int) -> int:
+    """Return the time up to which a readout must include all records before a stage may be applied."""
+    return max(step.approved_us, now - MAX_LAKE_LAG)

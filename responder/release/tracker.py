@@ -2,10 +2,10 @@
 
 from contextlib import suppress
 
-from contracts.flags import Contract, ContractBook
+from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from pipeline.flags_in_use import read_released
+from pipeline.flags_in_use import ReleasedFlags, read_released
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import Storage
 
@@ -16,38 +16,78 @@ class ReleaseTracker:
     def __init__(self, storage: Storage) -> None:
         self._contracts = ContractStore(storage)
         self._files: dict[str, Contract] = {}
+        self._files_of_stops: dict[str, Contract | None] = {}
+        self._flags: dict[str, PlannedFlag] = {}
         self.steps = self._contracts.steps
-        self.book = ContractBook()
+        self.released = ReleasedFlags()
         """All flag files, as workers use them."""
 
     def refresh(self) -> None:
-        """Read new plans and steps. Raises StorageUnavailable or DamagedFile.
-
-        If an edit has removed a plan, its flag is followed until its last stop is verified.
-        """
-        released = read_released(self._contracts)
+        """Read new plans and steps. Raises StorageUnavailable or DamagedFile."""
+        released = self.released = read_released(self._contracts)
         if not released.planned:  # otherwise the steps have just been read
             self.steps.refresh()
         files = {flag_key: flag.file for flag_key, flag in released.planned.items()}
         for flag_key in self.steps.flag_keys() - files.keys():
-            for last in self.steps.known(flag_key)[-1:]:
-                is_open = last.is_pending or (last.status == "applied" and not last.is_legacy)
-                if last.kind == "stop" and is_open and (file := self.file_of(last)):
-                    files[flag_key] = file
+            flag = last_plan(self._contracts, self.steps.known(flag_key))
+            if flag and _is_left_open(flag, released.book.flags.get(flag_key)):
+                files[flag_key] = flag.file
         self._files = files
-        self.book = released.book
 
-    def file_of(self, step: Step) -> Contract | None:
-        """Return the flag file under which a step was approved; None if the lake lacks it."""
-        with suppress(FileNotFoundError):
-            return self._contracts.load_plan(step.version)
-        return None
+        # A stop must not wait for its flag file.
+        stops = filter(None, (flag.history.stop for flag in self.flags()))
+        self._files_of_stops = {stop.version: _file_of(self._contracts, stop) for stop in stops}
+
+    def has_new_steps(self) -> bool:
+        """Read only the steps, with one listing, and return whether they have changed."""
+        before = [*map(self.steps.known, sorted(self.steps.flag_keys()))]
+        self.steps.refresh()
+        return before != [*map(self.steps.known, sorted(self.steps.flag_keys()))]
 
     def flag(self, flag_key: str) -> PlannedFlag | None:
         """Return a flag with all known steps, including those that this process has just added."""
         file = self._files.get(flag_key)
-        return PlannedFlag(file, self.steps.known(flag_key)) if file else None
+        if file is None:
+            return None
+        flag = PlannedFlag(file, self.steps.known(flag_key))
+        known = self._flags.get(flag_key)
+        if known == flag:  # it has its history computed
+            return known
+        self._flags[flag_key] = flag
+        return flag
 
     def flags(self) -> list[PlannedFlag]:
         """Return all flags that have a release plan, with their known steps."""
         return [*filter(None, map(self.flag, self._files))]
+
+    def as_stopped(self, flag: PlannedFlag) -> PlannedFlag:
+        """Return the flag with the file that its stop was approved under, since an edit may rename variations."""
+        stop = flag.history.stop
+        file = self._files_of_stops.get(stop.version) if stop else None
+        return PlannedFlag(file, flag.records) if file else flag
+
+
+def last_plan(store: ContractStore, records: tuple[Step, ...]) -> PlannedFlag | None:
+    """Return a flag with the file of its last step; None if it has no step, or the lake lacks that file."""
+    file = _file_of(store, max(records, key=lambda step: step.number)) if records else None
+    return PlannedFlag(file, records) if file else None
+
+
+def _file_of(store: ContractStore, step: Step) -> Contract | None:
+    with suppress(FileNotFoundError):
+        return store.load_plan(step.version)
+    return None
+
+
+def _is_left_open(flag: PlannedFlag, present_file: Contract | None) -> bool:
+    """Return whether to keep following a plan that an edit has removed.
+
+    That is so while it has a pending step, an unverified stop, or users for whom the present file has no state.
+    """
+    history = flag.history
+    if history.pending:
+        return True
+    if history.stop:
+        return history.state == "stopping" and not history.stop.is_legacy
+    is_run_by_hand = present_file and any(state != "offline" for state, _ in present_file.states)
+    return history.state == "running" and not is_run_by_hand

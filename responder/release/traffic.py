@@ -1,129 +1,91 @@
-"""Follows the exposures of all releases, as the second witness of who gets a candidate. Times are µs."""
+"""Compares the latest exposures of a release with what each route is allowed. Pure; times are µs."""
 
-from collections.abc import Mapping, Sequence
-from datetime import timedelta
-from typing import Final, NamedTuple
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR
 from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import WRITE_TIME, Split, Step
-from contracts.times import to_microseconds
-from pipeline.runtime.kafka.topic_reader import TopicReader
-from pipeline.runtime.settings import Settings
-from responder.release.policy import ResponsePolicy
-from responder.release.situation import TrafficReport
-from responder.release.tracker import ReleaseTracker
-from responder.traffic.rollbacks import RollbackEvidence, judge_rollback, weigh_traffic
+from contracts.release_steps import EVERYONE, NOBODY, Split
+from readout.release_result import GroupTraffic
 from responder.traffic.shares import UnitExposure, find_excess, find_failing
-from responder.traffic.topics import RecentExposures, RecentHeartbeats
 
-_INTERVAL: Final = 10_000_000
-"""How often a sample of the exposures is read. After a stop, all exposures are read, and in every call."""
-
-_CLOSE_WATCH: Final = 30 * MINUTE
-"""For how long after a stop that applies."""
+_MAX_VARIATIONS: Final = 10
+"""Only the most frequent variations are checked, since refused exposures may have any names."""
 
 
-class _Sample(NamedTuple):
-    """The traffic of one flag up to a time."""
-
-    read_at: int
-    units: Sequence[UnitExposure]
-    evidence: RollbackEvidence
-
-
-class _Baseline(NamedTuple):
-    """What a flag was last known to allow and to serve, and from when its exposures must reflect that."""
-
-    allowed: Split
-    served: Split
-    since: int
-
-
+@dataclass(frozen=True, slots=True)
 class ReleaseTraffic:
-    """One thread calls `update`, and another calls `report`. So an outage of Kafka delays no stop."""
+    """What the exposures of a flag showed at a visit. All maps are by variation."""
 
-    def __init__(
-        self, settings: Settings, policy: ResponsePolicy, reader: TopicReader, tracker: ReleaseTracker
-    ) -> None:
-        self._policy = policy
-        self._tracker = tracker
-        self._exposures = RecentExposures(reader, settings)
-        self._heartbeats = RecentHeartbeats(reader, settings.outcomes_topic)
-        self._read_at = 0
-        self._samples: Mapping[str, _Sample] = {}
-        self._baselines: dict[str, _Baseline] = {}
+    counts_from: Mapping[str, int]
+    """After a reduction, exposures count only once services have had time to follow."""
+    watched_since: int
+    allowed: Mapping[str, Split]
+    served: Mapping[str, Split] = field(default_factory=dict)
+    excess: Mapping[str, Sequence[GroupTraffic]] = field(default_factory=dict)
+    """The groups of users in which a variation has far more than its allowed share."""
+    excess_since: Mapping[str, int] = field(default_factory=dict)
+    seen: Collection[str] = ()
+    """The variations that a unit has got whom the flag file does not exclude."""
+    failing: Sequence[str] = ()
+    """The variations that mostly fail since a recent stop has sent users to them."""
 
-    def update(self, now: int) -> None:
-        """Read the latest exposures, and heartbeats while a stop is not verified. Raises KafkaError."""
-        flags = self._tracker.flags()
-        stops = [*filter(None, (flag.history.open_stop for flag in flags))]
-        has_new_stop = any(now - _time_of(stop) < _CLOSE_WATCH for stop in stops)
-        if not flags or (now - self._read_at < _INTERVAL and not has_new_stop):
-            return
+    @classmethod
+    def at_start(cls, flag: PlannedFlag, grace: int, now: int) -> "ReleaseTraffic":
+        """Return the state of a responder that has just started, perhaps just after a reduction."""
+        counts_from = {}
+        for step in flag.history.taken:
+            reduced = step.control if step.stage else step.candidate
+            counts_from[reduced] = max(now, step.settled_us + grace)
+        return cls(counts_from, now, flag.allowed)
 
-        self._exposures.update(self._tracker.book, now, may_skip=not has_new_stop)
-        if stops:
-            self._heartbeats.update(now)
-        else:
-            self._heartbeats.pause()
-        self._read_at = now
-        self._samples = {flag.file.flag_key: self._sample(flag, now) for flag in flags}
+    def updated(
+        self, flag: PlannedFlag, served: Mapping[str, Split] | None, units: Sequence[UnitExposure], grace: int, now: int
+    ) -> "ReleaseTraffic":
+        """Return the state after a visit. `served` is what the flag service reports, if it can be read."""
+        served = self.served if served is None else served
+        reduced = _reduced(self.allowed, flag.allowed) | _reduced(self.served, served)
+        counts_from = {**self.counts_from, **dict.fromkeys(reduced, now + grace)}
+        stop = flag.history.stop
+        if stop and flag.history.state == "stopping":  # its rollback watches that variation
+            counts_from[stop.candidate] = max(counts_from.get(stop.candidate, 0), now + 1)
 
-    def report(self, flag: PlannedFlag, served: Split | None, now: int) -> TrafficReport:
-        """Return what the traffic says about a release. `served` is the split that the flag service reports."""
-        history = flag.history
-        since = self._update_baseline(flag, served, now).since
-        sample = self._samples.get(flag.file.flag_key)
-        failing = _failing_since_stop(flag, sample.units if sample else (), now)
-        stop = history.enforced_stop
-        if stop is None:
-            units = [unit for unit in sample.units if unit.began_at >= since] if sample else []
-            return TrafficReport(find_excess(units, flag.candidate, history.allowed, now), failing=failing)
+        excess = {}
+        seen = set()
+        for name, _ in Counter(unit.variation for unit in units).most_common(_MAX_VARIATIONS):
+            allowed = flag.allowed.get(name, NOBODY)
+            is_pinned = name != flag.candidate and name in served and name in flag.history.controls
+            if allowed == EVERYONE or is_pinned:
+                continue
+            since = max(counts_from.get(name, self.watched_since), now - HOUR)
+            counted = [unit for unit in units if unit.began_at >= since]
+            if groups := find_excess(counted, name, allowed, now):
+                excess[name] = groups
+            if any(unit.variation == name and not unit.is_excluded for unit in counted):
+                seen.add(name)
 
-        evidence = sample.evidence if sample else RollbackEvidence([], 0, 0, 0)
-        read_at = sample.read_at if sample else 0
-        verdict = judge_rollback(evidence, _time_of(stop), self._policy.verification, read_at=read_at, now=now)
-        settled_at = _time_of(stop) + WRITE_TIME // timedelta(microseconds=1)
-        return TrafficReport(
-            failing=failing,
-            stop_verdict=verdict,
-            outlasts_stop=evidence.harmful_began_at > max(settled_at, now - MINUTE),
+        return ReleaseTraffic(
+            counts_from=counts_from,
+            watched_since=self.watched_since,
+            allowed=flag.allowed,
+            served=served,
+            excess=excess,
+            excess_since={name: self.excess_since.get(name, now) for name in excess},
+            seen=seen,
+            failing=_failing_since_stop(flag, units, now),
         )
 
-    def _sample(self, flag: PlannedFlag, now: int) -> _Sample:
-        file = flag.file
-        stop = flag.history.open_stop
-        candidate = stop.terms.candidate if stop and stop.terms else flag.candidate
-        exposures = self._exposures.of(file.flag_key, file.experiment_key)
-        heartbeats = self._heartbeats.of(file.flag_key, file.experiment_key)
-        harmless = {*file.variations} - {candidate}
-        evidence = weigh_traffic(exposures, heartbeats, file, harmful={candidate}, harmless=harmless)
-        return _Sample(now, self._exposures.units_of(file.flag_key), evidence)
 
-    def _update_baseline(self, flag: PlannedFlag, served: Split | None, now: int) -> _Baseline:
-        """Return the flag's baseline. After a reduction, units count only once services have had time to follow."""
-        history = flag.history
-        before = self._baselines.get(flag.file.flag_key)
-        if before is None:  # the responder has just started, perhaps just after a reduction
-            reductions = [_time_of(step) + self._policy.grace for step in history.taken if not step.stage]
-            before = _Baseline(history.allowed, Split(), max([now, *reductions]))
-
-        served = served or before.served
-        is_reduced = before.allowed.exceeds(history.allowed) or before.served.exceeds(served)
-        since = max(before.since, now) if history.open_stop else before.since
-        baseline = _Baseline(history.allowed, served, now + self._policy.grace if is_reduced else since)
-        self._baselines[flag.file.flag_key] = baseline
-        return baseline
+def _reduced(before: Mapping[str, Split], after: Mapping[str, Split]) -> set[str]:
+    """Return the variations that have lost users."""
+    return {name for name, audience in before.items() if name not in after or audience.exceeds(after[name])}
 
 
 def _failing_since_stop(flag: PlannedFlag, units: Sequence[UnitExposure], now: int) -> list[str]:
     stop = flag.history.last_taken
-    if stop is None or stop.kind != "stop" or stop.candidate != flag.candidate or now - _time_of(stop) > DAY:
+    if stop is None or stop.kind != "stop" or stop.candidate != flag.candidate or now - stop.settled_us > DAY:
         return []
-    since = max(_time_of(stop), now - HOUR)
+    since = max(stop.settled_us, now - HOUR)
     return find_failing(unit for unit in units if unit.began_at >= since and unit.variation != flag.candidate)
-
-
-def _time_of(step: Step) -> int:
-    return to_microseconds(step.settled_at or step.approved_at)

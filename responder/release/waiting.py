@@ -34,7 +34,7 @@ def answer_from_log(flag: PlannedFlag, expected: PlannedFlag | str, goal: Milest
     # The attempt has only steps for the present route, so an earlier candidate's result does not count.
     steps = [step for step in history.attempt if history.covers(step)]
     stop = next((step for step in reversed(history.steps) if step.kind == "stop"), None)
-    is_stopped = history.stop or flag.winner == flag.control
+    is_stopped = history.is_stopped or flag.winner == flag.control
     if stop and is_stopped and stop.experiment_key == key and history.covers(stop):
         is_restarting = history.pending and history.pending.stage
         return None if is_restarting else WaitAnswer("stopped", f"{key} was stopped. {describe_approval(stop)}")

@@ -1,67 +1,92 @@
 """Reads the situation of a release: the flag service, the traffic, the readout and the signals. Times are µs."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
-from contracts.times import to_datetime
+from contracts.release_steps import Step
 from operations.readouts.schedule import ReadoutDemand, ReadoutSchedule
+from readout.observe.step_readouts import keep_readout
+from readout.result import NextStep
 from responder.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, malformed_answers_as_outage
-from responder.release.policy import ResponsePolicy
+from responder.flag_services.splits import SplitService, UnfitTargeting
+from responder.policy import ResponsePolicy
 from responder.release.situation import ReleaseSituation, ServiceReport, evidence_needed_through
 from responder.release.tracker import ReleaseTracker
 from responder.release.traffic import ReleaseTraffic
+from responder.rollbacks.signal_feed import SignalFeed
+from responder.rollbacks.state import Rollback
+from responder.traffic.watch import TrafficWatch
 from signals.store import SignalStore
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.storage import Storage
 
 _MAX_AGE: Final = 15_000_000
-"""How old the signals and withdrawals may be in a situation that calls for no action."""
+"""How old the flag files, signals and withdrawals may be in a situation that calls for no action."""
 
 
 class ReleaseWitnesses:
-    """The sources of a `ReleaseSituation`. Use it from one thread."""
+    """What a responder knows about releases. Only the conductor's thread calls `refresh`, `read` and `confirm`."""
 
     def __init__(
         self,
         storage: Storage,
         policy: ResponsePolicy,
-        tracker: ReleaseTracker,
         readouts: ReadoutSchedule,
-        traffic: ReleaseTraffic,
+        traffic: TrafficWatch,
+        signals: SignalFeed,
     ) -> None:
         self.storage = storage
         self.policy = policy
-        self.tracker = tracker
+        self.tracker = ReleaseTracker(storage)
+        self.traffic = traffic
+        self.signals = signals
         self._readouts = readouts
-        self._traffic = traffic
-        self._signals = SignalStore(storage)
+        self._stored_signals = SignalStore(storage)
+        self._shares: dict[str, ReleaseTraffic] = {}
         self._withdrawn: set[str] = set()
-        self._lake_read_at = 0
+        self._refreshed_at = 0
 
     def refresh(self, now: int) -> None:
-        """Read the plans and steps of all flags, and their signals and withdrawals if those are old."""
-        self.tracker.refresh()
-        if self.tracker.flags() and now - self._lake_read_at >= _MAX_AGE:
-            self._read_lake(now)
+        """Look for new steps, and read the flag files, signals and withdrawals if those are old.
 
-    def read(self, flag: PlannedFlag, clock: Callable[[], int]) -> ReleaseSituation:
+        Each listing is a paid request to a bucket, so steps are polled only in a lake that has a plan.
+        """
+        has_plans = self.tracker.flags() or self.tracker.steps.flag_keys()
+        if now - self._refreshed_at >= _MAX_AGE or (has_plans and self.tracker.has_new_steps()):
+            self.tracker.refresh()
+            if self.tracker.flags():
+                self._read_lake(now)
+            self._refreshed_at = now
+
+    def read(self, flag: PlannedFlag, rollbacks: Sequence[Rollback], clock: Callable[[], int]) -> ReleaseSituation:
         """Ask the flag service, and take everything else from memory."""
-        service = self._ask_service(self.as_stopped(flag))
+        flag_key = flag.file.flag_key
+        service = ask_service(self.policy.splits, flag)
         now = clock()
+
+        served = service.served
+        if served is not None and service.split:
+            served = {**served, flag.candidate: service.split.served}
+        grace = self.policy.grace
+        before = self._shares.get(flag_key) or ReleaseTraffic.at_start(flag, grace, now)
+        self._shares[flag_key] = before.updated(flag, served, self.traffic.units_of(flag_key), grace, now)
+
+        failed_stops = [rollback.stop for rollback in rollbacks if rollback.stop and rollback.status == "still_exposed"]
         return ReleaseSituation(
             flag=flag,
-            now=to_datetime(now),
+            now=now,
             service=service,
-            traffic=self._traffic.report(flag, service.split.served if service.split else None, now),
-            readout=self._readouts.newest.get(flag.file.flag_key),
-            rolls_back=self.policy.apply,
+            traffic=self._shares[flag_key],
+            readout=self._readouts.newest.get(flag_key),
             sets_splits=self.policy.splits is not None,
             has_open_signal=self._has_open_signal(flag),
-            is_withdrawn=flag.file.version in self._withdrawn,
+            is_withdrawn=self._is_withdrawn(flag),
+            is_still_exposed=flag.history.stop in failed_stops,
+            stopped_at=self.signals.stopped_at.get(flag_key, 0),
         )
 
     def confirm(self, situation: ReleaseSituation, now: int) -> ReleaseSituation | None:
@@ -74,48 +99,76 @@ class ReleaseWitnesses:
         if self.tracker.flag(flag.file.flag_key) != flag:
             return None
         self._read_lake(now)
-        is_withdrawn = flag.file.version in self._withdrawn
-        return replace(situation, has_open_signal=self._has_open_signal(flag), is_withdrawn=is_withdrawn)
+        return replace(situation, has_open_signal=self._has_open_signal(flag), is_withdrawn=self._is_withdrawn(flag))
 
-    def as_stopped(self, flag: PlannedFlag) -> PlannedFlag:
-        """Return the flag with the file that an open stop was approved under, since an edit may rename variations."""
-        stop = flag.history.enforced_stop
-        file = self.tracker.file_of(stop) if stop else None
-        return PlannedFlag(file, flag.records) if file else flag
+    def recommendation(self, flag_key: str) -> NextStep | None:
+        """Return the next step of the flag's newest readout."""
+        readout = self._readouts.newest.get(flag_key)
+        return readout.result.next_step if readout else None
 
-    def _ask_service(self, flag: PlannedFlag) -> ServiceReport:
-        service = self.policy.splits
-        try:
-            with malformed_answers_as_outage():
-                return ServiceReport(service.read_split(flag) if service else None)
-        except RollbackRefused as error:
-            return ServiceReport(refusal=str(error))
-        except FlagServiceUnavailable as error:
-            return ServiceReport(outage=str(error))
+    def shows(self, stop: Step) -> bool:
+        """Return whether the newest readout finds a stop in the traffic."""
+        readout = self._readouts.newest.get(stop.flag_key)
+        progress = readout.result.release if readout else None
+        if progress is None or progress.stop != stop:
+            return False
+        traffic = progress.pending_traffic if stop.is_pending else progress.traffic
+        return traffic is not None and traffic.status == "shown"
+
+    def keep_readout(self, step: Step) -> None:
+        """Keep the newest readout for a step that has no readout yet. A stop changes the flag first."""
+        readout = self._readouts.newest.get(step.flag_key)
+        if readout and (step.kind != "stop" or step.is_taken):
+            keep_readout(self.storage, step, readout.result)
+
+    def readout_demands(self, now: int) -> dict[str, ReadoutDemand]:
+        """Return how fresh the readout of each flag must be, by flag key."""
+        return {contract.flag_key: self._readout_demand(contract, now) for contract in self.tracker.released.book}
+
+    def _readout_demand(self, contract: Contract, now: int) -> ReadoutDemand:
+        flag = self.tracker.flag(contract.flag_key)
+        if flag is None:
+            return ReadoutDemand(contract)
+
+        # Only a readout can tell whether the users of a former variation are old conversations.
+        shares = self._shares.get(contract.flag_key)
+        excess_since = shares.excess_since if shares else {}
+        needed = [since for name, since in excess_since.items() if name in flag.former_variations]
+        step = flag.history.pending or flag.history.current
+        if step and step.is_pending and step.stage:
+            needed.append(evidence_needed_through(step, now))
+
+        is_unverified = step is not None and step.status != "verified"
+        awaits_traffic = bool(needed) or is_unverified or _awaits_last_values(contract, now)
+        return ReadoutDemand(
+            contract, has_plan=True, awaits_traffic=awaits_traffic, read_through=max(needed, default=0)
+        )
 
     def _read_lake(self, now: int) -> None:
         self._withdrawn = PlanWithdrawals(self.storage).withdrawn(now)
-        self._signals.all()
-        self._lake_read_at = now
+        self._stored_signals.all()
+
+    def _is_withdrawn(self, flag: PlannedFlag) -> bool:
+        return flag.file.version in self._withdrawn or flag.file.flag_key not in self.tracker.released.planned
 
     def _has_open_signal(self, flag: PlannedFlag) -> bool:
-        signals = (signal for signal in self._signals.known() if signal.flag_key == flag.file.flag_key)
+        signals = (signal for signal in self._stored_signals.known() if signal.flag_key == flag.file.flag_key)
         severe = (signal for signal in signals if signal.severity == "severe" and signal.ended is None)
         return any(signal.variation in {flag.candidate, None} for signal in severe)
 
 
-def readout_demands(tracker: ReleaseTracker, now: int) -> dict[str, ReadoutDemand]:
-    """Return how fresh the readout of each flag must be, by flag key."""
-    demands = {}
-    for contract in tracker.book:
-        demand = ReadoutDemand(contract)
-        if flag := tracker.flag(contract.flag_key):
-            step = flag.history.pending or flag.history.current
-            needed = evidence_needed_through(step, to_datetime(now)) if step and step.is_pending and step.stage else 0
-            awaits_traffic = (step is not None and step.status != "verified") or _awaits_last_values(contract, now)
-            demand = ReadoutDemand(contract, has_plan=True, awaits_traffic=awaits_traffic, read_through=needed)
-        demands[contract.flag_key] = demand
-    return demands
+def ask_service(service: SplitService | None, flag: PlannedFlag) -> ServiceReport:
+    """Return what the flag service says about a flag. Raises nothing."""
+    try:
+        with malformed_answers_as_outage():
+            split = service.read_split(flag) if service else None
+    except UnfitTargeting as error:
+        return ServiceReport(refusal=str(error), targeting=error.targeting)
+    except RollbackRefused as error:
+        return ServiceReport(refusal=str(error))
+    except FlagServiceUnavailable as error:
+        return ServiceReport(outage=str(error))
+    return ServiceReport(split, targeting=split.targeting) if split else ServiceReport()
 
 
 def _awaits_last_values(contract: Contract, now: int) -> bool:

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from typing import Final, get_args
 
 from contracts.durations import MINUTE
-from contracts.times import to_microseconds
 from pipeline.runtime.monitor import PrometheusMetric, PrometheusSample
 from readout.release_result import ProblemCode
 from responder.respond.process import ResponderProcess
@@ -50,8 +49,8 @@ class ResponderHealth:
     def samples(self) -> Iterator[PrometheusSample]:
         """Yield the name, label values and current value of each metric in `RESPONDER_METRICS`."""
         process = self.process
-        yield "evidence_responder_lag_seconds", [], self._elapsed_since(process.responder.succeeded_at) / 1e6
-        for flag, time in (process.responder.failed_at | process.conductor.failed_at).items():
+        yield "evidence_responder_lag_seconds", [], self._elapsed_since(process.succeeded_at) / 1e6
+        for flag, time in process.rollbacks.failed_at.copy().items():
             yield "evidence_responder_rollback_failure_timestamp_seconds", [flag], time / 1e6
         for channel, seconds in process.notifier.failed_at.copy().items():
             yield "evidence_responder_notification_failure_timestamp_seconds", [str(channel)], seconds
@@ -64,7 +63,7 @@ class ResponderHealth:
 
     def why_not_live(self) -> list[str]:
         """Return why the liveness probe should fail. A Kafka outage does not count, since a restart would not help."""
-        silence = self._elapsed_since(self.process.responder.attempted_at)
+        silence = self._elapsed_since(min(self.process.signals.attempted_at, self.process.rollbacks.stepped_at))
         if silence > _STUCK_AFTER:
             return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]
         return []
@@ -73,7 +72,7 @@ class ResponderHealth:
         for flag in self.process.tracker.flags():
             flag_key = flag.file.flag_key
             if step := flag.history.pending:
-                waited = self.process.clock() - to_microseconds(step.approved_at)
+                waited = self.process.clock() - step.approved_us
                 yield "evidence_responder_pending_step_seconds", [flag_key, step.kind], waited / 1e6
             codes = {problem.code for problem in self.process.conductor.problems_of(flag_key)}
             for code in get_args(ProblemCode):

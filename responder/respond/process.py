@@ -1,9 +1,13 @@
 """Connects the parts of one `evidence respond`, and runs them. Times are µs."""
 
+import logging
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from contracts.durations import MINUTE
+from contracts.errors import EvidenceError
+from contracts.times import to_datetime
 from operations.readouts.compute import ComputedReadout
 from operations.readouts.schedule import ReadoutSchedule
 from operations.retrying import repeat_in_background
@@ -13,16 +17,21 @@ from responder.flag_services.rollback import FlagService
 from responder.notifications.notifier import Notifier
 from responder.notifications.outbox import Outbox
 from responder.notifications.updates import Update
+from responder.policy import ResponsePolicy
 from responder.release.conductor import PASS_TIME, ReleaseConductor
-from responder.release.policy import ResponsePolicy
-from responder.release.traffic import ReleaseTraffic
-from responder.release.witnesses import ReleaseWitnesses, readout_demands
+from responder.release.witnesses import ReleaseWitnesses
 from responder.respond.access import AccessChecks
 from responder.respond.next_steps import NextStepAnnouncer
 from responder.respond.pipeline_watch import PipelineWatch
-from responder.respond.presence import PresenceRecorder
-from responder.respond.responder import Responder
+from responder.rollbacks.loop import RollbackLoop
+from responder.rollbacks.reports import RollbackReports
+from responder.rollbacks.signal_feed import SignalFeed
+from responder.traffic.watch import TrafficWatch
+from signals.responses import ResponderMode, ResponderPresence, write_presence
+from signals.signal import Signal
 from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +43,8 @@ class ResponderConnections:
     """Returns a new reader, since each thread needs its own."""
     release_service: FlagService | None
     """A second client of the flag service, so that releases use up nothing that a rule's rollback would wait for."""
+    publish: Callable[[Signal], None]
+    """Adds a record to the topic of signals."""
     compute: Callable[[str], ComputedReadout]
     notifier: Notifier
     show: Callable[[Update], None]
@@ -41,9 +52,9 @@ class ResponderConnections:
 
 
 class ResponderProcess:
-    """Two loops change flags: `responder` for signals, and `conductor` for releases.
+    """Two loops change flags: `rollbacks` takes variations away, and `conductor` takes all other steps of releases.
 
-    The slow work that they depend on has its own threads: readouts, the traffic of releases, and access checks.
+    The slow work that they depend on has its own threads: signals, traffic, readouts and access checks.
     """
 
     def __init__(
@@ -58,36 +69,58 @@ class ResponderProcess:
         storage = world.storage
         self.clock = world.clock
         self.notifier = world.notifier
-        self.responder = Responder(settings, policy, world.open_reader(), world.notifier, world.show, storage=storage)
-        self.tracker = self.responder.tracker
+        self.signals = SignalFeed(world.open_reader(), settings.signals_topic, world.publish)
         self.readouts = ReadoutSchedule(settings, world.open_reader(), world.compute, readout_interval)
-        self.traffic = ReleaseTraffic(settings, policy, world.open_reader(), self.tracker)
-
+        traffic = TrafficWatch(settings, world.open_reader())
         release_policy = replace(policy, service=world.release_service)
-        witnesses = ReleaseWitnesses(storage, release_policy, self.tracker, self.readouts, self.traffic)
-        self.conductor = ReleaseConductor(witnesses, world.notifier, world.show)
+        self._witnesses = ReleaseWitnesses(storage, release_policy, self.readouts, traffic, self.signals)
+        self.tracker = self._witnesses.tracker
+
+        reports = RollbackReports(storage, policy, world.notifier, world.show)
+        self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags)
+        self.conductor = ReleaseConductor(self._witnesses, lambda: self.rollbacks.followed, world.notifier, world.show)
         self._announcer = None
         if announces_readouts:
             self._announcer = NextStepAnnouncer(storage, world.notifier, policy.pages_url, world.show)
         self.access = None
         if policy.service:
             outbox = Outbox(storage, world.notifier)
-            self.access = AccessChecks(policy.service, lambda: self.responder.book, outbox, policy.pages_url)
+            self.access = AccessChecks(policy.service, lambda: self.rollbacks.book, outbox, policy.pages_url)
         self.pipeline = PipelineWatch(storage, self.readouts.health, world.notifier, policy.pages_url, self.clock())
-        self.presence = PresenceRecorder(storage, self.responder, policy, self.access)
+        self._last_presence: object = None
+
+    @property
+    def succeeded_at(self) -> int:
+        """When all signals were last read and handled; 0 if that has never happened."""
+        return min(self.signals.read_at, self.rollbacks.stepped_at)
 
     def run(self, stop: threading.Event) -> None:
-        """Respond until `stop` is set."""
+        """Respond until `stop` is set. Only the first read raises KafkaError, where it suggests a wrong setting."""
+        self.signals.read(self.clock())
+        self.rollbacks.step(self.clock)
+        repeat_in_background("the signals", lambda: self.signals.read(self.clock()), 2, stop)
+        repeat_in_background("the copies of stops", self.copy_stops, 1, stop)
         repeat_in_background("the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
-        repeat_in_background("the traffic of releases", lambda: self.traffic.update(self.clock()), 2, stop)
+        repeat_in_background("the traffic", self.update_traffic, 2, stop)
         repeat_in_background("the readouts", self.update_readouts, 1, stop)
         repeat_in_background("the workers' reports", lambda: self.pipeline.step(self.clock()), 2, stop)
         repeat_in_background("the routine checks", self._check, 2, stop)
-        self.responder.run(self.clock, stop)
+        while not stop.is_set():
+            self.signals.has_news.wait(1)
+            self.rollbacks.step(self.clock)
+
+    def copy_stops(self) -> None:
+        self.signals.copy_stops(self.rollbacks.followed, self.clock())
+
+    def update_traffic(self) -> None:
+        """Read the exposures by the flag files of the workers, or else by the local flag files."""
+        plans = [flag.file for flag in self.tracker.flags()]
+        book = self.tracker.released.book or self.rollbacks.book
+        self._witnesses.traffic.update(book, plans, self.rollbacks.followed, self.clock())
 
     def update_readouts(self) -> None:
         """Compute the readout that is needed most, and tell people if its next step is new."""
-        demands = readout_demands(self.tracker, self.clock())
+        demands = self._witnesses.readout_demands(self.clock())
         if self._announcer is None:
             self.readouts.step({key: demand for key, demand in demands.items() if demand.has_plan}, self.clock)
             return
@@ -95,7 +128,23 @@ class ResponderProcess:
         if readout := self.readouts.step(demands, self.clock):
             self._announcer.announce_if_changed(readout, self.clock())
 
+    def record_presence(self) -> None:
+        """Tell readouts that a responder is running: once a minute, and when an access check has a new result."""
+        access = dict(self.access.results) if self.access else {}
+        state = (self.succeeded_at // MINUTE, access)
+        if not self.succeeded_at or state == self._last_presence:
+            return
+
+        self._last_presence = state
+        policy = self._witnesses.policy
+        mode: ResponderMode = "rolls_back" if policy.apply else "notifies"
+        presence = ResponderPresence(to_datetime(self.succeeded_at), mode, access, policy.splits is not None)
+        try:
+            write_presence(self._witnesses.storage, presence)
+        except EvidenceError as error:
+            log.warning("readouts will say that no responder is running: %s", error)
+
     def _check(self) -> None:
-        self.presence.step()
+        self.record_presence()
         if self.access:
             self.access.step(self.clock())

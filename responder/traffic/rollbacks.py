@@ -2,13 +2,12 @@
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE
 from contracts.flags import Contract, Route
-from contracts.formatting import duration
 
-_QUIET_GAP_FACTOR: Final = 7  # see `_significant_pause`
+_QUIET_GAP_FACTOR: Final = 7  # see `significant_pause`
 _MAX_QUIET: Final = 30 * MINUTE
 
 
@@ -40,57 +39,25 @@ class RollbackEvidence(NamedTuple):
     harmful_began_at: int
     harmful_heartbeat_at: int
     harmless_answer_at: int
+    read_at: int = 0
+    is_shown_by_readout: bool = False
+    """Whether the release's readout finds the stop in the lake's exposures."""
+
+    @property
+    def significant_pause(self) -> int:
+        """How long a pause of the harmful exposures must last to be more than chance.
+
+        In a Poisson process, a gap of seven times the mean has a probability of e^-7, about 0.1%. So if exposures came
+        every 10 s on average, a pause of 70 s shows that they have stopped.
+        """
+        times = self.harmful_arrivals
+        if len(times) <= 1:
+            return 0
+        return min(_QUIET_GAP_FACTOR * (times[-1] - times[0]) // (len(times) - 1), _MAX_QUIET)
 
     @property
     def last_harm_at(self) -> int:
         return max([self.harmful_heartbeat_at, *self.harmful_arrivals])
-
-
-class VerificationTimes(NamedTuple):
-    """The options `--verify-for` and `--grace`."""
-
-    quiet: int
-    grace: int
-
-
-class RollbackVerdict(NamedTuple):
-    """What the traffic shows about a rollback."""
-
-    status: Literal["rolled_back", "unverified", "still_exposed"]
-    finding: str
-
-    def describe(self, change: str) -> str:
-        """Say what was done to the flag, and what the traffic shows."""
-        return f"{change}, but {self.finding}." if self.status == "still_exposed" else f"{change}. {self.finding}."
-
-
-def judge_rollback(
-    evidence: RollbackEvidence, changed_at: int, times: VerificationTimes, *, read_at: int, now: int
-) -> RollbackVerdict | None:
-    """Return whether a rollback has worked, by the traffic up to `read_at`; None if it is too early to tell.
-
-    A harmful exposure whose request began before the flag was changed delays the verification, but does not fail it.
-    """
-    last_harm_at = max(changed_at, evidence.last_harm_at)
-    silence = read_at - last_harm_at
-    if silence >= max(times.quiet, _significant_pause(evidence.harmful_arrivals)):
-        # Silence alone may be an outage of the service. A harmless route must have answered well after the last harm.
-        if evidence.harmless_answer_at > last_harm_at + times.quiet // 2:
-            return RollbackVerdict("rolled_back", f"No exposures for {duration(silence)}")
-        finding = "Its exposures have stopped, but no harmless variation is known to answer. Check the service"
-        return RollbackVerdict("unverified", finding)
-
-    if evidence.harmful_began_at > changed_at + times.grace:
-        delay = duration(evidence.harmful_began_at - changed_at)
-        finding = f"exposures still arrive {delay} later. Check targeting rules, overrides and cached flags"
-        return RollbackVerdict("still_exposed", finding)
-    if evidence.harmful_heartbeat_at > changed_at + times.grace:
-        finding = "requests without an assignment still run the harmful route. Check the default in your code"
-        return RollbackVerdict("still_exposed", finding)
-    if now - last_harm_at > times.grace + times.quiet + MINUTE:
-        finding = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable"
-        return RollbackVerdict("unverified", finding)
-    return None
 
 
 def weigh_traffic(
@@ -126,18 +93,6 @@ def weigh_traffic(
         harmful_heartbeat_at=max(harmful_heartbeats),
         harmless_answer_at=max(harmless_answers),
     )
-
-
-def _significant_pause(exposure_times: list[int]) -> int:
-    """Return how long a pause must last to be more than chance, given the times of recent exposures.
-
-    In a Poisson process, a gap of seven times the mean has a probability of e^-7, about 0.1%. So if exposures came
-    every 10 s on average, a pause of 70 s shows that they have stopped.
-    """
-    gap_count = len(exposure_times) - 1
-    if gap_count < 1:
-        return 0
-    return min(_QUIET_GAP_FACTOR * (exposure_times[-1] - exposure_times[0]) // gap_count, _MAX_QUIET)
 
 
 def _known_routes(

@@ -1,4 +1,4 @@
-"""Finds out from the latest exposures whether a candidate has far more users than a split allows. Pure; times are µs.
+"""Finds out from the latest exposures whether a variation has far more users than a split allows. Pure; times are µs.
 
 This is tested every few seconds for weeks, so only a gross excess counts. The readout finds smaller deviations.
 """
@@ -37,8 +37,8 @@ class UnitExposure(NamedTuple):
     has_failed: bool = False
 
 
-def find_excess(units: Iterable[UnitExposure], candidate: str, allowed: Split, now: int) -> list[GroupTraffic]:
-    """Return the groups of users in which the candidate's share is far above the allowed share."""
+def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, now: int) -> list[GroupTraffic]:
+    """Return the groups of users in which a variation's share is far above the allowed share."""
     segments = [*allowed.excluded, *allowed.included]
     by_segment = defaultdict[AttributeValue | None, list[UnitExposure]](list)
     for unit in units:
@@ -50,7 +50,7 @@ def find_excess(units: Iterable[UnitExposure], candidate: str, allowed: Split, n
     for segment, members in by_segment.items():
         for span in _SPANS:
             variations = [unit.variation for unit in members if unit.began_at >= now - span]
-            group = GroupTraffic(segment, allowed.share_of(segment), len(variations), variations.count(candidate))
+            group = GroupTraffic(segment, allowed.share_of(segment), len(variations), variations.count(variation))
             is_above = group.candidate_units > group.planned * group.units
             if is_above and evidence_against_plan(group, _TOLERANCE) >= _DECISIVE_LOG_RATIO:
                 excess.append(group)

@@ -1,9 +1,10 @@
-"""Follows the topics of signals, exposures and outcomes, without a consumer group. Times are µs."""
+"""Follows the topics of exposures and outcomes, without a consumer group. Times are µs."""
 
 import logging
 from collections import OrderedDict, defaultdict
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from copy import copy
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
@@ -12,17 +13,17 @@ from pydantic import ValidationError
 from contracts.durations import HOUR
 from contracts.errors import KafkaError
 from contracts.events import HEARTBEAT_UNIT_PREFIX, Outcome
-from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, ContractBook
+from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.records import Record
 from contracts.surrogates import replace_half_pairs
 from contracts.times import record_time
+from contracts.wire_forms import as_text
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
 from responder.traffic.rollbacks import ReportedRoute, VariationTraffic
 from responder.traffic.shares import UnitExposure
-from signals.signal import Signal
 from sinks.formats.arrays import DictionaryColumn
 from unit_metrics.kernel.eligibility import find_excluded
 
@@ -58,18 +59,6 @@ class _Exposure(NamedTuple):
     has_failed: bool = False
 
 
-def read_signals(tail: TopicTail) -> list[Signal]:
-    """Return the new records of the signals topic, which report that a signal has begun or ended."""
-    signals = []
-    for _, records in tail.read():
-        for record in records:
-            try:
-                signals.append(Signal.model_validate_json(record.value or b"", extra="ignore"))
-            except ValidationError:
-                log.warning("skipped the record at offset %d: it is not a rollback signal", record.offset)
-    return signals
-
-
 class RecentExposures:
     """Tracks each variation's latest exposures. Refused records count too, since their users also got the variation."""
 
@@ -96,10 +85,10 @@ class RecentExposures:
         self._is_following = True
 
     def of(self, flag_key: str, experiment_key: str | None) -> dict[str | None, VariationTraffic]:
-        """Return the traffic of a flag, by variation."""
+        """Return a copy of the traffic of a flag, by variation."""
         # Refused exposures of an unknown flag may be listed under their experiment key.
         by_experiment = self._traffic[experiment_key] if experiment_key else {}
-        return by_experiment | self._traffic[flag_key]
+        return {name: copy(traffic) for name, traffic in (by_experiment | self._traffic[flag_key]).items()}
 
     def units_of(self, flag_key: str) -> list[UnitExposure]:
         """Return the last exposure of each of a flag's latest units."""
@@ -154,16 +143,7 @@ class RecentExposures:
             )
 
         for refusal in decoded.refused:
-            names = extract_names(refusal.record, book)
-            flag_or_experiment = names.flag or ""
-            contract = book.flags.get(flag_or_experiment) or book.experiments.get(flag_or_experiment)
-            flag = contract.flag_key if contract else names.flag
-            yield _Exposure(
-                flag,
-                names.variation,
-                record_time(refusal.record.timestamp),
-                was_answered=_claims_answer(refusal.record),
-            )
+            yield _refused_exposure(refusal.record, book)
 
 
 class RecentHeartbeats:
@@ -201,13 +181,35 @@ class RecentHeartbeats:
         return seen_at
 
 
-def _claims_answer(record: Record) -> bool:
-    """Return whether a refused exposure, such as that of a flag without a known file, reports an answered request."""
+def _refused_exposure(record: Record, book: ContractBook) -> _Exposure:
+    """Return what can be read of a refused exposure, such as that of a variation which the flag file lacks."""
+    names = extract_names(record, book)
+    contract = book.flags.get(names.flag or "") or book.experiments.get(names.flag or "")
+    exposure = _Exposure(contract.flag_key if contract else names.flag, names.variation, record_time(record.timestamp))
     try:
         fields = msgspec.json.decode(replace_half_pairs(record.value or b""), type=dict)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return False
-    return not (fields.get("failed") or fields.get("cancelled"))
+        return exposure
+
+    exposure = exposure._replace(was_answered=not (fields.get("failed") or fields.get("cancelled")))
+    if contract is None or names.variation in contract.variations:
+        return exposure  # its unit or its attributes may be the fault, so it must not count towards a share
+    return exposure._replace(
+        event_time=names.event_time or exposure.published_at,
+        unit_id=names.unit,
+        is_excluded=_names_exclusion(fields, contract),
+    )
+
+
+def _names_exclusion(fields: dict[str, Any], contract: Contract) -> bool:
+    """Return whether an unvalidated exposure has a segment or an attribute that the flag file excludes."""
+    segments = fields.get("segments")
+    if isinstance(segments, list) and any(name in segments for name in contract.excluded_segments):
+        return True
+    attributes = fields.get("attributes")
+    return isinstance(attributes, dict) and any(
+        as_text(attributes.get(excluded.attribute)) == excluded.value for excluded in contract.excluded_values
+    )
 
 
 def _heartbeat_route(record: Record) -> ReportedRoute | None:

@@ -91,7 +91,7 @@ def test_a_split_that_a_person_has_set_can_be_adopted(release):
     assert "name its share" in run(release, "adopt", "--why", "ours")
     assert "must be a percentage" in run(release, "adopt", "--why", "ours", "--share", "half")
     release.respond(1)
-    release.process.presence.step()
+    release.process.record_presence()
     assert "Its route is approved for nobody." in " ".join(run(release, "status").split())
     assert "add --why" in run(release, "adopt", "--yes")
     users = release.flag.served()
@@ -106,7 +106,7 @@ def test_a_split_that_a_person_has_set_can_be_adopted(release):
 def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
     release.flag.set_by_hand(0.5)
     release.respond(1)
-    release.process.presence.step()
+    release.process.record_presence()
     monkeypatch.setattr("responder.release.desk.sleep", lambda _: release.process.conduct())
     flags = release.flag.file.read_text()
     release.flag.file.write_text("{")

@@ -15,8 +15,9 @@ from responder.flag_services import SERVICE_NAMES, flag_service
 from responder.flag_services.api import ApiClient
 from responder.flag_services.rollback import RollbackRefused, RollbackRequest
 from responder.notifications.notifier import Notifier
-from responder.release.policy import ResponsePolicy
-from responder.respond.responder import Responder
+from responder.policy import ResponsePolicy
+from responder.respond.process import ResponderConnections, ResponderProcess
+from sinks.storage import open_storage
 from tests.support.flag_services import sdks
 from tests.support.pipeline.lab import FLAG
 from tests.support.signals.example import SIGNAL
@@ -50,10 +51,22 @@ def roll_back(apache, deploy, monkeypatch):
 
         access = {"url": stand_in.url, "token": stand_in.token, "project": stand_in.project}
         policy = ResponsePolicy(flag_service(name, **access, environment="production"), True, 2_000_000, MINUTE, "")  # noqa: FBT003
-        responder = Responder(settings, policy, KafkaReader(settings), Notifier([]), statuses.append)
+        world = ResponderConnections(
+            storage=open_storage(settings.lake),
+            open_reader=lambda: KafkaReader(settings),
+            release_service=None,
+            publish=None,
+            compute=None,
+            notifier=Notifier([]),
+            show=statuses.append,
+            clock=Clock().now,
+        )
+        responder = ResponderProcess(settings, policy, world)
 
         def is_decided():
-            responder.step(Clock().now)
+            responder.signals.read(world.clock())
+            responder.rollbacks.step(world.clock)
+            responder.update_traffic()
             assert not serve(), statuses
             return len(statuses) > 1
 

@@ -19,9 +19,9 @@ from readout.observe.lake import observe
 from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
+from responder.policy import ResponsePolicy
 from responder.release.approvals import new_step, split_without, step_to_advance
 from responder.release.desk import ReleaseDesk
-from responder.release.policy import ResponsePolicy
 from responder.respond.metrics import ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
 from signals.store import SignalStore
@@ -78,6 +78,7 @@ class Process(ResponderProcess):
             storage=storage or release.storage,
             open_reader=lambda: release.topics,
             release_service=service,
+            publish=lambda signal: release.publish("rollback_signals", signal.to_bytes()),
             compute=release.compute,
             notifier=release.inbox,
             show=self.lines.append,
@@ -88,13 +89,17 @@ class Process(ResponderProcess):
 
     def roll_back(self):
         self.tracker.refresh()
-        self.responder.step(self.clock)
+        self.signals.read(self.clock())
+        self.update_traffic()
+        self.rollbacks.step(self.clock)
+        self.copy_stops()
 
     def conduct(self):
         self.tracker.refresh()
-        self.traffic.update(self.clock())
+        self.update_traffic()
         self.update_readouts()
         self.conductor.step(self.clock)
+        self.rollbacks.step(self.clock)
 
     def metric(self, name, *labels):
         samples = ResponderHealth(self, 0).samples()

@@ -251,8 +251,16 @@ class World:
         unexplained = []
         if seen_at and seen_at > explained_until:
             unexplained.append(EarlyTraffic(flag.candidate, 1, seen_at, is_recent=False))
-        traffic = SplitTraffic("too_few" if flag.history.stop and self.share else "shown", since=now)
-        plan = ObservedPlan("", (), is_current=True, has_responder=True, traffic=traffic, candidate_seen_at=seen_at)
+        traffic = SplitTraffic("too_few" if flag.history.is_stopped and self.share else "shown", since=now)
+        plan = ObservedPlan(
+            "",
+            (),
+            is_current=True,
+            has_responder=True,
+            traffic=traffic,
+            candidate_seen_at=seen_at,
+            resumed=self.resumed,
+        )
         return structs.replace(result, release=release_progress(flag, result, plan, unexplained))
 
     def expose(self, variations, **fields):
@@ -272,8 +280,8 @@ class World:
             process.readouts.newest["route"] = scheduled
             try:
                 process.roll_back()
-                process.traffic.update(self.now)
                 process.conductor.step(self.clock)
+                process.rollbacks.step(self.clock)
             except Crash:
                 self.processes[number] = self.start()
         if self.share:
@@ -628,7 +636,9 @@ class History(World):
         """Whether the status shows a problem that people were told about, or a stop that they were told has failed."""
         alarms = [notification for notification in self.inbox if notification.needs_action]
         told = {line for notification in alarms for line in notification.lines}
-        is_stop_reported = self.planned().history.open_stop and any(" of route" in alarm.title for alarm in alarms)
+        is_stop_reported = self.planned().history.state == "stopping" and any(
+            " of route" in alarm.title for alarm in alarms
+        )
         return any(problem.text in told or is_stop_reported for problem in read_check(self.storage, "route").problems)
 
     def track(self, condition, holds, ticks=0):

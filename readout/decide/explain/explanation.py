@@ -8,11 +8,11 @@ from contracts.release_steps import Step
 from contracts.release_summaries import ReleaseSummary
 from readout.decide.explain.reasons import reasons
 from readout.decide.explain.release_steps import (
-    UNAPPROVED,
     describe_approval,
     describe_decision,
     describe_result,
     stop_headline,
+    unapproved_headline,
 )
 from readout.decide.explain.rollbacks import explain_rollback, leading_rollback, rollback_headline, stopped_variations
 from readout.decide.explain.undecided import (
@@ -54,8 +54,8 @@ def headline(readout: BaseReadout) -> str:
 
     If one candidate was rolled back and another still causes harm, the headline asks to pause that other candidate.
     """
-    if unapproved_traffic(readout):
-        return UNAPPROVED
+    if problem := unapproved_traffic(readout):
+        return unapproved_headline(problem)
     if decided := decided_release(readout):
         return f"Finished: {describe_result(decided)}" if decided.is_finished else f"{decided.candidate} has all users"
     if rollback := leading_rollback(readout):
@@ -110,7 +110,7 @@ def closing_remarks(readout: FullReadout) -> list[str]:
 
 
 def unapproved_traffic(readout: BaseReadout) -> ReleaseProblem | None:
-    """Return the responder's finding that the candidate has more users than its release allows."""
+    """Return the responder's finding that a variation has more users than its release allows."""
     problems = readout.release.problems if readout.release else ()
     return next((problem for problem in problems if problem.code == "unapproved"), None)
 

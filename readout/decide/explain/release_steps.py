@@ -7,10 +7,14 @@ from contracts.formatting import share
 from contracts.release_steps import Step
 from contracts.release_summaries import ReleaseSummary
 from readout.format import moment
-from readout.release_result import GroupTraffic, SplitTraffic
+from readout.release_result import GroupTraffic, ReleaseProblem, SplitTraffic
 
 UNAPPROVED: Final = "More users get the candidate than were approved"
 WITHDRAWN: Final = "No worker has the flag file of this plan any more, so the candidate gets no further users."
+
+
+def unapproved_headline(problem: ReleaseProblem) -> str:
+    return "Users get a route that was not approved" if problem.variation else UNAPPROVED
 
 
 def stop_headline(stop: Step) -> str:

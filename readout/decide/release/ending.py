@@ -1,8 +1,12 @@
 """Proposes the step `finish`, and takes the orders out of the readout of a release that has ended."""
 
+from collections.abc import Mapping
+
 from msgspec.structs import replace
 
-from contracts.planned_flags import PlannedFlag
+from contracts.exclusions import AttributeValue
+from contracts.planned_flags import PlannedFlag, describe_route
+from contracts.release_steps import Split
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import WITHDRAWN
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
@@ -51,17 +55,25 @@ def without_orders(readout: BaseReadout, progress: ReleaseProgress) -> BaseReado
     )
 
 
-def describe_cleanup(flag: PlannedFlag) -> str:
-    """Say what can be removed once a release has ended, and what must stay."""
+def describe_cleanup(flag: PlannedFlag, audiences: Mapping[str, Split] | None) -> str:
+    """Say what can be removed once a release has ended, and what must stay. `audiences` is what the flag serves."""
     has_won = flag.winner == flag.candidate
     loser = flag.control if has_won else flag.candidate
     baseline = "is the baseline; make it the default in your code" if has_won else "stays the baseline"
-    kept = routes_to_keep(flag)
-    removal = [] if loser in kept else [f"No rollback goes to {loser} any more, so you can remove it."]
-    return " ".join([f"{flag.winner} {baseline}.", *removal, *kept.values()])
+    sentences = [f"{describe_route(flag.file, str(flag.winner))} {baseline}."]
+
+    kept = routes_to_keep(flag, audiences)
+    if loser not in kept:
+        removal = f", so you can remove it: {describe_route(flag.file, loser)} has no users."
+        if audiences is None:
+            removal = (
+                f". Before you delete {describe_route(flag.file, loser)}, check that no rule of the flag serves it."
+            )
+        sentences.append(f"No rollback goes to {loser} any more{removal}")
+    return " ".join([*sentences, *kept.values()])
 
 
-def routes_to_keep(flag: PlannedFlag) -> dict[str, str]:
+def routes_to_keep(flag: PlannedFlag, audiences: Mapping[str, Split] | None) -> dict[str, str]:
     """Return a warning for each variation that has lost, but whose route users still need."""
     warnings = {}
     routes = flag.file.variations
@@ -71,12 +83,17 @@ def routes_to_keep(flag: PlannedFlag) -> dict[str, str]:
         if model and model == routes[name].model_route != routes[str(flag.winner)].model_route:
             warnings[name] = f"Keep {model} working, or give {target} another model: rollbacks still go there."
 
-    # The flag's rule for an excluded segment serves the control of the release that has excluded it.
-    segments_of: dict[str, list[str]] = {}
+    for name, audience in (_excluded_audiences(flag) if audiences is None else audiences).items():
+        if name in {flag.control, flag.candidate, *flag.history.controls, *flag.file.flag.retired} - {flag.winner}:
+            users = audience if audience.serves_candidate else "some users"
+            warnings[name] = f"Keep {describe_route(flag.file, name)} while the flag's rule serves it to {users}."
+    return warnings
+
+
+def _excluded_audiences(flag: PlannedFlag) -> dict[str, Split]:
+    """Return what the steps say about the flag's rules: an excluded segment keeps the control of that release."""
+    segments_of = dict[str, list[AttributeValue]]()
     for segment in flag.history.split.excluded:
         first = next(step for step in flag.history.taken if segment in step.split.excluded)
-        segments_of.setdefault((first.terms or flag.terms).control, []).append(str(segment))
-    for name, segments in segments_of.items():
-        if name != flag.winner:
-            warnings[name] = f"Keep {name} while the flag's rule serves it to {' and '.join(segments)}."
-    return warnings
+        segments_of.setdefault((first.terms or flag.terms).control, []).append(segment)
+    return {name: Split.of(0, segments) for name, segments in segments_of.items()}

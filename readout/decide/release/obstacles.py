@@ -29,7 +29,7 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
         if signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}:
             yield Obstacle("blocked", f"The signal {signal.id[:8]} must end first: {signal.summary}.")
 
-    if not flag.history.split.serves_candidate or flag.history.stop:
+    if not flag.history.split.serves_candidate or flag.history.is_stopped:
         yield from _before_start(flag, readout)
     elif flag.next_stage:
         yield from _before_growth(flag, flag.next_stage, readout, observed.traffic)
@@ -39,9 +39,10 @@ def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]
     """Yield why the candidate may not get its first users, at the start of a release or after a rollback."""
     if flag.history.is_control_retired and not flag.history.finish:
         yield Obstacle("early", f"{flag.control} runs the route that an earlier release has retired.")
-    if flag.history.is_control_stopped:
+    last = flag.history.last_taken
+    if last and last.kind == "stop" and last.candidate == flag.control:
         yield Obstacle("early", f"{flag.control} was rolled back, and would get most users again.")
-    if stop := flag.history.open_stop:
+    if (stop := flag.history.stop) and stop.status != "verified":
         yield (
             Obstacle("blocked", "The rollback must take effect first.")
             if stop.is_pending
@@ -57,7 +58,7 @@ def _before_start(flag: PlannedFlag, readout: BaseReadout) -> Iterator[Obstacle]
     elif gate and gate.status != "passed":
         yield Obstacle("early", f"{gate_words.headline(gate)}. {gate_words.summary(gate)}")
     # After a rollback, the readout is still about the attempt that has failed.
-    if readout.next_step in STOP_STEPS and not flag.history.stop:
+    if readout.next_step in STOP_STEPS and not flag.history.is_stopped:
         yield Obstacle("early", explanation.summary(readout))
 
 

@@ -52,7 +52,7 @@ def release_progress(
         candidate=flag.candidate,
         stages=flag.plan.stages,
         stage=history.stage,
-        is_stopped=history.stop is not None,
+        is_stopped=history.is_stopped,
         steps=history.steps,
         split=history.split,
         traffic=observed.traffic,
@@ -65,12 +65,14 @@ def release_progress(
         resume=None if observed.is_withdrawn else _propose_resumption(flag, observed, obstacles),
         candidate_seen_at=observed.candidate_seen_at,
         finish=_held_for_workers(propose_finish(flag, readout, observed), readout),
-        cleanup=describe_cleanup(flag) if history.finish else None,
+        cleanup=describe_cleanup(flag, observed.check.audiences) if history.finish else None,
         is_finished=history.finish is not None,
         releases=summarize_releases(flag.records, history.experiment_key),
         deadline=flag.stage_deadline,
         served=observed.check.served,
         problems=observed.check.problems,
+        audiences=observed.check.audiences,
+        resumed=observed.resumed,
     )
 
 
@@ -83,7 +85,7 @@ def _propose_stop_or_exclusion(
     """
     history = flag.history
     split = history.split
-    if history.stop or history.finish or not split.serves_candidate:
+    if history.state not in {"running", "expanded"}:
         return None
 
     remaining = split.without([*harmed, *flag.exclusions])
@@ -129,7 +131,7 @@ def _propose_resumption(
     history = flag.history
     reached = last_stage_step(history.last_attempt)
     has_lost = flag.retired == flag.candidate
-    if not history.stop or has_lost or reached is None:
+    if not history.is_stopped or has_lost or reached is None:
         return None
     is_urgent = any(problem.code == "rollback_failing" for problem in observed.check.problems)
     if reached.kind == flag.next_stage and not (is_urgent and obstacles):
@@ -159,7 +161,7 @@ def _is_automatic(flag: PlannedFlag, kind: StepKind) -> bool:
     """Return whether a step needs no approval. After a rollback or a refusal, a person must look at the flag first."""
     history = flag.history
     was_refused = bool(history.steps) and history.steps[-1].status == "refused"
-    if kind not in flag.plan.automatic or history.stop:
+    if kind not in flag.plan.automatic or history.is_stopped:
         return False
     return kind == "stop" or not was_refused  # a refusal does not keep a rollback from being automatic
 

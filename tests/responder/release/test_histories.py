@@ -4,33 +4,42 @@ import pytest
 
 from contracts.release_history import ReleaseHistory
 from contracts.release_steps import Step
-from responder.release import conductor, decision, problems
+from responder.release import decision, problems, traffic, witnesses
+from responder.release.approvals import new_stop
 from responder.release.situation import ServiceReport
-from responder.release.witnesses import ReleaseWitnesses
+from responder.rollbacks.state import Rollback
 from sinks.committing.withdrawals import PlanWithdrawals
 from tests.support.release_histories import History, violations_of
 
 pytestmark = pytest.mark.slow
 
-ASK_SERVICE = ReleaseWitnesses._ask_service  # noqa: SLF001 - a fault replaces it
+ASK_SERVICE = witnesses.ask_service
 
 RARE_SEEDS = [1827, 1966, 2117, 2242, 4011]
 """A retried write arrives after a stop, a restore loses a stop, or a rule fires again during a rollback."""
 
+
+def stop_each_test(situation):
+    is_test = (situation.history.state, situation.history.stage) == ("running", "ab")
+    return new_stop(situation.flag, situation.timestamp, by="the plan", why=None) if is_test else None
+
+
 FAULTS = {
     "a stopped flag is not read": (
         "1",
-        (ReleaseWitnesses, "_ask_service"),
-        lambda self, flag: ServiceReport() if flag.history.stop else ASK_SERVICE(self, flag),
+        (witnesses, "ask_service"),
+        lambda service, flag: ServiceReport() if flag.history.is_stopped else ASK_SERVICE(service, flag),
     ),
     "a refused stop is not retried": (
         "2",
-        (conductor, "needs_rollback"),
-        lambda situation: decision.needs_rollback(situation) and not situation.history.open_stop.detail,
+        (Rollback, "needs_write"),
+        lambda rollback, *_: not rollback.problem,
     ),
     "an approval is for any route": ("13", (Step, "is_for"), lambda step, _, key: step.experiment_key == key),
     "a deleted plan goes on": ("5", (PlanWithdrawals, "withdrawn"), lambda *_: set()),
     "a step has no deadline": ("6", (problems, "_overdue_step"), lambda _: None),
+    "the traffic witness is blind": ("9", (traffic, "find_excess"), lambda *_: []),
+    "every healthy test is stopped": ("H", (decision, "_stop_unapproved"), stop_each_test),
 }
 """For each fault: the statements that it breaks, and the code that it replaces."""
 

@@ -246,8 +246,8 @@ def test_the_cleanup_keeps_the_routes_of_the_fallback_and_of_excluded_segments(r
         release.readout().release.cleanup
         == release.inbox[-1].lines[0]
         == (
-            "v3 is the baseline; make it the default in your code. Keep new working, or give fallback another model: "
-            "rollbacks still go there. Keep control while the flag's rule serves it to plan enterprise."
+            "v3 (newer) is the baseline; make it the default in your code. Keep new working, or give fallback another "
+            "model: rollbacks still go there. Keep control (old) while the flag's rule serves it to plan enterprise."
         )
     )
 

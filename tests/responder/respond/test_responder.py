@@ -12,7 +12,7 @@ from pipeline.runtime.monitor import ProcessMonitor
 from pipeline.runtime.settings import Settings
 from responder.flag_services import flag_service
 from responder.notifications.notifier import Notifier
-from responder.release.policy import ResponsePolicy
+from responder.policy import ResponsePolicy
 from responder.respond.metrics import RESPONDER_METRICS, ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
 from signals.responses import RollbackReader
@@ -48,13 +48,13 @@ class Scene:
             storage=storage or open_storage(self.settings.lake),
             open_reader=lambda: self.topics,
             release_service=self.service,
+            publish=None,
             compute=None,
             notifier=Notifier(channels),
             show=lambda update: self.statuses.append(update.status),
             clock=lambda: self.now,
         )
         self.process = ResponderProcess(self.settings, policy, world)
-        self.responder = self.process.responder
 
     def publish(self, topic, value, **fields):
         log = self.topics.logs[topic][0]
@@ -70,7 +70,9 @@ class Scene:
             self.now += MINUTE // 12
             if serving:
                 self.publish("exposures", exposure("conv_1", 0, serving, **fields))
-            self.responder.step(lambda: self.now)
+            self.process.signals.read(self.now)
+            self.process.update_traffic()
+            self.process.rollbacks.step(lambda: self.now)
         return self.statuses
 
 

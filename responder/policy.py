@@ -4,7 +4,6 @@ from dataclasses import dataclass
 
 from responder.flag_services.rollback import FlagService
 from responder.flag_services.splits import SplitService
-from responder.traffic.rollbacks import VerificationTimes
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,10 +22,6 @@ class ResponsePolicy:
     def splits(self) -> SplitService | None:
         """The flag service, if the responder may and can set splits in it."""
         return self.service if self.apply and isinstance(self.service, SplitService) else None
-
-    @property
-    def verification(self) -> VerificationTimes:
-        return VerificationTimes(self.quiet, self.grace)
 
     @property
     def directory(self) -> str:

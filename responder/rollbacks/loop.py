@@ -1,0 +1,301 @@
+"""Runs the state machine of each rollback: writes to the flag service, retries, verifies and reports. Times are µs.
+
+It never waits for Kafka, and its calls to the lake have a deadline.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.errors import EvidenceError
+from contracts.flags import Contract, ContractBook
+from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
+from contracts.times import MAX_TIME
+from operations.retrying import ErrorLog
+from responder.flag_services.rollback import (
+    ChangedAfterSignal,
+    ChangeUnconfirmed,
+    FlagServiceUnavailable,
+    PolledFlagService,
+    RollbackRefused,
+    RollbackRequest,
+    roll_back,
+    rollback_target,
+)
+from responder.notifications.updates import IncidentUpdate, record_update
+from responder.policy import ResponsePolicy
+from responder.release.witnesses import ReleaseWitnesses, ask_service
+from responder.rollbacks import stops
+from responder.rollbacks.reports import RollbackReports
+from responder.rollbacks.state import Rollback
+from responder.traffic.rollbacks import RollbackEvidence
+from signals.signal import Signal
+
+log = logging.getLogger(__name__)
+
+_TIME_TO_RECORD: Final = 5_000_000  # how long another responder may take to record its rollback in the journal
+
+
+class RollbackLoop:
+    """Follows all rollbacks of one pipeline. One thread calls `step`; any thread may read the public attributes."""
+
+    def __init__(
+        self, policy: ResponsePolicy, witnesses: ReleaseWitnesses, reports: RollbackReports, flag_directory: Path
+    ) -> None:
+        self._policy = policy
+        self._witnesses = witnesses
+        self._tracker = witnesses.tracker
+        self._reports = reports
+        self._flag_directory = flag_directory
+        self._errors = ErrorLog()
+        self._flags_read_at = 0
+        self._seen_ids: set[str] = set()
+        self._ended_ids: set[str] = set()
+        self._own_changes: dict[str, list[tuple[int, int]]] = {}  # by flag; see `RollbackRequest.own_changes`
+        self.followed: list[Rollback] = []
+        self.book = ContractBook()
+        self.stepped_at = 0
+        self.failed_at: dict[str, int] = {}
+        """By flag: when a rollback last failed."""
+
+    def step(self, clock: Callable[[], int]) -> None:
+        """Take new signals and stops, change flags, and check earlier changes."""
+        if isinstance(self._policy.service, PolledFlagService):
+            self._policy.service.poll()
+        self._take_signals(self._witnesses.signals.take(), clock())
+        self._take_stops(clock())
+
+        # First writes come before retries, and a new signal waits for one retry at most.
+        for index, rollback in sorted(enumerate(self.followed), key=lambda entry: entry[1].retry_at):
+            must_yield = rollback.retry_at and self._witnesses.signals.has_news.is_set()
+            if rollback.is_due(clock()) and not must_yield:
+                with self._errors.catching(f"the rollback of {rollback.flag_key}"):
+                    self.followed[index] = self._attempt(rollback, clock).paused(clock())
+
+        self.followed = [self._verify(rollback, clock()) for rollback in self.followed]
+        for rollback in self.followed:
+            self._reports.report(rollback, clock())
+        self._reports.flush(clock())
+        for index, rollback in enumerate(self.followed):
+            with suppress(EvidenceError):  # the next step tries again
+                self.followed[index] = self._update_log(rollback)
+        self.stepped_at = clock()
+
+    def _take_signals(self, signals: Sequence[Signal], now: int) -> None:
+        """Add each new signal of the last day to a rollback. Also note ended signals, and reread the flag files."""
+        self._ended_ids.update(signal.id for signal in signals if signal.ended is not None)
+        if signals or now - self._flags_read_at >= MINUTE:
+            self._read_flag_files()
+            self._flags_read_at = now
+        self.followed = [rollback for rollback in self.followed if self._is_watched(rollback, now)]
+
+        for signal in signals:
+            if signal.id not in self._seen_ids and signal.time >= now - DAY:
+                self._seen_ids.add(signal.id)
+                self._take_signal(signal, now)
+
+    def _take_signal(self, signal: Signal, now: int) -> None:
+        """Add a signal to its rollback, unless the signal is over or was already dealt with.
+
+        The journal says what was done before a restart of the responder. A flag that was changed then is only verified.
+        """
+        earlier_change = self._reports.recall(signal.id, "changed")
+        # An earlier rollback must still be verified, unless the release has restarted since.
+        is_over = self._is_outdated(signal) if earlier_change else signal.id in self._ended_ids
+        if is_over or self._reports.recall(signal.id, "closed"):
+            return
+
+        known = next((rollback for rollback in self.followed if rollback.covers(signal, self._ended_ids)), None)
+        rollback = known or Rollback(
+            flag_key=signal.flag_key,
+            experiment_key=signal.experiment_key,
+            variation=signal.variation,
+            target=rollback_target(self._contract(signal.flag_key)),
+            opened_at=now,
+        )
+        rollback = replace(rollback, signals=(*rollback.signals, signal))
+        if earlier_change:
+            rollback = rollback.after_write(earlier_change, now)
+        elif rollback.closed_at:
+            self._reports.show(IncidentUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
+        self.followed = [*(other for other in self.followed if other is not known), rollback]
+
+    def _take_stops(self, now: int) -> None:
+        """Give each rollback its stop as the log has it now, and open a rollback for each other stop."""
+        rollbacks = [rollback.with_stop(self._stop_of(rollback), now) for rollback in self.followed]
+        followed = [rollback.stop for rollback in rollbacks]
+        for flag in self._tracker.flags():
+            stop = stops.stop_in_force(flag)
+            # A command may have verified the stop, or a responder that crashed before it told anybody.
+            may_be_untold = stop and now - stop.settled_us < HOUR
+            if stop and stop not in followed and (stop.status != "verified" or may_be_untold):
+                recommendation = self._witnesses.recommendation(stop.flag_key)
+                rollback = stops.open_rollback(self._tracker.as_stopped(flag), stop, recommendation)
+                rollbacks.append(rollback.with_stop(stop, now))
+        self.followed = [rollback for rollback in rollbacks if rollback.stop or rollback.signals]
+
+    def _attempt(self, rollback: Rollback, clock: Callable[[], int]) -> Rollback:
+        """Call the flag service for a rollback that is due, and return its new state."""
+        flag = self._tracker.flag(rollback.flag_key)
+        if flag and rollback.stop:
+            return self._enforce_stop(rollback, self._tracker.as_stopped(flag), rollback.stop, clock)
+        if rollback.retry_at and (by_other_responder := self._reports.recall(rollback.order_ids[0], "changed")):
+            return rollback.after_write(by_other_responder, clock())
+
+        # Act on the strongest signal: prefer an open signal, then a signal that a rollback helps, then the newest.
+        signal = max(
+            rollback.signals, key=lambda signal: (signal.id not in self._ended_ids, signal.rollback_helps, signal.time)
+        )
+        if objection := self._objection(signal, rollback.target, clock()):
+            return rollback.given_up(objection, clock())
+
+        steps = stops.own_changes(flag.history, clock()) if flag else ()
+        changes = [*self._own_changes.get(signal.flag_key, ()), *steps]
+        contract = self._contract(signal.flag_key)
+        request = RollbackRequest(signal, rollback.target, self._policy.apply, contract, changes, flag is not None)
+        return self._write(rollback, request, clock)
+
+    def _enforce_stop(self, rollback: Rollback, flag: PlannedFlag, stop: Step, clock: Callable[[], int]) -> Rollback:
+        """Write a stop if its candidate may have users, and read the flag back. No edit of the flag cancels it."""
+        if not self._policy.apply:
+            return rollback.after_failure("", clock(), needs_person=True)
+        if rollback.change:
+            rollback = replace(rollback, is_served=self._is_served(flag))
+        if not rollback.needs_write(self._evidence(rollback), clock()):
+            return rollback
+        self._refresh_lake()
+        if self._stop_of(rollback) != stop:  # another responder has written it, or a restart was approved
+            return rollback
+
+        payload = stops.stop_payload(stop, rollback.variation, clock())
+        request = RollbackRequest(
+            payload, rollback.target, apply=True, contract=flag.roles, own_changes=[(0, MAX_TIME)], may_restart=True
+        )
+        written = self._write(rollback, request, clock)
+        is_served = self._is_served(flag)
+        if is_served and written.change:
+            problem = "the flag service has accepted the change, but still serves the candidate"
+            written = rollback.after_failure(problem, clock())
+        elif is_served is False:
+            written = written.after_write("The flag serves the candidate to nobody", clock())
+        return replace(written, is_served=is_served)
+
+    def _write(self, rollback: Rollback, request: RollbackRequest, clock: Callable[[], int]) -> Rollback:
+        """Ask the flag service to take the variation away."""
+        began = clock()
+        if self._policy.service is None:
+            return rollback.given_up("no flag service is configured", began)
+
+        changes = self._own_changes.setdefault(rollback.flag_key, [])
+        try:
+            change = roll_back(self._policy.service, request)
+        except (FlagServiceUnavailable, RollbackRefused) as error:
+            if self._policy.apply:
+                self.failed_at[rollback.flag_key] = began
+            if isinstance(error, ChangeUnconfirmed):  # it may have been applied, and must not block the retry
+                changes.append((began, clock()))
+            return self._after_error(rollback, request.signal, error, clock())
+
+        changes.append((began, clock()))
+        self.failed_at.pop(rollback.flag_key, None)
+        self._reports.show(IncidentUpdate(request.signal, "changed", f"{change}."))
+        return rollback.after_write(change, clock())
+
+    def _after_error(self, rollback: Rollback, signal: Signal, error: EvidenceError, now: int) -> Rollback:
+        """Retry after an outage. After a refusal, retry only what stops a release."""
+        if isinstance(error, FlagServiceUnavailable):
+            if rollback.problem != str(error):
+                log.warning("retrying: %s", error)
+            return rollback.after_failure(str(error), now)
+        if isinstance(error, ChangedAfterSignal):
+            may_be_other_responder = now < rollback.opened_at + _TIME_TO_RECORD
+            return rollback if may_be_other_responder else rollback.given_up(str(error), now)
+
+        stops_release = rollback.stop or stops.ends_attempt(self._tracker.flag(signal.flag_key), signal)
+        if stops_release and self._policy.apply:
+            return rollback.after_failure(str(error), now, needs_person=True)
+        return rollback.given_up(str(error), now)
+
+    def _objection(self, signal: Signal, target: str, now: int) -> str | None:
+        """Return why a signal does not justify a rollback."""
+        contract = self._contract(signal.flag_key)
+        affected = contract.candidates if contract and signal.variation is None else [signal.variation]
+        objections = {
+            "the signal is only a warning": signal.severity != "severe",
+            f"only the segment {signal.segment} is affected": signal.segment is not None,
+            f"a rollback would serve {target}, which is itself affected": target in affected,
+            f"a rollback would serve {target}, which is no healthier": not signal.rollback_helps,
+            "the signal ended before the flag could be changed": signal.id in self._ended_ids,
+            "the signal is more than an hour old": signal.time < now - HOUR,
+            "the release was restarted after the signal": self._is_outdated(signal),
+        }
+        return next((objection for objection, applies in objections.items() if applies), None)
+
+    def _verify(self, rollback: Rollback, now: int) -> Rollback:
+        if not rollback.is_verifying:
+            return rollback
+        evidence = self._evidence(rollback)
+        rollback = rollback.after_traffic(evidence, self._policy, now)
+        if rollback.status == "still_exposed":
+            self.failed_at[rollback.flag_key] = evidence.last_harm_at
+        return rollback
+
+    def _update_log(self, rollback: Rollback) -> Rollback:
+        """Add the records that a release's log lacks about a rollback."""
+        while (flag := self._tracker.flag(rollback.flag_key)) and (record := stops.next_record(flag, rollback)):
+            if self._reports.deadline.call(partial(self._tracker.steps.append, record, flag.records)):
+                self._reports.show(record_update(record, self._policy.pages_url))
+                self._reports.deadline.call(partial(self._witnesses.keep_readout, record))
+        return replace(rollback, is_logged=bool(flag and rollback.change))
+
+    def _evidence(self, rollback: Rollback) -> RollbackEvidence:
+        contract = self._contract(rollback.flag_key)
+        evidence = self._witnesses.traffic.weigh(rollback, self.followed, contract)
+        is_shown = rollback.stop is not None and self._witnesses.shows(rollback.stop)
+        return evidence._replace(is_shown_by_readout=is_shown)
+
+    def _is_served(self, flag: PlannedFlag) -> bool | None:
+        split = ask_service(self._policy.splits, flag).split
+        return split.served.serves_candidate if split else None
+
+    def _is_watched(self, rollback: Rollback, now: int) -> bool:
+        """Return whether to keep a rollback. After a release has restarted, new harm needs a new rollback."""
+        was_restarted = rollback.change and not rollback.stop and all(map(self._is_outdated, rollback.signals))
+        return not was_restarted and rollback.is_watched(self._evidence(rollback), now)
+
+    def _is_outdated(self, signal: Signal) -> bool:
+        return stops.is_outdated(self._tracker.flag(signal.flag_key), signal)
+
+    def _stop_of(self, rollback: Rollback) -> Step | None:
+        """Return the newest record of a rollback's stop. After a restore, another stop may have the same ID."""
+        stop = stops.stop_in_force(self._tracker.flag(rollback.flag_key))
+        if stop is None or stop.signal_id not in rollback.order_ids:
+            return None
+        return stop if (rollback.stop or stop).approved_at == stop.approved_at else None
+
+    def _contract(self, flag_key: str) -> Contract | None:
+        """Return a flag's file. A route is retired at once, even if no worker has published that yet."""
+        flag = self._tracker.flag(flag_key)
+        return flag.roles if flag and flag.retired else self.book.flags.get(flag_key)
+
+    def _refresh_lake(self) -> None:
+        with suppress(EvidenceError, FileNotFoundError):  # on an error, keep the versions that were read last
+            self._reports.deadline.call(self._tracker.refresh)
+
+    def _read_flag_files(self) -> None:
+        """Update `book` from the lake's flag files and the local flag files. If either fails, use what is known."""
+        self._refresh_lake()
+        released = self._tracker.released
+        try:
+            self.book = released.with_files(self._flag_directory).contracts
+        except EvidenceError as error:
+            self.book = released.book
+            is_first_read = not self._flags_read_at
+            if is_first_read:
+                log.warning("flags that the lake does not know roll back to the variation 'fallback': %s", error)

@@ -1,0 +1,165 @@
+"""Tells people and readouts about each new status of a rollback, once. Times are µs."""
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from urllib.parse import quote
+
+import msgspec
+
+from contracts.errors import StorageUnavailable
+from contracts.times import to_datetime
+from operations.lake_deadline import CallDeadline
+from readout.format import sentence
+from responder.notifications.notifier import Notification, Notifier
+from responder.notifications.outbox import Outbox
+from responder.notifications.updates import (
+    STATUS_TITLES,
+    IncidentStatus,
+    IncidentUpdate,
+    Update,
+    flag_link,
+    response_name,
+)
+from responder.policy import ResponsePolicy
+from responder.rollbacks.state import Rollback
+from responder.rollbacks.stops import stop_payload
+from signals.responses import RollbackRecord
+from signals.signal import Signal
+from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
+
+
+class RollbackReports:
+    """Keeps a journal in the lake, so that a restart repeats neither a change nor a message.
+
+    The journal has one small file per signal or stop, and status. While the lake is unavailable, they wait in memory.
+    """
+
+    def __init__(
+        self, storage: Storage, policy: ResponsePolicy, notifier: Notifier, show: Callable[[Update], None]
+    ) -> None:
+        self.show = show
+        self.deadline = CallDeadline()
+        self._storage = storage
+        self._policy = policy
+        self._outbox = Outbox(storage, notifier, self.deadline)
+        self._reported: set[tuple[str, int, str]] = set()  # a restore may reuse an ID, so its time counts too
+        self._unsaved: dict[str, str] = {}
+        self._has_warned = False
+
+    def recall(self, order_id: str, entry: str) -> str | None:
+        """Return the text of an entry of the journal; None if there is none, or the lake is down."""
+        name = self._file_name(order_id, entry)
+        try:
+            return self._unsaved.get(name) or self.deadline.call(partial(self._storage.read, name)).decode()
+        except FileNotFoundError:
+            return None
+        except StorageUnavailable as error:
+            self._warn_once(error)
+            return None
+
+    def report(self, rollback: Rollback, now: int) -> None:
+        """Record a rollback's status for each of its signals, and notify people if the status is new."""
+        status = rollback.status
+        if status == "due":
+            return
+        new_ids = [order for order in rollback.order_ids if (order, rollback.opened_at, status) not in self._reported]
+        self._reported.update((order, rollback.opened_at, status) for order in new_ids)
+        for signal in rollback.signals:
+            if signal.id in new_ids:
+                self._record_change(rollback, signal, now)
+        if status == "changed":
+            return
+
+        entry = "closed" if rollback.closed_at else status  # all final statuses share an entry
+        untold = [order for order in new_ids if not self.recall(order, entry)]
+        if untold and new_ids == rollback.order_ids:
+            # The outbox writes the first entry once the notification is delivered.
+            self.show(IncidentUpdate(_first_order(rollback, now), status, _describe(rollback)))
+            self._outbox.send(self._file_name(untold.pop(0), entry), self._notification(rollback, status, now), now)
+        for order in untold:
+            self._unsaved[self._file_name(order, entry)] = status
+
+    def flush(self, now: int) -> None:
+        """Write the waiting files, and send the waiting notifications."""
+        try:
+            for name, text in self._unsaved.copy().items():
+                self.deadline.call(partial(self._storage.create_once, name, text.encode()))
+                del self._unsaved[name]
+                self._has_warned = False
+        except StorageUnavailable as error:
+            self._warn_once(error)
+        self._outbox.flush(now)
+
+    def _record_change(self, rollback: Rollback, signal: Signal, now: int) -> None:
+        """Store what was done to the flag: in the journal, and in the record that readouts and pages show."""
+        status = rollback.status
+        if status not in ("changed", "unverified", "still_exposed", "rolled_back"):
+            return
+        record = RollbackRecord(
+            signal_id=signal.id,
+            variation=signal.variation,
+            changed_at=to_datetime(rollback.changed_at),
+            status=status,
+            status_at=to_datetime(now),
+            detail=_describe(rollback),
+        )
+        self._unsaved[self._file_name(signal.id, "changed")] = rollback.change
+        self._unsaved[record.file_name] = msgspec.json.encode(record).decode()
+
+    def _notification(self, rollback: Rollback, status: IncidentStatus, now: int) -> Notification:
+        """Return the message about a rollback: its cause, what was done, the flag file's advice, and a link."""
+        subject = " of ".join(filter(None, (rollback.variation, rollback.flag_key)))
+        title = f"{STATUS_TITLES[status]}: {subject}"
+        needs_action = status != "rolled_back"
+        if not rollback.signals:
+            lines = [f"The release was {_first_order(rollback, now).summary}.", _describe(rollback)]
+            return Notification(title, lines, flag_link(self._policy.pages_url, rollback.flag_key), needs_action)
+
+        lines = [f"Rule {signal.rule}: {signal.summary}." for signal in rollback.signals]
+        lines.append(_describe(rollback))
+
+        # The first signal that a rollback helps, or else the first signal, gives the advice and the link.
+        main_signal = max(rollback.signals, key=lambda signal: signal.rollback_helps)
+        advice = main_signal.action.scoped if main_signal.segment else main_signal.action.immediate
+        if status == "rolled_back":
+            advice = main_signal.action.aftercare
+        if advice:
+            lines.append(f"Next: {advice}")
+
+        link = f"{self._policy.pages_url.rstrip('/')}/signals/{quote(main_signal.id, safe='')}"
+        return Notification(title, lines, link, needs_action)
+
+    def _warn_once(self, error: StorageUnavailable) -> None:
+        if not self._has_warned:
+            log.warning("responding without the lake, so a restart may repeat a response: %s", error)
+        self._has_warned = True
+
+    def _file_name(self, order_id: str, entry: str) -> str:
+        return f"{self._policy.directory}/{response_name(order_id, entry)}"
+
+
+def _first_order(rollback: Rollback, now: int) -> Signal:
+    if rollback.stop and not rollback.signals:
+        return stop_payload(rollback.stop, rollback.variation, now)
+    return rollback.signals[0]
+
+
+def _describe(rollback: Rollback) -> str:
+    """Say what was done to the flag and what the traffic shows, or else why the flag is unchanged."""
+    if rollback.status == "still_exposed":
+        return f"{rollback.change}, but {rollback.finding}."
+    if rollback.change:
+        return " ".join(f"{part}." for part in (rollback.change, rollback.finding) if part)
+    if rollback.closed_at:
+        return f"No automatic rollback: {rollback.problem}."
+    if rollback.status == "retrying" and rollback.stop is None:
+        return f"The flag is unchanged: {rollback.problem}. Retrying for up to an hour."
+
+    variation = rollback.variation or "the candidate"
+    by_hand = f"To do it by hand, serve {rollback.target} to all users of {variation} in your flag service."
+    if not rollback.problem:
+        return f"No automatic rollback: this responder runs without --apply. {by_hand}"
+    return f"{sentence(rollback.problem)} The responder keeps trying. {by_hand}"

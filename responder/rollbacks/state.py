@@ -1,0 +1,197 @@
+"""The state of one rollback, and its transitions. Pure; times are µs.
+
+    due, retrying, needs_action  ──write──▶  changed, unverified, still_exposed  ──traffic──▶  rolled_back
+
+A flag service's "OK" does not prove that traffic has moved, so only the traffic closes a rollback. A signal alone is
+given up if its write is refused. A release's stop is never given up, and is written again if its candidate comes back.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from typing import Final, Literal, Self
+
+from contracts.durations import DAY, HOUR, MINUTE
+from contracts.formatting import duration
+from contracts.release_steps import WRITE_TIME, Step
+from responder.notifications.updates import IncidentStatus
+from responder.policy import ResponsePolicy
+from responder.traffic.rollbacks import RollbackEvidence
+from signals.signal import Signal
+
+_MAX_PAUSE: Final = MINUTE // 2
+_MAX_PAUSE_OF_STOP: Final = MINUTE // 4
+
+_CLOSE_WATCH: Final = 30 * MINUTE
+"""For how long all exposures are read after a stop without harm. Later, a sample is enough."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollback:
+    """The removal of one variation from its users. A time is 0 until it happens."""
+
+    flag_key: str
+    experiment_key: str | None
+    variation: str | None
+    """None stands for all candidates."""
+    target: str
+    opened_at: int
+    signals: tuple[Signal, ...] = ()
+    stop: Step | None = None
+    """Its step in a release's log, until a later step follows."""
+
+    status: IncidentStatus | Literal["due"] = "due"
+    finding: str = ""
+    """What the traffic shows."""
+    problem: str = ""
+    """Why the last write has failed, or was not made."""
+    change: str = ""
+    """What was done to the flag; empty while the flag is unchanged."""
+    is_served: bool | None = None
+    """Whether the flag service still serves the variation; None if that is unknown."""
+    is_logged: bool = False
+    """Whether a release's log has got its change, or needs no record of it."""
+    changed_at: int = 0
+    retry_at: int = 0
+    closed_at: int = 0
+
+    @property
+    def order_ids(self) -> list[str]:
+        """The IDs of the signals, or else of the stop. The lake's files about the rollback are named after them."""
+        if self.stop and not self.signals:
+            return [str(self.stop.signal_id)]
+        return [signal.id for signal in self.signals]
+
+    @property
+    def is_verifying(self) -> bool:
+        """Whether the traffic can close it. A person may carry out a stop by hand."""
+        return bool(self.change or self.stop) and not self.closed_at
+
+    def covers(self, signal: Signal, ended_ids: Collection[str]) -> bool:
+        """Return whether a new signal joins this rollback. After a failure or a relapse, it needs a new write."""
+        if signal.id in self.order_ids:
+            return True
+        if not self.signals or _subject(self.signals[0]) != _subject(signal):
+            return False
+        if self.closed_at:
+            return bool(self.change)
+
+        # If all its signals have ended, a new signal shows that the variation has users again.
+        have_ended = all(earlier.id in ended_ids for earlier in self.signals)
+        has_relapsed = self.change and have_ended and signal.time > self.changed_at
+        return not has_relapsed and self.status not in {"still_exposed", "needs_action"}
+
+    def is_due(self, now: int) -> bool:
+        """Return whether to call the flag service. A stop keeps checking the flag after its write."""
+        return not self.closed_at and now >= self.retry_at and (not self.change or self.stop is not None)
+
+    def needs_write(self, evidence: RollbackEvidence, now: int) -> bool:
+        """Return whether to change the flag: for the first time, or again because a stopped candidate has users."""
+        if not self.change:
+            return True
+        if self.stop is None or self.stop.is_legacy:
+            return False
+        if self.is_served is not None:
+            return self.is_served
+        return evidence.harmful_began_at > max(self.changed_at + WRITE_TIME, now - MINUTE)
+
+    def needs_all_exposures(self, now: int) -> bool:
+        """Return whether a sample of the traffic is too little. After harm, a single exposure matters."""
+        if self.signals:
+            return bool(self.change or self.stop)
+        return self.is_verifying and now - (self.changed_at or self.opened_at) < _CLOSE_WATCH
+
+    def is_watched(self, evidence: RollbackEvidence, now: int) -> bool:
+        """Return whether to keep it in memory.
+
+        It is kept for an hour after its end, because slower rules may still raise signals about the same harm. If the
+        variation is served again meanwhile, a new signal needs a new rollback.
+        """
+        if self.stop and self.stop.status != "verified":
+            return True
+        if not self.signals:
+            return False
+        if not self.closed_at:
+            return now - self.opened_at < DAY
+        return bool(self.change) and now - self.closed_at < HOUR and evidence.harmful_began_at <= self.closed_at
+
+    def paused(self, now: int) -> Self:
+        """Schedule the next call to the flag service, with exponential backoff."""
+        longest = _MAX_PAUSE_OF_STOP if self.stop else _MAX_PAUSE
+        return replace(self, retry_at=now + min(now - self.opened_at, longest))
+
+    def after_write(self, change: str, now: int) -> Self:
+        """Note that the flag was changed. A repeated write does not restart the verification."""
+        if self.change:
+            return self
+        return replace(self, status="changed", change=change, changed_at=now, problem="")
+
+    def after_failure(self, problem: str, now: int, *, needs_person: bool = False) -> Self:
+        """Note a write that will be tried again. People hear of an outage once it has lasted a minute."""
+        if self.change:
+            return self
+        if needs_person:
+            return replace(self, status="needs_action", problem=problem)
+        is_late = now - self.opened_at >= MINUTE
+        return replace(self, status="retrying" if is_late else "due", problem=problem)
+
+    def given_up(self, problem: str, now: int) -> Self:
+        return replace(self, status="needs_action", problem=problem, closed_at=now)
+
+    def with_stop(self, stop: Step | None, now: int) -> Self:
+        """Take over what the log says about its stop, which another responder or a command may have advanced."""
+        rollback = replace(self, stop=stop)
+        if stop is None or stop.is_pending:
+            return rollback
+        rollback = rollback.after_write(stop.detail.rstrip(".") or "The flag was changed", stop.settled_us)
+        if stop.status == "verified" and not self.closed_at:
+            return rollback.verified("The traffic shows it", now)
+        return rollback
+
+    def after_traffic(self, evidence: RollbackEvidence, policy: ResponsePolicy, now: int) -> Self:
+        """Judge whether the rollback has worked.
+
+        A request that began before the flag was changed delays the verification, but does not fail it.
+        """
+        since = self.changed_at or self.opened_at
+        last_harm_at = max(since, evidence.last_harm_at)
+        silence = evidence.read_at - last_harm_at
+        has_stopped = silence >= max(policy.quiet, evidence.significant_pause)
+        # Silence alone may be an outage of the service. A harmless route must have answered well after the last harm.
+        has_moved = has_stopped and evidence.harmless_answer_at > last_harm_at + policy.quiet // 2
+        if has_moved and not self.is_served:
+            return self.verified(f"No exposures for {duration(silence)}", now)
+
+        # A readout tolerates stray users and old conversations. After harm, they must have stopped too.
+        if evidence.is_shown_by_readout and not self.is_served and (not self.signals or silence >= policy.quiet):
+            return self.verified("The traffic shows it", now)
+
+        if not self.change or has_moved:
+            return self
+        return self._with_doubt(evidence, policy, now - last_harm_at, has_stopped=has_stopped)
+
+    def verified(self, finding: str, now: int) -> Self:
+        return replace(self.after_write("Set by hand", now), status="rolled_back", finding=finding, closed_at=now)
+
+    def _with_doubt(
+        self, evidence: RollbackEvidence, policy: ResponsePolicy, waited: int, *, has_stopped: bool
+    ) -> Self:
+        """Say why a change is not verified, once that is more than a matter of time."""
+        if has_stopped:
+            finding = "Its exposures have stopped, but no harmless variation is known to answer. Check the service"
+            return replace(self, status="unverified", finding=finding)
+        if evidence.harmful_began_at > self.changed_at + policy.grace:
+            delay = duration(evidence.harmful_began_at - self.changed_at)
+            finding = f"exposures still arrive {delay} later. Check targeting rules, overrides and cached flags"
+            return replace(self, status="still_exposed", finding=finding)
+        if evidence.harmful_heartbeat_at > self.changed_at + policy.grace:
+            finding = "requests without an assignment still run the harmful route. Check the default in your code"
+            return replace(self, status="still_exposed", finding=finding)
+        if waited > policy.grace + policy.quiet + MINUTE:
+            finding = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable"
+            return replace(self, status="unverified", finding=finding)
+        return self
+
+
+def _subject(signal: Signal) -> tuple[str | None, ...]:
+    """Return what the signals of one rollback share."""
+    return signal.flag_key, signal.variation, signal.segment, signal.severity
