@@ -177,6 +177,8 @@ def _format_changes(differences: Sequence[ContractChange]) -> str:
             lines.append(f"{count} {name}{_EFFECT_MEANINGS.get(effect, '')}")
     if restarting := [change.field for change in differences if change.restarts]:
         lines.append(safe_text(f"a comparison restarts, and its units so far stop counting: {', '.join(restarting)}"))
+    elif any(change.field == "experiment.key" and change.effect == "epoch" for change in differences):
+        lines.append("a new comparison begins, without earlier units; the last release keeps its results")
     elif {change.effect for change in differences} - {"additive"} == {"epoch"}:
         lines.append("no comparison restarts: the readout keeps its results")
     return "\n".join(lines or ["no changes"])

@@ -3,28 +3,42 @@
 import io
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from ruamel.yaml import YAML
 from ruamel.yaml.comments import CommentedMap, CommentedSeq
+from ruamel.yaml.error import YAMLError
 from ruamel.yaml.tokens import CommentToken
 
 from contracts.exclusions import AttributeValue
+from contracts.yaml_layout import keep_layout
 
 
 class EditableYaml:
-    """A valid flag file that goes back to its author, with its quotes, anchors, indentation and line endings."""
+    """A valid flag file that goes back to its author, with all text that no edit has touched."""
 
     def __init__(self, text: str) -> None:
         self._newline = "\r\n" if "\r\n" in text else "\n"
         text = text.replace("\r\n", "\n")
         indentation = re.search(r"^( +)[^\s#]", text, re.MULTILINE)
         self._yaml = _writer(len(indentation[1]) if indentation else 2)
+        if item := re.search(r"^( *)\w+:.*\n(?: *#.*\n)*( *)- ", text, re.MULTILINE):
+            offset = max(len(item[2]) - len(item[1]), 0)
+            self._yaml.indent(sequence=offset + 2, offset=offset)
         self._yaml.preserve_quotes = True
+        self._original = text
+        self._unedited = dump_yaml(self._yaml.load(text), self._yaml)
         self.content = self._yaml.load(text)
 
     def text(self) -> str:
-        return dump_yaml(self.content, self._yaml).replace("\n", self._newline)
+        """Return the edited file. If the author's layout would change its meaning, it gets the writer's layout."""
+        text = dump_yaml(self.content, self._yaml)
+        with suppress(YAMLError):
+            authored = keep_layout(self._original, self._unedited, text)
+            if YAML(typ="safe").load(authored) == YAML(typ="safe").load(text):
+                text = authored
+        return text.replace("\n", self._newline)
 
 
 def dump_yaml(content: object, yaml: YAML | None = None) -> str:
@@ -54,6 +68,23 @@ def append_field(block: CommentedMap, name: str, value: object) -> None:
             block.ca.items[name] = [None, None, CommentToken(f"\n{following}", comment.start_mark), None]
 
 
+def remove_field(block: CommentedMap, name: str) -> None:
+    """Remove a field, if the block has it. Comment lines after it stay, since they describe what follows."""
+    if name not in block:
+        return
+    position = [*block].index(name)
+    _, _, comment, _ = block.ca.items.pop(name, [None] * 4)
+    del block[name]
+
+    following = comment.value.partition("\n")[2] if comment else ""
+    if following and position:
+        comments = block.ca.items.setdefault([*block][position - 1], [None] * 4)
+        comments[2] = comments[2] or CommentToken("\n", comment.start_mark)
+        comments[2].value += following
+    elif following:
+        block.yaml_set_comment_before_after_key(next(iter(block)), re.sub("(?m)^ *# ?", "", following), block.lc.col)
+
+
 def add_exclusions(content: Mapping[str, Any], segments: Sequence[AttributeValue]) -> None:
     """Add segments to `exclusions`, and their attributes to `attributes` if the file has that list."""
     if not segments:
@@ -61,7 +92,11 @@ def add_exclusions(content: Mapping[str, Any], segments: Sequence[AttributeValue
     flag = content["flag"]
     assignment = flag["assignment"] = flag.get("assignment") or CommentedMap()
     entries = [inline({segment.attribute: segment.value}) for segment in dict.fromkeys(segments)]
-    assignment["exclusions"] = _inline_list([*assignment.get("exclusions", ()), *entries])
+    listed = assignment.get("exclusions", ())
+    if isinstance(listed, CommentedSeq) and not listed.anchor.value:  # it keeps its layout and its comments
+        listed.extend(entries)
+    else:
+        assignment["exclusions"] = _inline_list([*listed, *entries])
     if (attributes := content["experiment"].get("attributes")) is not None:
         attributes.extend(sorted({segment.attribute for segment in segments}.difference(attributes)))
 

@@ -1,5 +1,6 @@
 """The commands that rewrite a flag file: `evidence release next` and `freeze`."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Annotated, Literal
 
@@ -7,10 +8,10 @@ import typer
 
 from cli.console import decode_argument, print_result
 from cli.release.session import FlagArgument, local_file, open_desk
-from contracts.durations import format_duration
+from contracts.durations import DAY, format_duration
 from contracts.errors import SettingsError
-from contracts.planned_flags import PlannedFlag
-from contracts.release_plan import ReleaseGoal
+from contracts.planned_flags import DEFAULT_FINISH_AFTER, PlannedFlag, describe_route
+from contracts.release_plan import ReleaseGoal, StepKind
 from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
 from readout.decide.explain.release_steps import command
@@ -44,6 +45,7 @@ def next_release(  # noqa: PLR0913 - the options of the command
     """Rewrite the flag file for the next release: the winner is control, and the candidate is a new variation.
 
     The candidate has the winner's route, and the plan stays as it is, apart from what you name.
+    After a release without a test, the last test comes back.
     """
     named = {"modelRoute": candidate, "promptVersion": prompt, "retrievalProfile": retrieval}
     route = {field: decode_argument(value) for field, value in named.items() if value}
@@ -94,25 +96,42 @@ def freeze(
 
 def _describe_next_release(flag: PlannedFlag) -> list[str]:
     file = flag.file
-    route = ", ".join(value for _, value in flag.terms.route)
+    candidate = describe_route(file, flag.candidate)
+    control = describe_route(file, flag.control)
     is_automatic = flag.plan.stages[0] in flag.plan.automatic
     start = "the release starts by itself." if is_automatic else f"run: {command('advance', file.flag_key)}"
     return [
-        f"Wrote {file.file}: {file.experiment_key} tests {flag.candidate} against {flag.control}.",
-        _describe_goal(flag),
-        f"Add the variation {flag.candidate} ({route}) to the flag, with a fixed share of 0%.",
+        f"Wrote {file.file}: {file.experiment_key} tests {candidate} against the control {control}.",
+        *_describe_plan(flag),
+        f"Add the variation {candidate} to the flag, with a fixed share of 0%.",
         f"If your code chooses the route by the variation's name, add {flag.candidate} there first.",
         "If your events have an experimentKey, send only flagKey instead: the old key will be refused.",
         f"Then deploy the file, and {start}",
     ]
 
 
+def _describe_plan(flag: PlannedFlag) -> Iterator[str]:
+    """Yield a line for each step, and the goal, since the plan may still be that of the last release."""
+    plan = flag.plan
+    steps: dict[StepKind, str] = {stage: str(flag.split_of(stage)) for stage in plan.stages}
+    steps["canary"] += f", for at least {format_duration(plan.canary_time or DAY)}"
+    steps["finish"] = f"after {format_duration(plan.finish_after or DEFAULT_FINISH_AFTER)} at all users"
+    steps["exclude"] = "if the readout finds a harmed segment"
+    steps["stop"] = "if the readout rejects the candidate"
+    for kind, details in steps.items():
+        approval = "automatic" if kind in plan.automatic else "needs approval"
+        yield f"  {kind:<9} {approval:<15} {details}"
+    yield _describe_goal(flag)
+
+
 def _describe_goal(flag: PlannedFlag) -> str:
-    """Say what the candidate must show, since the plan may still be that of the last release."""
+    """Say what the candidate must show."""
     plan = flag.plan
     experiment = flag.contract().experiment
-    if plan.test is None or experiment is None or experiment.primary_metric is None:
-        return "It must pass the canary."
+    if plan.test is None:
+        return "It must pass the canary. Without an A/B test, neither a gain nor a small loss is measured."
+    if experiment is None or experiment.primary_metric is None:
+        return f"Its test lasts up to {format_duration(plan.test)}, but cannot judge it without a primaryMetric."
     primary = flag.file.metric(experiment.primary_metric)
     goal = (
         f"be as good on {primary.name}, within a margin of {primary.margin},"

@@ -73,7 +73,7 @@ def observe_snapshot(
     observed, population = _observe_experiment(reader, history, metadata, now, with_ids=with_ids)
 
     gates = current_results(storage, history.contract)
-    observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(history)])
+    observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(reader, history)])
     observed = replace(observed, pipeline_problem=HealthReader(storage).read(to_microseconds(now)).problem)
     if observed.is_superseded:
         releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
@@ -135,7 +135,7 @@ def _add_present_state(
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         plan = observe_plan(reader, history, planned, metadata.signals, now)
         observed = replace(
-            observed, plan=plan, early_traffic=[*find_early_traffic(history, planned.history.last_taken)]
+            observed, plan=plan, early_traffic=[*find_early_traffic(reader, history, planned.history.last_taken)]
         )
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}

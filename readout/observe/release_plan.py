@@ -12,8 +12,10 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.release.traffic import UnitCount, judge_traffic, segments_to_count
+from readout.observe.early_traffic import has_eligible_users
 from readout.observe.live.protection import running_responders
 from readout.observe.release_checks import read_check
+from readout.observe.resumed_units import find_resumed
 from readout.release_result import ObservedPlan, ReleaseCheck, SplitTraffic
 from signals.responses import read_presences
 from signals.signal import Signal
@@ -21,6 +23,7 @@ from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.sql_text import literal
 from sinks.storage import open_storage
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.kernel.eligibility import is_excluded_sql, matches_sql
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge
@@ -38,9 +41,10 @@ _UNITS: Final = """
             arg_max(variation, event_time) = {candidate} AS has_candidate,
             arg_max({segment_number}, event_time) AS segment
         FROM source.records
-        WHERE flag_key = {flag_key} AND kind = 'exposure' AND event_time >= make_timestamptz({since})
+        WHERE flag_key = {flag_key} AND kind = 'exposure' AND event_time >= make_timestamptz({read_since})
             AND NOT ({is_left_out})
         GROUP BY unit_id
+        HAVING time >= {since} AND (segment > 0 OR min(epoch_us(event_time)) >= {step_time})
     )
     SELECT (time - {since}) // {span} AS span_number, segment, min(time), count(*), count(*) FILTER (has_candidate)
     FROM units
@@ -65,7 +69,6 @@ def observe_plan(
         _read_traffic(reader, flag, step, last_call) if step else None
         for step in (flag.history.current, flag.history.pending)
     )
-    last_candidate_call = int(history.traffic.last[history.traffic.is_variation(flag.candidate)].max(initial=0))
     check = read_check(storage, flag.file.flag_key)
     is_checked = check.version == flag.file.version and any(responder.mode == "rolls_back" for responder in responders)
     return ObservedPlan(
@@ -80,9 +83,21 @@ def observe_plan(
         has_test=flag.plan.test is not None,
         expands_unproven=flag.plan.at_deadline == "expand",
         is_withdrawn=flag.file.version in PlanWithdrawals(storage).withdrawn(to_microseconds(now)),
-        candidate_seen_at=to_datetime(last_candidate_call) if last_candidate_call else None,
+        candidate_seen_at=_candidate_seen_at(reader, history, flag),
         check=check if is_checked else ReleaseCheck(),
+        resumed=find_resumed(reader, history.traffic, flag, check.audiences or ()),
     )
+
+
+def _candidate_seen_at(reader: SnapshotReader, history: ExperimentHistory, flag: PlannedFlag) -> datetime | None:
+    """Return the time of the candidate's last exposure. Testers do not count while its start is pending."""
+    last_call = int(history.traffic.last[history.traffic.is_variation(flag.candidate)].max(initial=0))
+    start = None if flag.history.split.serves_candidate else flag.history.pending
+    if start and last_call > start.approved_us:
+        since_approval = TimeSpan(start.approved_us, last_call + 1)
+        if not has_eligible_users(reader, history, flag.candidate, since_approval):
+            return None
+    return to_datetime(last_call) if last_call else None
 
 
 def _signalled_segments(flag: PlannedFlag, signals: Iterable[Signal]) -> Iterator[AttributeValue]:
@@ -96,7 +111,24 @@ def _signalled_segments(flag: PlannedFlag, signals: Iterable[Signal]) -> Iterato
 
 
 def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: int) -> SplitTraffic:
-    """Return whether the traffic shows a step's split, judged by each unit's last exposure since the step.
+    """Return whether the traffic shows a step's split.
+
+    A service may keep the variation of a conversation that began earlier. So new units alone can show the split too.
+    Once a step to all users or to nobody is verified, only new units can contradict it.
+    """
+    traffic = _judge_units(reader, flag, step, last_call, only_new=False)
+    if traffic.status != "differs":
+        return traffic
+
+    of_new_units = _judge_units(reader, flag, step, last_call, only_new=True)
+    is_settled = step.split.share in {0, 1} and (step.status == "verified" or step.kind == "finish")
+    return of_new_units if of_new_units.status == "shown" or is_settled else traffic
+
+
+def _judge_units(
+    reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: int, *, only_new: bool
+) -> SplitTraffic:
+    """Judge a step by each unit's last exposure since the step. `only_new` skips earlier units outside segments.
 
     Units are counted per span of time, and per segment that the step excludes or includes again.
     """
@@ -104,7 +136,7 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
     segments = segments_to_count(before, step.split)
     # An excluded segment may stay away for a weekend.
     look_back = _LOOK_BACK_IF_VERIFIED if step.status == "verified" and not step.split.excluded else _LOOK_BACK
-    since = max(to_microseconds(step.since or step.approved_at), last_call - look_back)
+    since = max(step.since_us, last_call - look_back)
 
     cases = "".join(f"WHEN {matches_sql([segment])} THEN {number} " for number, segment in enumerate(segments, 1))
     # Units of the counted segments must be read even if the flag file excludes them.
@@ -114,6 +146,8 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
         segment_number=f"CASE {cases}ELSE 0 END" if cases else "0",
         flag_key=literal(flag.file.flag_key),
         since=since,
+        read_since=0 if only_new else since,
+        step_time=step.since_us,
         is_left_out=is_excluded_sql(replace(flag.file, exclusions=outside_split)),
         span=max(last_call - since, 0) // _SPANS + 1,
     )

@@ -162,7 +162,7 @@ def interpret_targeting(flag: PlannedFlag, targeting: Targeting) -> ServiceSplit
             excluded += rule.segments
 
     # Users whom the flag file leaves out of the test may try the candidate, until a step excludes them from it.
-    approved = flag.history.allowed
+    approved = flag.history.split
     testers = {*flag.exclusions} - {*approved.included, *approved.excluded}
     split = Split.of(_candidate_share(flag, targeting), {*included} - testers, excluded)
     other_rules_json = json.dumps([other_rules, targeting.conditions], sort_keys=True, default=str)

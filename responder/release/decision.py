@@ -206,7 +206,8 @@ def _readout_objection(situation: ReleaseSituation, step: Step, progress: Releas
 
     # A restored lake may have the approval of a start, but lack the stop that followed it.
     is_start = not situation.history.split.serves_candidate
-    has_run_since = is_start and progress.candidate_seen_at and progress.candidate_seen_at > step.approved_at
+    seen_at = None if progress.candidate in progress.resumed else progress.candidate_seen_at
+    has_run_since = is_start and seen_at and seen_at > step.approved_at
     has_fresh_reason = step.why and situation.now < step.approved_us + STAGE_DEADLINE
     if (has_run_since and not has_fresh_reason) or (step.by == BY_PLAN and not stage.is_automatic):
         return "Users have had the candidate without a step for that. To go ahead anyway, approve it with --why."

@@ -13,10 +13,11 @@ from typing import Any
 
 from ruamel.yaml.comments import CommentedMap
 
+from contracts.durations import format_duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
 from contracts.planned_flags import PlannedFlag
-from contracts.yaml_edits import EditableYaml, add_exclusions, add_retired, append_field, inline
+from contracts.yaml_edits import EditableYaml, add_exclusions, add_retired, append_field, inline, remove_field
 from operations.new_flag_file import AS_GOOD_MARGIN
 from responder.release.approvals import StepNotPossible
 
@@ -62,11 +63,11 @@ def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
     experiment["key"] = _new_key(request.experiment_key, flag)
     if "control" in experiment:
         experiment["control"] = winner
-    else:
+    elif winner != "control":
         experiment.insert(0, "control", winner)
     _rename(experiment["allocation"], flag.candidate, name)
     _rename(experiment["allocation"], flag.control, winner)
-    _change_plan(experiment, request.plan or {}, file)
+    _change_plan(experiment, _plan_changes(flag, request.plan or {}), file)
     rewritten = load_contract(yaml.text(), file.file, is_new=True)
     for before, after in zip(file.all_metrics, rewritten.all_metrics, strict=True):
         if before != after and before.role != "primary":  # by a YAML anchor
@@ -74,12 +75,40 @@ def next_flag_file(flag: PlannedFlag, request: NextRelease) -> Contract:
     return rewritten
 
 
+def _plan_changes(flag: PlannedFlag, wanted: Mapping[str, str]) -> dict[str, str]:
+    """Return the wanted changes, and those without which the plan would promise what it does not measure.
+
+    A test is skipped for one release only: the next release gets the flag's last test back. Raises SettingsError.
+    """
+    changes = dict(wanted)
+    earlier_tests = [step.terms.test_us for step in flag.records if step.terms and step.terms.test_us]
+    if flag.plan.test is None and earlier_tests:
+        changes.setdefault("test", format_duration(earlier_tests[-1]))
+    if "goal" in wanted and flag.plan.at_deadline == "expand":  # it would pass a candidate that misses the goal
+        changes.setdefault("atDeadline", "none")
+
+    has_test = changes["test"] != "none" if "test" in changes else flag.plan.test is not None
+    if has_test:
+        return changes
+
+    needs_test = "goal" in wanted or wanted.get("atDeadline") == "expand"
+    if wanted.get("goal") == "better" or (needs_test and "test" not in wanted):
+        raise SettingsError("only an A/B test measures a goal, and this plan would have none; add --test DURATION")
+    if flag.plan.goal == "better":
+        changes.setdefault("goal", "none")
+    return changes
+
+
 def _change_plan(experiment: CommentedMap, changes: Mapping[str, str], file: Contract) -> None:
     """Change fields of the plan. If it then passes a candidate without a gain, a share of successes gets a margin."""
+    plan = experiment["release"]
     for field, value in changes.items():
-        experiment["release"][field] = value
         if value == "none":
-            del experiment["release"][field]
+            remove_field(plan, field)
+        elif field in plan:
+            plan[field] = value
+        else:
+            append_field(plan, field, value)
 
     needs_margin = changes.get("goal") == "as_good" or changes.get("atDeadline") == "expand"
     for metric in file.all_metrics if needs_margin else ():

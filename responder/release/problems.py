@@ -36,10 +36,10 @@ _CHECK_THE_SDK: Final = (
 def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
     """Return the problems of a release, the most urgent first. A text stays the same while its problem does."""
     unapproved = [*filter(None, [_unapproved_candidate(situation)]), *_unapproved_routes(situation)]
-    differences = unapproved or [_halt(situation) or _differing_traffic(situation)]
+    difference = None if unapproved else _halt(situation) or _differing_traffic(situation)
     delay = _overdue_step(situation) or _stalled_stage(situation)
-    problems = [_failing_rollback(situation), _missing_stop(situation), *differences, delay, _withdrawal(situation)]
-    return [*filter(None, problems)]
+    urgent = [_failing_rollback(situation), _missing_stop(situation), *unapproved]
+    return [*filter(None, [*urgent, difference, delay, _withdrawal(situation)])]
 
 
 def _missing_stop(situation: ReleaseSituation) -> ReleaseProblem | None:

@@ -81,5 +81,5 @@ class TrafficWatch:
 def _harmful_variations(rollback: Rollback, variations: set[str | None], contract: Contract | None) -> set[str | None]:
     """Return the variations whose exposures must stop. The target is served after a rollback, so it never counts."""
     if rollback.variation:
-        return {rollback.variation} - {rollback.target}
+        return set() if rollback.variation == rollback.target else {rollback.variation}
     return variations - {rollback.target, contract.control if contract else None}

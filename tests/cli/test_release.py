@@ -143,3 +143,20 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     history = " ".join(run(release, "history").split())
     assert "test candidate (new) against control (old): candidate was released." in history
     assert "ada Verified. Adopted from the flag. Reason: the old model ends today." in history
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_an_edit_of_control_can_be_adopted(release, is_stopped):
+    run(release, "advance", "--yes")
+    release.respond(1)
+    if is_stopped:
+        release.stop()
+        release.respond(1)
+        release.serve(0.1, 5)
+    release.edit("control: old", "control: forced")
+    release.respond(1)
+    release.process.record_presence()
+    assert release.inbox[-1].lines[1].endswith(f"evidence release adopt --why REASON {release.flag.key}")
+    assert "Approve control (forced) as the control" in run(release, "adopt", "--why", "old has ended", "--yes")
+    release.respond(1)
+    assert not release.process.conductor.problems_of(release.flag.key)

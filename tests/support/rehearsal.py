@@ -68,6 +68,10 @@ class Inbox(list):
     def titles(self):
         return [notification.title.rpartition(": ")[0] for notification in self]
 
+    @property
+    def alarms(self):
+        return Inbox(notification for notification in self if notification.needs_action).titles
+
 
 class Process(ResponderProcess):
     """One `evidence respond`, whose loops the test runs."""
@@ -162,6 +166,14 @@ class Rehearsal:
             )
             self.publish("outcomes", json.dumps({"event": "done", "solved": solved, **event}).encode())
         self.work()
+
+    def expose(self, users, variation, **fields):
+        """Answer these users with a variation, whatever the flag says."""
+        self.now += SECOND
+        event = {"event": "answer", "flagKey": self.flag.key, "variation": variation, "assignmentUnit": "user"}
+        event |= {"timestamp": format_time(self.now), "modelRoute": self.models.get(variation, variation), **fields}
+        for user in users:
+            self.publish("exposures", json.dumps(event | {"unitId": f"user {user}"}).encode())
 
     def edit(self, old, new):
         """Change the flag file, and let the worker publish it."""

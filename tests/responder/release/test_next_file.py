@@ -109,3 +109,40 @@ def test_the_next_release_can_have_another_goal_and_no_test():
 def test_variations_may_be_named_by_numbers():
     numbered = FILE.replace("v1", "1").replace("v2", "2")
     assert next_flag_file(ended(text=numbered), MODEL).allocation == {"2": 0.7, "3": 0.3}
+
+
+def test_a_test_is_skipped_for_one_release_only():
+    first = ended()
+    hotfix = PlannedFlag(next_flag_file(first, NextRelease(MODEL.route, plan={"test": "none"})), first.records)
+    expansion = new_step(hotfix, "expand", Split(1), NOW, by="ada").settled("verified", NOW, "")
+    third = next_flag_file(PlannedFlag(hotfix.file, (*first.records, expansion)), NextRelease({"modelRoute": "c"}))
+    assert (hotfix.plan.test, third.plan.test) == (None, first.plan.test)
+
+
+@pytest.mark.parametrize("plan", [{"goal": "better"}, {"goal": "as_good"}, {"goal": "better", "test": "none"}])
+def test_a_goal_needs_a_test(plan):
+    with pytest.raises(EvidenceError, match="add --test"):
+        next_flag_file(ended(text=FILE.replace(", test: 14d", "")), NextRelease(MODEL.route, plan=plan))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("# Answers", "---\n# Answers"),
+        ("  type: string", "  type:    string   \n  owner: null"),
+        ("{defaultVariation: ", "{ defaultVariation:  "),
+        (", kind: proportion", ",\n      kind: proportion"),
+        ("  # Our metrics", "  attributes:\n  - plan\n  guardrailMetrics:\n      - liked\n  # Our metrics"),
+        ("field: liked}\n", "field: liked }"),
+    ],
+)
+def test_the_authors_layout_stays(old, new):
+    expected = next_flag_file(ended(), MODEL).text.replace(old, new)
+    assert next_flag_file(ended(text=FILE.replace(old, new)), MODEL).text == expected
+
+
+@pytest.mark.parametrize("plan", ["canary: 5%\n    test: 14d\n  # The split", "test: 14d\n    # Small\n    canary: 5%"])
+def test_a_comment_outlasts_the_field_before_it(plan):
+    flag = ended(text=FILE.replace(" {canary: 5%, test: 14d}", f"\n    {plan}"))
+    file = next_flag_file(flag, NextRelease(MODEL.route, plan={"test": "none"}))
+    assert file.text == next_flag_file(flag, MODEL).text.replace("    test: 14d\n", "")

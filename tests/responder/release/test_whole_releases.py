@@ -10,6 +10,7 @@ from readout.decide.gate.results import judge
 from readout.observe.gate_results import record_result
 from readout.show.web.page import page
 from responder.release.approvals import StepNotPossible
+from responder.release.next_file import NextRelease, next_flag_file
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Process, Rehearsal
 
@@ -170,3 +171,26 @@ def test_a_changed_route_must_pass_the_gate_again(release):
         release.advance()
     evaluate(10)
     assert release.readout().release.ready.kind == "internal"
+
+
+def test_four_releases_follow_each_other(release):
+    release.edit(PLAN, "canary: 50%, test: 2d, finishAfter: 1h, automatic: [canary, ab, expand, stop, finish]")
+    quality = {"control": 0.2, "candidate": 0.45, "v3": 0.7, "v4": 0.2, "v5": 0.95}
+    for name in ("candidate", "v3", "v4", "v5"):
+        if name != "candidate":
+            release.models[name] = f"{name}-model"
+            release.flag.add_variation(name)
+            file = next_flag_file(release.desk.read(), NextRelease({"modelRoute": release.models[name]}))
+            release.edit(release.file.read_text(), file.text)
+        release.respond(2)
+        for hours, users in ((25, 300), (50, 600), (2, 60)):
+            if release.desk.read().history.state != "stopped":
+                release.serve(hours, users, lambda variation, _: quality[variation])
+                release.respond(1)
+                release.serve(0.02, 30)  # users also come between two passes
+                release.respond(1)
+
+    results = [past.result for past in release.readout().release.releases]
+    assert results == ["released", "released", "stopped", "released"]
+    assert len(release.flag.served(variation="v5")) == 400
+    assert release.inbox.alarms == ["Approval needed"]  # whether to restart v4

@@ -1,0 +1,201 @@
+"""Any route that has users without an approval is reported, and everyday events are not."""
+
+import shutil
+
+import pytest
+
+from contracts.durations import DAY
+from responder.release.next_file import NextRelease, next_flag_file
+from tests.support.flag_services.splits import FLAGS
+from tests.support.rehearsal import Process, Rehearsal, ScriptedRehearsal
+
+pytestmark = pytest.mark.slow
+
+PLAN = "canary: 20%, test: 14d, automatic: [canary, ab, expand, stop, finish]"
+OTHER_ROUTE = "Users get a route that was not approved"
+
+
+@pytest.fixture
+def release(tmp_path, request):
+    """Give a release in its canary."""
+    with FLAGS[getattr(request, "param", "flagd")](tmp_path, lambda: 0) as flag:
+        release = ScriptedRehearsal(tmp_path, flag, PLAN)
+        release.respond()
+        yield release
+
+
+@pytest.fixture
+def real(tmp_path):
+    """Give a release with real readouts that has not begun."""
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag, "canary: 50%, automatic: [canary, stop]")
+        release.process = Process(release, flag.service(), announces_readouts=True)
+        yield release
+
+
+def finish(release):
+    for next_step in ("start_test", "expand", "continue"):
+        release.says(next_step)
+        release.respond()
+    release.now += 7 * DAY
+    release.respond()
+    assert release.desk.read().history.state == "finished"
+
+
+def deploy_next(release):
+    release.edit(release.file.read_text(), next_flag_file(release.desk.read(), NextRelease({"modelRoute": "c"})).text)
+    release.respond()
+
+
+@pytest.mark.parametrize("release", FLAGS, indirect=True)
+def test_after_a_finish_a_share_of_any_other_variation_is_reported_and_left_alone(release):
+    finish(release)
+    release.flag.add_variation("v3")
+    for name in ("v3", "control"):
+        release.flag.set_by_hand(0.5, name, others="candidate")
+        release.respond(2)
+        assert release.flag.served(variation=name)
+    assert release.inbox.alarms == [OTHER_ROUTE] * 2
+    assert release.inbox[-1].lines[0].startswith("The flag serves control (old) to 50% of users.")
+
+
+@pytest.mark.parametrize(("segments", "alarms"), [([], [OTHER_ROUTE]), (["testers"], [])])
+@pytest.mark.parametrize(("has_rule", "users"), [(True, 1), (False, 10)])
+def test_exposures_of_an_unknown_variation_are_reported_unless_they_are_of_testers(
+    release, segments, alarms, has_rule, users
+):
+    release.edit("unit: user", "unit: user, exclusions: [testers]")
+    if has_rule:
+        release.flag.add_rule("v3")
+    release.respond(1)
+    assert release.inbox.alarms == []
+    release.expose(range(users), "v3", segments=segments)
+    release.respond(1)
+    assert release.inbox.alarms == alarms
+
+
+def test_a_declared_fallback_may_have_users(release):
+    release.edit("candidate: new}", "candidate: new, spare: cheap}\n  rollback: {defaultVariation: spare}")
+    release.expose(range(20), "spare")
+    release.respond()
+    assert release.inbox.alarms == []
+
+
+@pytest.mark.parametrize("release", FLAGS, indirect=True)
+def test_a_route_that_a_rule_serves_is_kept(release):
+    release.flag.add_rule("control")
+    finish(release)
+    assert (
+        release.inbox[-1].lines[0].endswith("code. Keep control (old) while the flag's rule serves it to some users.")
+    )
+    release.expose(range(20), "control")
+    release.respond()
+    assert release.inbox.alarms == []
+
+
+@pytest.mark.parametrize("release", ["launchdarkly"], indirect=True)
+def test_the_route_of_an_individually_targeted_user_is_kept(release):
+    release.flag.state["targets"] = [{"variation": 0, "values": ["acme"]}]
+    finish(release)
+    assert "Keep control (old)" in release.inbox[-1].lines[0]
+
+
+@pytest.mark.parametrize("release", FLAGS, indirect=True)
+def test_the_next_release_waits_while_the_flag_is_off(release):
+    finish(release)
+    release.flag.add_variation("v3")
+    release.flag.turn_off()
+    deploy_next(release)
+    assert (release.flag.is_on(), release.steps, release.inbox.alarms[-1]) == (False, [], "Release halted")
+    release.flag.set_by_hand(0, "v3", others="candidate")
+    release.respond()
+    assert release.steps == [("canary", "verified")]
+
+
+def test_messages_of_a_second_release_name_the_model_and_the_role(release):
+    finish(release)
+    deploy_next(release)
+    assert release.inbox[-1].lines[0].startswith("The flag service has no variation v3 (c)")
+    release.flag.add_variation("v3")
+    release.respond()
+    release.stop()
+    release.respond(1)
+    assert release.desk.read().history.stop.detail.startswith("Set the flag to the control new (variation candidate)")
+
+
+def test_the_split_of_a_reverted_plan_is_reported_and_can_be_stopped(release):
+    release.edit(f"release: {{{PLAN}}}", "states: [{state: offline, from: 2026-01-01T00:00:00Z}]")
+    release.respond(1)
+    assert release.inbox.alarms == ["Plan withdrawn"]
+    release.stop()
+    release.respond(1)
+    assert release.flag.served() == set()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "alarms"),
+    [
+        ("control: old", "control: untested", [OTHER_ROUTE]),
+        ("control: old", "control: new", [OTHER_ROUTE]),
+        ("control: old", "control: openai/old", []),
+        ("candidate: new", "candidate: new-2025-08-07", []),
+        ("candidate: new", "candidate: openai/new", []),
+    ],
+)
+def test_an_edit_of_a_route_is_reported_unless_it_names_the_same_model(release, old, new, alarms):
+    canary = release.flag.served()
+    release.edit(old, new)
+    release.respond()
+    assert (release.flag.served(), release.inbox.alarms) == (canary, alarms)
+
+
+@pytest.mark.parametrize("release", ["featbit"], indirect=True)
+def test_a_person_is_asked_about_a_stop_that_a_restore_and_a_restart_have_lost(release, tmp_path):
+    shutil.copytree(release.settings.lake, tmp_path / "backup")
+    release.flag.status = 503
+    release.stop()
+    release.respond(1)
+    shutil.rmtree(release.settings.lake)
+    shutil.copytree(tmp_path / "backup", release.settings.lake)
+
+    release.flag.status = 200
+    release.process = Process(release, release.flag.service())
+    release.says("start_test")
+    release.respond()
+    assert (release.steps, release.inbox.alarms[-1]) == ([("canary", "verified")], "A stop is missing")
+    release.stop()
+    release.respond()
+    assert not release.process.conductor.problems_of(release.flag.key)
+
+
+def test_an_excluded_tester_may_try_the_candidate_before_the_canary(real):
+    real.edit("unit: user", "unit: user, exclusions: [{role: qa}]")
+    real.flag.edit(lambda _: {"if": [{"in": [{"var": "role"}, ["qa"]]}, "candidate", "control"]})
+    for _ in range(2):  # before the approval, and after it
+        real.expose([0], "candidate", attributes={"role": "qa"})
+        real.serve(0.01, 5)
+        real.respond(1)
+    assert (real.steps, real.inbox.alarms) == ([("canary", "applied")], [])
+
+
+@pytest.mark.parametrize(("step", "former"), [("stop", "candidate"), ("expand", "control")])
+def test_old_conversations_may_resume_but_new_users_of_their_route_are_reported(real, step, former):
+    real.respond(2)
+    real.serve(1, 100)
+    conversations = real.flag.served(100, former) - {0}
+    if step == "stop":
+        real.stop()
+    else:
+        real.advance(why="a test")
+    real.respond(1)
+    real.serve(0.2, 50)
+    real.respond(2)
+    steps = real.steps
+    assert steps[-1] == (step, "verified")
+
+    real.inbox.clear()
+    for users, alarms in ((conversations, 0), (range(1000, 1030), 1)):
+        real.expose(users, former)
+        real.work()
+        real.respond()
+        assert (real.steps, len(real.inbox.alarms)) == (steps, alarms)
