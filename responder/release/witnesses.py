@@ -19,7 +19,7 @@ from responder.release.tracker import ReleaseTracker
 from responder.release.traffic import ReleaseTraffic
 from responder.rollbacks.signal_feed import SignalFeed
 from responder.rollbacks.state import Rollback
-from responder.traffic.watch import TrafficWatch
+from responder.rollbacks.traffic_watch import TrafficWatch
 from signals.store import SignalStore
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.storage import Storage

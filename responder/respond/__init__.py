@@ -1,4 +1,4 @@
 """`evidence respond`: follows rollback signals, changes the flag, verifies the effect and notifies people.
 
-`process.py` connects its parts. Its two loops are in `responder.rollbacks` and `responder.release`.
+`process.py` connects its parts. `rollback_loop.py` runs the rollbacks, and `responder.release` the releases.
 """

@@ -23,10 +23,10 @@ from responder.release.witnesses import ReleaseWitnesses
 from responder.respond.access import AccessChecks
 from responder.respond.next_steps import NextStepAnnouncer
 from responder.respond.pipeline_watch import PipelineWatch
-from responder.rollbacks.loop import RollbackLoop
+from responder.respond.rollback_loop import RollbackLoop
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.signal_feed import SignalFeed
-from responder.traffic.watch import TrafficWatch
+from responder.rollbacks.traffic_watch import TrafficWatch
 from signals.responses import ResponderMode, ResponderPresence, write_presence
 from signals.signal import Signal
 from sinks.storage import Storage

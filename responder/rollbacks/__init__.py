@@ -1,5 +1,5 @@
-"""Carries out every rollback, whether a rule's signal or a release's stop has ordered it.
+"""Every rollback, whether a rule's signal or a release's stop has ordered it.
 
-`state` is the pure state machine, and `loop` runs it against the flag service and the traffic. `stops` derives the
-records of a release's log from a state, and `reports` what people and readouts are told.
+`state` is the pure state machine. `signal_feed` and `traffic_watch` read its inputs, and `reports` tells people and
+readouts about it. `responder.respond.rollback_loop` runs it.
 """

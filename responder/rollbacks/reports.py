@@ -22,8 +22,7 @@ from responder.notifications.updates import (
     response_name,
 )
 from responder.policy import ResponsePolicy
-from responder.rollbacks.state import Rollback
-from responder.rollbacks.stops import stop_payload
+from responder.rollbacks.state import Rollback, stop_payload
 from signals.responses import RollbackRecord
 from signals.signal import Signal
 from sinks.storage import Storage

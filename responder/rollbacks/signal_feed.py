@@ -13,8 +13,7 @@ from operations.publishing import ANY_PARTITION
 from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
-from responder.rollbacks.state import Rollback
-from responder.rollbacks.stops import STOP_RULE, stop_payload
+from responder.rollbacks.state import STOP_RULE, Rollback, stop_payload
 from signals.signal import Signal
 
 log = logging.getLogger(__name__)

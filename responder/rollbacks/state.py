@@ -16,7 +16,9 @@ from contracts.release_steps import WRITE_TIME, Step
 from responder.notifications.updates import IncidentStatus
 from responder.policy import ResponsePolicy
 from responder.traffic.rollbacks import RollbackEvidence
-from signals.signal import Signal
+from signals.signal import Evidence, Signal
+
+STOP_RULE: Final = "evidence release stop"
 
 _MAX_PAUSE: Final = MINUTE // 2
 _MAX_PAUSE_OF_STOP: Final = MINUTE // 4
@@ -190,6 +192,22 @@ class Rollback:
             finding = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable"
             return replace(self, status="unverified", finding=finding)
         return self
+
+
+def stop_payload(stop: Step, variation: str | None, time: int) -> Signal:
+    """Return a stop in the form in which webhooks and the lines of `evidence respond --json` get every rollback."""
+    return Signal(
+        id=str(stop.signal_id),
+        flag_key=stop.flag_key,
+        experiment_key=stop.experiment_key,
+        rule=STOP_RULE,
+        kind="severe_issue",
+        variation=variation,
+        time=time,
+        severity="severe",
+        summary=f"stopped by {stop.by}" + (f": {stop.why.rstrip('.')}" if stop.why else ""),
+        evidence=Evidence(since=time, until=time, numbers={}),
+    )
 
 
 def _subject(signal: Signal) -> tuple[str | None, ...]:

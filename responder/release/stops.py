@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,9 +13,7 @@ from readout.format import sentence
 from readout.result import NextStep
 from responder.release.approvals import new_stop
 from responder.rollbacks.state import Rollback
-from signals.signal import Evidence, Signal
-
-STOP_RULE: Final = "evidence release stop"
+from signals.signal import Signal
 
 
 def stop_in_force(flag: PlannedFlag | None) -> Step | None:
@@ -41,22 +38,6 @@ def open_rollback(flag: PlannedFlag, stop: Step, recommendation: NextStep | None
         target=target,
         opened_at=flag.history.pending_since or stop.approved_us,
         stop=stop,
-    )
-
-
-def stop_payload(stop: Step, variation: str | None, time: int) -> Signal:
-    """Return a stop in the form in which webhooks and the lines of `evidence respond --json` get every rollback."""
-    return Signal(
-        id=str(stop.signal_id),
-        flag_key=stop.flag_key,
-        experiment_key=stop.experiment_key,
-        rule=STOP_RULE,
-        kind="severe_issue",
-        variation=variation,
-        time=time,
-        severity="severe",
-        summary=f"stopped by {stop.by}" + (f": {stop.why.rstrip('.')}" if stop.why else ""),
-        evidence=Evidence(since=time, until=time, numbers={}),
     )
 
 

@@ -30,10 +30,10 @@ from responder.flag_services.rollback import (
 )
 from responder.notifications.updates import IncidentUpdate, record_update
 from responder.policy import ResponsePolicy
+from responder.release import stops
 from responder.release.witnesses import ReleaseWitnesses, ask_service
-from responder.rollbacks import stops
 from responder.rollbacks.reports import RollbackReports
-from responder.rollbacks.state import Rollback
+from responder.rollbacks.state import Rollback, stop_payload
 from responder.traffic.rollbacks import RollbackEvidence
 from signals.signal import Signal
 
@@ -173,7 +173,7 @@ class RollbackLoop:
         if self._stop_of(rollback) != stop:  # another responder has written it, or a restart was approved
             return rollback
 
-        payload = stops.stop_payload(stop, rollback.variation, clock())
+        payload = stop_payload(stop, rollback.variation, clock())
         request = RollbackRequest(
             payload, rollback.target, apply=True, contract=flag.roles, own_changes=[(0, MAX_TIME)], may_restart=True
         )
