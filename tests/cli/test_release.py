@@ -91,7 +91,7 @@ def test_a_split_that_a_person_has_set_can_be_adopted(release):
     assert "name its share" in run(release, "adopt", "--why", "ours")
     assert "must be a percentage" in run(release, "adopt", "--why", "ours", "--share", "half")
     release.respond(1)
-    release.process.presence.step()
+    release.process.record_presence()
     assert "Its route is approved for nobody." in " ".join(run(release, "status").split())
     assert "add --why" in run(release, "adopt", "--yes")
     users = release.flag.served()
@@ -106,7 +106,7 @@ def test_a_split_that_a_person_has_set_can_be_adopted(release):
 def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
     release.flag.set_by_hand(0.5)
     release.respond(1)
-    release.process.presence.step()
+    release.process.record_presence()
     monkeypatch.setattr("responder.release.desk.sleep", lambda _: release.process.conduct())
     flags = release.flag.file.read_text()
     release.flag.file.write_text("{")
@@ -143,3 +143,20 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     history = " ".join(run(release, "history").split())
     assert "test candidate (new) against control (old): candidate was released." in history
     assert "ada Verified. Adopted from the flag. Reason: the old model ends today." in history
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_an_edit_of_control_can_be_adopted(release, is_stopped):
+    run(release, "advance", "--yes")
+    release.respond(1)
+    if is_stopped:
+        release.stop()
+        release.respond(1)
+        release.serve(0.1, 5)
+    release.edit("control: old", "control: forced")
+    release.respond(1)
+    release.process.record_presence()
+    assert release.inbox[-1].lines[1].endswith(f"evidence release adopt --why REASON {release.flag.key}")
+    assert "Approve control (forced) as the control" in run(release, "adopt", "--why", "old has ended", "--yes")
+    release.respond(1)
+    assert not release.process.conductor.problems_of(release.flag.key)

@@ -19,9 +19,9 @@ from readout.observe.lake import observe
 from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
+from responder.policy import ResponsePolicy
 from responder.release.approvals import new_step, split_without, step_to_advance
 from responder.release.desk import ReleaseDesk
-from responder.release.policy import ResponsePolicy
 from responder.respond.metrics import ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
 from signals.store import SignalStore
@@ -68,6 +68,10 @@ class Inbox(list):
     def titles(self):
         return [notification.title.rpartition(": ")[0] for notification in self]
 
+    @property
+    def alarms(self):
+        return Inbox(notification for notification in self if notification.needs_action).titles
+
 
 class Process(ResponderProcess):
     """One `evidence respond`, whose loops the test runs."""
@@ -78,6 +82,7 @@ class Process(ResponderProcess):
             storage=storage or release.storage,
             open_reader=lambda: release.topics,
             release_service=service,
+            publish=lambda signal: release.publish("rollback_signals", signal.to_bytes()),
             compute=release.compute,
             notifier=release.inbox,
             show=self.lines.append,
@@ -88,13 +93,17 @@ class Process(ResponderProcess):
 
     def roll_back(self):
         self.tracker.refresh()
-        self.responder.step(self.clock)
+        self.signals.read(self.clock())
+        self.update_traffic()
+        self.rollbacks.step(self.clock)
+        self.copy_stops()
 
     def conduct(self):
         self.tracker.refresh()
-        self.traffic.update(self.clock())
+        self.update_traffic()
         self.update_readouts()
         self.conductor.step(self.clock)
+        self.rollbacks.step(self.clock)
 
     def metric(self, name, *labels):
         samples = ResponderHealth(self, 0).samples()
@@ -157,6 +166,14 @@ class Rehearsal:
             )
             self.publish("outcomes", json.dumps({"event": "done", "solved": solved, **event}).encode())
         self.work()
+
+    def expose(self, users, variation, **fields):
+        """Answer these users with a variation, whatever the flag says."""
+        self.now += SECOND
+        event = {"event": "answer", "flagKey": self.flag.key, "variation": variation, "assignmentUnit": "user"}
+        event |= {"timestamp": format_time(self.now), "modelRoute": self.models.get(variation, variation), **fields}
+        for user in users:
+            self.publish("exposures", json.dumps(event | {"unitId": f"user {user}"}).encode())
 
     def edit(self, old, new):
         """Change the flag file, and let the worker publish it."""
