@@ -44,7 +44,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     if html is not None:
         from readout.show.web.page import page  # noqa: PLC0415
 
-        write_output_file(html, page(result, trace_url=trace_url))
+        write_output_file(html, page(result, trace_url=trace_url, compares=experiment is not None))
     if as_json:
         print_result(msgspec.json.encode(result).decode())
     else:

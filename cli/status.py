@@ -106,7 +106,7 @@ def _verdict(status: PipelineStatus) -> Text:
 def _open_signal_lines(status: PipelineStatus) -> Iterator[RenderableType]:
     for harm in status.harm[:_MAX_SIGNALS]:
         is_severe = harm.severity == "severe"
-        title = ("✗ Harm continues  ", "bold red") if is_severe else ("! Telemetry is missing  ", "bold yellow")
+        title = ("✗ Harm continues  ", "bold red") if is_severe else ("! Warning  ", "bold yellow")
         yield Text.assemble(title, safe_text(harm.flag))
         yield Text(safe_text(harm.summary))
         yield Text.assemble(

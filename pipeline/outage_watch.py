@@ -61,6 +61,6 @@ class OutageWatch:
             log.exception("cannot look for outages; rules are evaluated at their usual interval")
             suspects = []
 
-        for flag, rule, variation, _ in set(suspects).difference(self._suspects):
+        for flag, rule, variation, *_ in set(suspects).difference(self._suspects):
             log.info("%s of %s may break the rule %s; checkpointing early", variation, flag, rule)
         self._suspects = suspects

@@ -6,6 +6,7 @@ from datetime import datetime
 from msgspec import Struct
 
 from signals.responses import ResponderMode
+from signals.signal import HarmKind
 
 
 class ProvisionalValue(Struct, frozen=True):
@@ -63,6 +64,10 @@ class RequestSummary(Struct, frozen=True):
     empty: int = 0
     """The answers with each fault. An empty answer is also `unanswered`."""
 
+    @property
+    def unusable_share(self) -> float:
+        return min((self.unanswered + self.refused + self.filtered + self.truncated) / self.requests, 1)
+
 
 class ActivityStep(Struct, frozen=True):
     """The requests that began in one time step, by variation."""
@@ -82,6 +87,28 @@ class RecentActivity(Struct, frozen=True):
     last_request: datetime | None = None
 
 
+class UsualFigure(Struct, frozen=True):
+    """The share of unusable answers, the median latency in ms, or the mean cost, over the hours of the last week."""
+
+    low: float
+    typical: float
+    high: float
+    """The 5th, 50th and 95th percentile of the hours."""
+    limit: float
+    hours: Mapping[datetime, float]
+
+
+class ModelHealth(Struct, frozen=True):
+    """The variation that has nearly all users, and what is usual for it."""
+
+    variation: str
+    model: str | None
+    rule: str | None
+    """The name of the flag's rule for gross harm, without which no history is kept."""
+    usual: Mapping[HarmKind, UsualFigure]
+    """A kind is absent until there is enough history."""
+
+
 class ProtectionStatus(Struct, frozen=True):
     """What would happen if a candidate failed now."""
 
@@ -93,3 +120,5 @@ class ProtectionStatus(Struct, frozen=True):
     watches_failures: bool
     inactive_rules: Sequence[str] = []
     """The rules that wait for workers, or until units are assigned at random to control and a candidate."""
+    learning_rules: Sequence[str] = []
+    """Those inactive rules that only wait for some hours of history."""

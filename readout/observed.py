@@ -13,10 +13,11 @@ from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
 from contracts.release_summaries import ReleaseSummary
-from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity
+from readout.live_result import ModelHealth, ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
 from signals.responses import RollbackRecord
+from signals.signal import HarmKind
 from sinks.imports import ImportFindings
 from sinks.pipeline_health import PipelineProblem
 from unit_metrics.history.history import Phase
@@ -310,6 +311,7 @@ class ObservedSignal:
     """Whether the signal is open, or awaits an acknowledgement."""
     rule: str | None = None
     subject: str | None = None
+    unusual: HarmKind | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,6 +401,7 @@ class ObservedRelease:
     right_now: RecentActivity | None = None
     rollbacks: Sequence[RollbackRecord] = ()
     protection: ProtectionStatus | None = None
+    model_health: ModelHealth | None = None
     pipeline_problem: PipelineProblem | None = None
     """Set while workers are missing, stuck or far behind."""
     share_metrics: Sequence[str] = ()

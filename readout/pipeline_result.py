@@ -28,7 +28,7 @@ class RecordFlow(Struct, frozen=True, kw_only=True):
     """Offsets that were rerouted, removed or lost, or that had no record."""
 
 
-class PipelineStatus(Struct, frozen=True, kw_only=True):
+class PipelineOverview(Struct, frozen=True, kw_only=True):
     """The pipeline at one time. A part that is not known is null."""
 
     as_of: datetime

@@ -14,9 +14,10 @@ from contracts.flag_files import Goal, State
 from contracts.flags import Role, Route
 from contracts.margins import Margin
 from contracts.release_summaries import ReleaseSummary
-from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity
+from readout.live_result import ModelHealth, ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ReleaseProgress
 from signals.responses import RollbackRecord
+from signals.signal import HarmKind
 from sinks.imports import ImportFindings
 from sinks.pipeline_health import PipelineProblem
 
@@ -110,6 +111,8 @@ class SignalRow(Struct, frozen=True):
     rule: str | None = None
     subject: str | None = None
     """What the rule watches: a metric, `the fallback rate` or `the failure rate`; null for other rules."""
+    unusual: HarmKind | None = None
+    """The kind of harm, if a route was compared with its own past."""
 
 
 class StateRow(Struct, frozen=True):
@@ -471,6 +474,7 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     rollbacks: Sequence[RollbackRecord] = ()
     """The responder's newest rollback of each variation that has not been restarted since."""
     protection: ProtectionStatus | None = None
+    model_health: ModelHealth | None = None
     pipeline_problem: PipelineProblem | None = None
     """Set while workers are missing, stuck or far behind."""
     variations: Sequence[VariationRow] = ()

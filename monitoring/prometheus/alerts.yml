@@ -340,7 +340,7 @@ groups:
       - alert: EvidenceTelemetryMissing
         expr: >-
           max by (flag_key, rule, variation, segment) (
-            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule!~"field:.*"}[1d])
+            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule!~"field:.*|.*:(slow|expensive)"}[1d])
           ) > max by (flag_key, rule, variation, segment) (
             last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
           )
@@ -348,4 +348,17 @@ groups:
         annotations:
           summary: "{{ $labels.flag_key }}{{ with $labels.variation }} has no telemetry for {{ . }}{{ else }} has no telemetry{{ end }}, by the rule {{ $labels.rule }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetelemetrymissing'
+          dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
+
+      - alert: EvidenceModelUnusual
+        expr: >-
+          max by (flag_key, rule, variation, segment) (
+            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule=~".*:(slow|expensive)"}[1d])
+          ) > max by (flag_key, rule, variation, segment) (
+            last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
+          )
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.flag_key }}: {{ $labels.variation }} is far slower or costlier than usual, by the rule {{ $labels.rule }}."
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemodelunusual'
           dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'

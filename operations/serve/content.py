@@ -14,6 +14,7 @@ from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
+from readout.live_result import ModelHealth
 from readout.observe.unit.path import read_unit_path
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
@@ -96,6 +97,8 @@ class RenderedReadout:
     variations: Sequence[str] = ()
     duration_s: float = 0
     """How long it took, without the time to start or wait for a process."""
+    health: ModelHealth | None = None
+    """Set if the page shows a model's health in place of "Right now"."""
 
 
 def render_readout(settings: Settings, flag_key: str, experiment: str | None) -> RenderedReadout:
@@ -103,8 +106,9 @@ def render_readout(settings: Settings, flag_key: str, experiment: str | None) ->
     began = time.monotonic()
     result = compute_readout(settings, flag_key, experiment=experiment)
     row = summarize(result)
-    html = page(result, home="./", trace_url=settings.trace_url)
-    return RenderedReadout(html, msgspec.json.encode(result), row, [*result.units], time.monotonic() - began)
+    html = page(result, home="./", trace_url=settings.trace_url, compares=experiment is not None)
+    health = result.model_health if row.health and experiment is None else None
+    return RenderedReadout(html, msgspec.json.encode(result), row, [*result.units], time.monotonic() - began, health)
 
 
 def render_unit(settings: Settings, unit_id: str) -> str:

@@ -21,6 +21,7 @@ from pipeline.runtime.clock import Clock
 from readout.observe.dead_letters import count_relay_letters
 from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.manual import manual_page, manual_pages
+from readout.show.web.model_health import health_section
 from readout.show.web.overview import FlagRow, by_urgency, overview_page, with_dead_letters
 from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import replace_right_now, right_now_section
@@ -131,7 +132,9 @@ class SiteRoutes:
 
         rendered = entry.result()
         page = rendered.html
-        if activity:
+        if activity and rendered.health:
+            page = replace_right_now(page, health_section(rendered.health, activity, now))
+        elif activity:
             page = replace_right_now(page, right_now_section(activity, now, rendered.variations))
 
         # The page says if its last hour is newer than the rest, and if the flag's state has changed since the readout.

@@ -21,7 +21,7 @@ from readout.observe.dead_letters import DeadLetterCounter
 from readout.observe.live.activity import ActivityReader
 from readout.observe.orphans import count_orphans
 from readout.observe.record_flow import count_records
-from readout.pipeline_result import PipelineStatus
+from readout.pipeline_result import PipelineOverview
 from sinks.storage import open_storage
 
 FRESH_S: Final = 60.0
@@ -136,14 +136,14 @@ class SiteContent:
             await asyncio.wait([entry.refresh(self._threads["details"])], timeout=_RETRY_S)
         return await self.detail("dead letters", lambda: self._letters.count(Clock().now()))
 
-    async def pipeline_status(self) -> PipelineStatus:
+    async def pipeline_status(self) -> PipelineOverview:
         """Return the state of the pipeline. The health of its workers never waits long for a query."""
         catalog = await self.current_catalog()
         last_weeks_orphans = self.detail("orphans", lambda: count_orphans(self.settings.lake, Clock().now() - 7 * DAY))
         letters, orphans = await asyncio.gather(if_ready(self.dead_letters()), if_ready(last_weeks_orphans))
 
         manifests = catalog.manifests
-        return PipelineStatus(
+        return PipelineOverview(
             as_of=self.catalog.computed_at,
             health=catalog.health,
             records=None if manifests is None else count_records(manifests),

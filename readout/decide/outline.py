@@ -60,6 +60,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         right_now=observed.right_now,
         rollbacks=observed.rollbacks,
         protection=observed.protection,
+        model_health=observed.model_health,
         pipeline_problem=observed.pipeline_problem,
         variations=[*_variation_rows(contract, observed)],
     )

@@ -13,6 +13,7 @@ from readout.observe.comparison import add_comparison, add_unit_counts, select_p
 from readout.observe.early_traffic import find_early_traffic
 from readout.observe.gate_results import current_results
 from readout.observe.live.activity import ActivityReader
+from readout.observe.live.model_health import read_model_health
 from readout.observe.live.protection import protection_of, rollbacks_in_effect
 from readout.observe.metadata import FlagMetadata
 from readout.observe.release_plan import observe_plan
@@ -132,19 +133,29 @@ def _add_present_state(
     storage = open_storage(reader.whole.location)
     now = observed.as_of
     presences = [*read_presences(storage)]
+    winner = None
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
+        winner = planned.winner
         plan = observe_plan(reader, history, planned, metadata.signals, now)
         observed = replace(
             observed, plan=plan, early_traffic=[*find_early_traffic(reader, history, planned.history.last_taken)]
         )
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
+    activity = ActivityReader(storage, history.contract).read(to_microseconds(now))
+    health = read_model_health(storage, history.contract, activity, metadata.reviews, to_microseconds(now), winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
     return replace(
         observed,
-        right_now=ActivityReader(storage, history.contract).read(to_microseconds(now)),
+        right_now=activity,
+        model_health=health,
         rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),
         protection=protection_of(
-            history.contract, presences, now, has_control=has_control, has_workers=not observed.pipeline_problem
+            history.contract,
+            presences,
+            now,
+            has_control=has_control,
+            health=health,
+            has_workers=not observed.pipeline_problem,
         ),
     )

@@ -52,6 +52,7 @@ def observe_signals(
                 is_severe_issue=signal.kind == "severe_issue",
                 holds=holds,
                 rule=signal.rule,
+                unusual=signal.unusual,
                 subject=_subject(history.contract.rollback_rules.get(signal.rule)),
             )
 

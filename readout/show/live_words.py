@@ -46,15 +46,16 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     if problem:
         return UNWATCHED
 
-    inactive = protection.inactive_rules
-    inactive_note = f"{join_names(inactive)} cannot fire until users are split at random with control."
+    notes = []
+    if protection.learning_rules:
+        notes.append(f"{join_names(protection.learning_rules)} cannot fire yet, because it has too little history.")
+    if waiting := [name for name in protection.inactive_rules if name not in protection.learning_rules]:
+        notes.append(f"{join_names(waiting)} cannot fire until users are split at random with control.")
     if not protection.rules:
-        remedy = f". {inactive_note}" if inactive else ": add rollbackWhen."
+        remedy = f". {' '.join(notes)}" if notes else ": add rollbackWhen."
         return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
 
-    sentences = [f"Active rules: {shortlist(protection.rules)}."]
-    if inactive:
-        sentences.append(inactive_note)
+    sentences = [f"Active rules: {shortlist(protection.rules)}.", *notes]
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")
     if protection.responder:

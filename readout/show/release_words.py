@@ -177,7 +177,7 @@ def describe_next(progress: ReleaseProgress) -> str:
         return _describe_ending(progress)
     action = describe_action(progress, step)
     if step.status != "ready":
-        return f"{action} Not yet: {step.waits_for}"
+        return f"{step.waits_for} After that: {action}"
     if progress.problems and step.kind in STAGES:
         return f"{action} It waits until the problem is solved."
     return f"{action} {'It is automatic.' if step.is_automatic else 'It waits for approval.'}"
@@ -194,7 +194,7 @@ def _describe_ending(progress: ReleaseProgress) -> str:
 
     action = f"{ACTIONS['finish']}. Until then, keep {release.control} working: rollbacks need it."
     if step.status != "ready":
-        return f"{action} Not yet: {step.waits_for}"
+        return f"{step.waits_for} After that, the release can be finished. Keep {release.control} working until then."
     return f"{action} It is automatic on {moment(step.due_at)} UTC." if step.is_automatic and step.due_at else action
 
 

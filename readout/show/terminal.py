@@ -13,6 +13,7 @@ from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.format import day, format_value, label, moment, plain, trace_address
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult
 from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
+from readout.show.health_words import health_verdict
 from readout.show.terminal_tables import (
     make_table,
     metrics_table,
@@ -231,6 +232,8 @@ def _footer(readout: BaseReadout) -> Table:
         rows["Release"] = safe_text(release_words.describe_next(readout.release))
     rows["Decides"] = (decision.owner or "nobody named") + deadline
     rows["To stop"] = decision.stop or "not written in the flag file (rollbackAction.immediate)"
+    if verdict := health_verdict(readout):
+        rows["Health"] = safe_text(f"{verdict.headline}. {verdict.reason}")
     if readout.protection:
         rows["Watched"] = safe_text(
             live_words.describe_protection(readout.protection, readout.as_of, readout.pipeline_problem)

@@ -98,6 +98,10 @@ class HarmLimit(NamedTuple):
         tails = [1 - quantile for quantile in QUANTILES]
         return cls(mean, [ShareLimit(limit, tail, limit / 2, tail) for limit, tail in zip(limits, tails, strict=True)])
 
+    @property
+    def median(self) -> float:
+        return self.shares[0].value
+
     def is_exceeded(self, log: ValueLog) -> bool:
         is_mean_exceeded = np.average(log.value, weights=log.unit_weights) > self.mean
         return bool(is_mean_exceeded) and any(share.is_exceeded(log) for share in self.shares)

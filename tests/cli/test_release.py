@@ -1,6 +1,7 @@
 """The commands of `evidence release`, on a real lake and with real readouts."""
 
 import json
+import re
 
 import pytest
 from typer.testing import CliRunner
@@ -69,7 +70,7 @@ def test_the_status_has_each_step_with_its_approver_and_reason(release):
     assert "[Canary] → A/B test → All users" in status
     assert "20% of users, except plan enterprise ada Applied. Reason: [bold]their contract" in status
     assert "plan enterprise: 0 of 80 units (0%). That fits the split." in status
-    assert "Not yet: Continue the canary." in status
+    assert re.search(r"Next +Continue the canary\.", status)
     assert [step["kind"] for step in json.loads(run(release, "status", "--json"))["steps"]] == ["canary", "exclude"]
 
 

@@ -222,7 +222,7 @@ def test_an_open_severe_signal_is_shown_first_and_makes_the_status_unhealthy(
         "9 % of 1,000 units got a fallback",
         f"  → evidence signals {SIGNAL.id[:8]}, for 1 minute",
         "",
-        "! Telemetry is missing  route",
+        "! Warning  route",
         "no outcomes",
         "  → evidence signals 2, for 1 minute",
         "",

@@ -352,6 +352,18 @@ tests:
         exp_samples: [{labels: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing",flag_key="route",rule="silence",severity="ticket"}', value: 1}]
       - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing"}', eval_time: 45m}
 
+  - name: EvidenceModelUnusual fires until the warning ends, and is no missing telemetry
+    interval: 1m
+    input_series:
+      - {series: 'evidence_rollback_signal_timestamp_seconds{instance="a",flag_key="route",rule="gross_harm:slow",variation="",severity="warning"}', values: 120x60}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{instance="a",flag_key="route",rule="gross_harm:slow",variation="",severity="warning"}', values: 0x40 2400x20}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing"}'
+        eval_time: 30m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing",flag_key="route",rule="gross_harm:slow",severity="ticket"}', value: 1}]
+      - {expr: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing"}', eval_time: 45m}
+      - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing"}', eval_time: 30m}
+
   - name: EvidenceRelayBehind fires for lag, and for a relay that is down
     interval: 1m
     input_series:

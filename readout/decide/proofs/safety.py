@@ -116,7 +116,8 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
         yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], stops_rollout=True)
     if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
         yield assessment.objection("rule_fired", stops_rollout=True)
-    warnings = [signal for signal in signals if signal.severity != "severe"]
+    # A warning about latency or cost says nothing against the comparison. It holds only the step `finish`.
+    warnings = [signal for signal in signals if signal.severity != "severe" and not signal.unusual]
     # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
     if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):
         yield assessment.objection("telemetry")

@@ -27,7 +27,8 @@ def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
     obstacles = {
         WITHDRAWN: observed.is_withdrawn,
         "The traffic does not show yet that all users have the candidate.": not is_shown,
-        f"{explanation.headline(readout)}. {explanation.brief(readout)}": has_new_harm or has_signal,
+        f"{explanation.headline(readout)}. {explanation.brief(readout)}": has_new_harm and not has_signal,
+        "A signal must end or be acknowledged first: see evidence signals.": has_signal,
     }
     waits_for = " ".join(reason for reason, applies in obstacles.items() if applies)
     return ProposedStep(

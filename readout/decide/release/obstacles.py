@@ -27,7 +27,7 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
     for signal in readout.signals:
         # While a signal is open, its rule raises no second signal, so new harm would go unnoticed.
         if signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}:
-            yield Obstacle("blocked", f"The signal {signal.id[:8]} must end first: {signal.summary}.")
+            yield Obstacle("blocked", f"The signal {signal.id[:8]} must end first.")
 
     if not flag.history.split.serves_candidate or flag.history.is_stopped:
         yield from _before_start(flag, readout)

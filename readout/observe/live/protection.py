@@ -18,7 +18,7 @@ from contracts.flag_files import (
 )
 from contracts.flags import Contract
 from contracts.times import to_microseconds
-from readout.live_result import ProtectionStatus
+from readout.live_result import ModelHealth, ProtectionStatus
 from readout.observed import ObservedSignal
 from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
@@ -56,17 +56,19 @@ def running_responders(presences: Iterable[ResponderPresence], now: datetime) ->
     return [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
 
 
-def protection_of(
+def protection_of(  # noqa: PLR0913 - all that rules depend on
     contract: Contract,
     presences: Sequence[ResponderPresence],
     now: datetime,
     *,
     has_control: bool = True,
     has_workers: bool = True,
+    health: ModelHealth | None = None,
 ) -> ProtectionStatus:
     """Return which rules can fire now, and what a responder would do.
 
     `has_control` is whether control gets traffic, and `has_workers` whether workers keep the lake up to date.
+    `health` is that of the variation with nearly all users.
     """
     state = contract.state_at(to_microseconds(now)) if as_compared(contract).states else "ab"
     active = {
@@ -74,6 +76,16 @@ def protection_of(
         for name, rule in contract.rollback_rules.items()
         if has_workers and _can_fire(rule, state, has_control=has_control)
     }
+
+    # Between tests, the rule for gross harm needs a history instead of a control.
+    learning = []
+    declared_state = contract.state_at(to_microseconds(now)) if contract.states else "ab"
+    is_testing = has_control and declared_state in {"internal", *RANDOMISED_STATES}
+    if has_workers and health and health.rule and not is_testing:
+        active = {health.rule: contract.rollback_rules[health.rule]} | active
+        if not health.usual:
+            del active[health.rule]
+            learning.append(health.rule)
 
     modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]
     if modes and contract.rollback_target in contract.candidates:  # control is retired, so a rollback has no route
@@ -83,6 +95,7 @@ def protection_of(
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
         rules=[*active],
         inactive_rules=[name for name in contract.rollback_rules if name not in active],
+        learning_rules=learning,
         watches_failures=any(map(_watches_failures, active.values())),
     )
 

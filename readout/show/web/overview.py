@@ -11,6 +11,7 @@ from readout.decide.explain import explanation
 from readout.decide.explain.rollbacks import leading_rollback
 from readout.decide.explain.undecided import far_worse
 from readout.result import BaseReadout
+from readout.show.health_words import health_verdict
 from readout.show.web.site import render
 from signals.responses import RollbackRecord
 from signals.signal import Signal
@@ -55,6 +56,9 @@ class FlagRow:
     """The variations whose rollback is verified."""
     far_worse: Sequence[str] = ()
     """The metrics whose provisional values are far worse than control's."""
+    health: str | None = None
+    """Between tests: whether the model's last hour is `usual`, `unusual` or `unknown`."""
+    health_headline: str | None = None
 
     @property
     def has_unstopped_harm(self) -> bool:
@@ -76,6 +80,7 @@ class FlagRow:
 
 def summarize(readout: BaseReadout) -> FlagRow:
     """Return a flag's row in the overview. Its signals and dead letters are added later."""
+    verdict = health_verdict(readout)
     return FlagRow(
         flag_key=readout.flag_key,
         status="ready",
@@ -91,6 +96,8 @@ def summarize(readout: BaseReadout) -> FlagRow:
         rollback=leading_rollback(readout),
         stopped=[str(rollback.variation) for rollback in readout.rollbacks if rollback.status == "rolled_back"],
         far_worse=[*dict.fromkeys(metric for metric, _ in far_worse(readout))],
+        health=verdict.status if verdict else None,
+        health_headline=verdict.headline if verdict else None,
     )
 
 

@@ -15,17 +15,19 @@ from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
 from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
+from readout.show.health_words import health_verdict, is_between_tests, is_stopped
 from readout.show.interval_bars import MarginScale
 from readout.show.web.axes import TimePlot, colors_of
 from readout.show.web.links import with_links
+from readout.show.web.model_health import health_section
 from readout.show.web.plots import ReleasePlots
 from readout.show.web.right_now import right_now_section
 
 _TITLES: Final = dict(zip(ROUTE_DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
 
 
-def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = None) -> str:
-    """Return the page of a readout.
+def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = None, *, compares: bool = False) -> str:
+    """Return the page of a readout. Between tests, it is about the model's health, unless `compares` is set.
 
     `home` is the address of the list of all flags, and `trace_url` the pattern for the address of a trace.
     """
@@ -55,6 +57,8 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
     }
     if isinstance(readout, FullReadout):
         variables |= _comparison_variables(readout, plots)
+    if is_between_tests(readout) and not compares:
+        return from_template("between_tests.html", **variables | _health_variables(readout))
     return from_template("page.html", **variables)
 
 
@@ -77,6 +81,24 @@ def _environment() -> Environment:
 
 def _read_resource(name: str) -> str:
     return files(__package__).joinpath(name).read_text("utf-8")
+
+
+def _health_variables(readout: BaseReadout) -> dict[str, object]:
+    """Return the variables of the page between tests. All signals of a stopped variation are one incident."""
+    verdict = health_verdict(readout)
+    has_other_news = verdict and (verdict.status == "unusual" or readout.ended)
+    leads_with_stop = is_stopped(readout) and not has_other_news
+    stopped = rollbacks.stopped_variations(readout)
+
+    variables: dict[str, object] = {
+        "verdict": verdict,
+        "leads_with_stop": leads_with_stop,
+        "headline": verdict.headline if verdict and not leads_with_stop else explanation.headline(readout),
+        "other_signals": [signal for _, signal in words.recent_signals(readout) if signal.variation not in stopped],
+    }
+    if verdict and readout.model_health and readout.right_now:
+        variables["right_now"] = health_section(readout.model_health, readout.right_now, readout.as_of)
+    return variables
 
 
 def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> dict[str, object]:

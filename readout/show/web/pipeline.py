@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from contracts.formatting import count_of, digits
 from readout.dead_letter_result import OpenDeadLetters
 from readout.format import moment, plain
-from readout.pipeline_result import PipelineStatus, RecordFlow
+from readout.pipeline_result import PipelineOverview, RecordFlow
 from readout.show.web.axes import BarSection, TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
 from sinks.pipeline_health import PipelineHealth
@@ -26,7 +26,7 @@ class _Fate(NamedTuple):
     color: str
 
 
-def pipeline_page(status: PipelineStatus) -> str:
+def pipeline_page(status: PipelineOverview) -> str:
     title, lead = _heading(status.health)
     letters = status.dead_letters
     return render(

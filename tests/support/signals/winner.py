@@ -38,9 +38,9 @@ def winner_events(times, units, latency, cost):
     return exposures.followed_by(replace(outcomes, latency=latency * ones, cost=cost * ones))
 
 
-def harmed(events, since, until, *, slower=1, dearer=1, refused=0, unit=None):
+def harmed(events, since, until, *, slower=1, dearer=1, refused=0):
     """Return the events with harm to the requests that began in a span. `refused` is a share."""
-    is_hit = (events.time >= since) & (events.time < until) & (unit is None or events.unit == unit)
+    is_hit = (events.time >= since) & (events.time < until)
     is_refused = is_hit & ~events.is_exposure & (np.random.default_rng(since).random(len(events)) < refused)
     return replace(
         events,

@@ -1,0 +1,106 @@
+"""Without a control, the rule for gross harm compares a route with its own past."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from contracts.durations import DAY, HOUR, MINUTE
+from signals.evaluation.histories import HistoryKeeper
+from signals.rules.detector import TimeRange
+from signals.rules.episodes import find_signal_changes
+from signals.statistics.usual import RouteHistory
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import contract
+from tests.support.signals.winner import DETECTOR, GUARDED, START, WINNER, harmed, signals_of, winner_events
+
+BEGAN = START + 5 * HOUR
+
+
+def steady(hours=8, per_minute=10):
+    rng = np.random.default_rng(1)
+    times = np.arange(START, START + hours * HOUR, MINUTE // per_minute)
+    sizes = rng.lognormal(0, 0.4, (2, len(times)))
+    return winner_events(times, rng.integers(1, 500, len(times)), 800 * sizes[0], 0.003 * sizes[1])
+
+
+def raised(events, **options):
+    return signals_of(events, START, int(events.time.max()), **options)
+
+
+@pytest.mark.parametrize(
+    ("harm", "kind", "severity", "minutes_to_end"),
+    [
+        ({"refused": 0.6}, "unusable", "severe", 15),
+        ({"slower": 5}, "slow", "warning", 60),
+        ({"dearer": 5}, "expensive", "warning", 60),
+    ],
+)
+def test_harm_is_found_within_ten_minutes_and_its_signal_ends_after_it(harm, kind, severity, minutes_to_end):
+    [signal] = raised(harmed(steady(), BEGAN, BEGAN + HOUR, **harm))
+    assert (signal.rule, signal.variation, signal.unusual, signal.severity) == ("gross_harm", WINNER, kind, severity)
+    assert BEGAN + 5 * MINUTE <= signal.time <= BEGAN + 10 * MINUTE
+    assert 0 < signal.ended - (BEGAN + HOUR) <= minutes_to_end * MINUTE
+
+
+@pytest.mark.parametrize(
+    ("began", "minutes", "harm"),
+    [
+        pytest.param(BEGAN, 3, {"refused": 1}, id="a blip"),
+        pytest.param(BEGAN, 60, {"refused": 0.1, "slower": 2, "dearer": 2}, id="within the limits"),
+        pytest.param(START + 3 * HOUR, 50, {"refused": 1}, id="too little history"),
+    ],
+)
+def test_no_signal_is_raised(began, minutes, harm):
+    assert raised(harmed(steady(), began, began + minutes * MINUTE, **harm)) == []
+
+
+def test_one_users_batch_job_neither_raises_a_signal_nor_hides_one():
+    times = np.arange(BEGAN, BEGAN + HOUR, MINUTE // 200)
+    job = winner_events(times, np.zeros(len(times), int), 800, 0.003)
+    assert raised(steady().followed_by(harmed(job, BEGAN, BEGAN + HOUR, refused=0.8, slower=50, dearer=500))) == []
+    assert len(raised(harmed(steady(), BEGAN, BEGAN + HOUR, refused=1).followed_by(job))) == 1
+
+
+def test_a_change_of_both_variations_raises_no_signal_during_a_test():
+    events = harmed(steady(), BEGAN, BEGAN + HOUR, dearer=10)
+    assert raised(replace(events, variation=events.unit % 2)) == []
+
+
+def test_an_open_warning_hides_no_refusals_and_names_a_new_snapshot():
+    events = harmed(harmed(steady(), BEGAN, BEGAN + DAY, dearer=10), BEGAN + HOUR, BEGAN + DAY, refused=0.7)
+    events.model[:] = np.where(events.time < BEGAN, "b-2026-01-01", "b-2026-06-01")
+    refusals, cost = raised(events)
+    assert (refusals.severity, refusals.ended, cost.severity, cost.ended) == ("severe", None, "warning", None)
+    assert "as usual" in cost.summary
+    assert cost.summary.endswith("the model's snapshot has changed from b-2026-01-01 to b-2026-06-01")
+
+
+def test_a_lasting_change_warns_for_four_days_or_until_it_is_acknowledged():
+    events = harmed(steady(hours=110, per_minute=1), BEGAN, BEGAN + 9 * DAY, dearer=10)
+    [signal] = raised(events)
+    assert signal.ended == signal.time + 4 * DAY
+
+    [signal] = raised(events, histories={WINNER: RouteHistory(restarts=[(BEGAN + HOUR, "expensive")])})
+    assert signal.ended == BEGAN + HOUR
+
+
+def test_workers_that_restart_and_hold_only_hours_of_events_agree_with_a_backtest():
+    events = harmed(steady(hours=9), BEGAN + HOUR, BEGAN + 2 * HOUR, slower=10, refused=0.5)
+    storage, latest = MemoryStorage(), {}
+    for since in range(START, START + 9 * HOUR, 20 * MINUTE):
+        until = since + 20 * MINUTE
+        known = events.at((events.time >= since - DETECTOR.lookback) & (events.time < until))
+        histories = HistoryKeeper(storage).update(DETECTOR.contract, known, since - DETECTOR.lookback, until)
+        changes = find_signal_changes(DETECTOR, known, TimeRange(since, until, histories=histories), latest)
+        latest |= {signal.scope: signal for signal in changes}
+    assert len(latest) == 2
+    assert latest == {signal.scope: signal for signal in raised(events)}
+
+
+@pytest.mark.parametrize(("model", "is_kept"), [("b-2026-06-01", True), ("c", False)])
+def test_a_new_route_restarts_the_history_but_a_pinned_snapshot_does_not(model, is_kept):
+    keeper, events = HistoryKeeper(MemoryStorage()), steady()
+    keeper.update(DETECTOR.contract, events, START, BEGAN)
+    edited = contract(GUARDED.replace("modelRoute: b", f"modelRoute: {model}"))
+    assert bool(keeper.update(edited, events, START, BEGAN)[WINNER].usual_at(BEGAN, "slow")) == is_kept
