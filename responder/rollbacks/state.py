@@ -211,5 +211,6 @@ def stop_payload(stop: Step, variation: str | None, time: int) -> Signal:
 
 
 def _subject(signal: Signal) -> tuple[str | None, ...]:
-    """Return what the signals of one rollback share."""
-    return signal.flag_key, signal.variation, signal.segment, signal.severity
+    """Return what the signals of one rollback share. Warnings about different kinds of harm are reported separately."""
+    warns_of = signal.unusual if signal.severity == "warning" else None
+    return signal.flag_key, signal.variation, signal.segment, signal.severity, warns_of
