@@ -1,4 +1,4 @@
-"""Answers the question of a flag between tests: is its model working as usual?"""
+"""Says whether the model of a flag between tests is working as usual."""
 
 from collections.abc import Callable, Mapping
 from typing import Final, Literal, NamedTuple
