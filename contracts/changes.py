@@ -16,6 +16,7 @@ import hashlib
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
@@ -111,19 +112,10 @@ def is_shared_change(before: Contract, after: Contract, candidate: str) -> bool:
     return others == [first]
 
 
-def versions_of_multi_epoch_flags(contracts: Iterable[Contract]) -> list[str]:
-    """Return the versions of all flags that have several epochs. Their epoch numbers depend on the order of use."""
-    versions: list[str] = []
-    for by_epoch in _group_by_flag_and_epoch(contracts).values():
-        if len(by_epoch) > 1:
-            versions += [contract.version for group in by_epoch.values() for contract in group]
-    return versions
-
-
 def epochs(contracts: Iterable[Contract], first_used: Mapping[str, int]) -> dict[str, int]:
     """Return the epoch number of each version. A flag's epochs are numbered from 1, in order of first use.
 
-    `first_used` is when the first fact of a version begins (any unit of time); epochs without a fact come last.
+    `first_used` orders the versions that were used; epochs without such a version come last.
     """
     numbers: dict[str, int] = {}
     for by_epoch in _group_by_flag_and_epoch(contracts).values():
@@ -139,6 +131,7 @@ def epochs(contracts: Iterable[Contract], first_used: Mapping[str, int]) -> dict
     return numbers
 
 
+@lru_cache(maxsize=4_096)
 def epoch_key(contract: Contract) -> str:
     """Return a key that two contracts of a flag share if and only if their facts may be read together."""
     defining_fields = [

@@ -2,8 +2,8 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
-from typing import Final
+from functools import cached_property, partial
+from typing import Final, Self
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,13 +14,14 @@ from contracts.flags import Contract
 from contracts.partitioners import murmur2_partition
 from contracts.times import to_datetime
 from sinks.committing.archives import ARCHIVE_SCHEMAS, file_list
-from sinks.committing.contract_store import stored_contracts
+from sinks.committing.contract_store import read_epochs, stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, PartitionLog, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.parquet import writer_partition
 from sinks.formats.tables import day_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map
+from sinks.time_selection import TimeSelection
 
 _MARGIN: Final = DAY
 """Records without a flag are read for this long before and after the flag's metric windows."""
@@ -31,7 +32,7 @@ _MAX_LISTINGS: Final = 200
 """With more directories than this, one listing of all tables takes fewer requests."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class LakeSnapshot:
     """The lake, or one flag's part of it, as the newest manifests describe it."""
 
@@ -48,6 +49,10 @@ class LakeSnapshot:
     """The difference between the record counts in the manifests and the rows of the listed files, over all flags."""
     end_offsets: Mapping[PartitionLog, int] = field(default_factory=dict)
     """Readers leave out the records from these offsets on. Empty unless the snapshot is `with_newer_files`."""
+    epochs: Mapping[str, int] = field(default_factory=dict)
+    """The epoch of each version in `contracts`."""
+    selection: TimeSelection | None = None
+    """Which of the flag's files the snapshot has; None if it has all of them."""
 
     @property
     def generation(self) -> int:
@@ -64,6 +69,41 @@ class LakeSnapshot:
         for contract in self.contracts:
             flags.setdefault(contract.flag_key, []).append(contract)
         return flags
+
+    @cached_property
+    def fact_window(self) -> int:
+        """The longest window that a fact may have, in µs."""
+        return max((contract.window_us for contract in self.contracts), default=0)
+
+    @cached_property
+    def time_limits(self) -> tuple[int, int]:
+        """About when the flag's first and last events happened, in µs. Both times err on the early side."""
+        times = [day_of(file) for file in self.files if file.table in {"facts", "events", "unjoined"}]
+        for _, segment in self.segments:
+            times += [segment.min_event_time, segment.flags.get(self.flag or "", segment.max_event_time)]
+        return min(times, default=0), max(times, default=0)
+
+    def of_flag(self, flag: str) -> Self:
+        """Return one flag's part of the snapshot, with all records that name no flag."""
+        tags = {flag_tag(flag), flag_tag(None), ANY_FLAG}
+        return replace(
+            self,
+            flag=flag,
+            contracts=self.versions_by_flag[flag],
+            files=[file for file in self.files if tags.intersection((file.flag_tags or ANY_FLAG).split())],
+            segments=[(manifest, segment) for manifest, segment in self.segments if flag in segment.flags],
+        )
+
+    def during(self, selection: TimeSelection | None) -> Self:
+        """Return the snapshot with only the selected files. None selects all files."""
+        if selection is None:
+            return self
+        return replace(
+            self,
+            files=[file for file in self.files if selection.has_file(file, self.fact_window)],
+            segments=[(manifest, segment) for manifest, segment in self.segments if selection.has_segment(segment)],
+            selection=selection,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +123,11 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
     `longest_window` (µs) is the longest window of any metrics that are not in the lake's contracts. Raises UnknownFlag,
     FilesReplaced, or DamagedFile if a segment of the flag is missing.
     """
+    return locate_files(storage, list_snapshot(storage, flag, longest_window, since))
+
+
+def list_snapshot(storage: Storage, flag: str | None, longest_window: int = 0, since: int = 0) -> LakeSnapshot:
+    """Like `take_snapshot`, but do not look for the files. Narrow the snapshot, and then call `locate_files`."""
     manifests = newest_manifests(storage)
     contracts = stored_contracts(storage, manifests, flag)
     listed = _list_files(storage, manifests)
@@ -98,15 +143,22 @@ def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int
         known = sorted({contract.flag_key for contract in stored_contracts(storage, manifests)})
         raise UnknownFlag(f"the lake has no flag {flag}; it has: {', '.join(known) or 'none'}")
 
-    existing = _list_existing(storage, files)
-    if lost := [segment.name for _, segment in segments if segment.name not in existing]:
+    unaccounted = _count_unaccounted(manifests, listed)
+    epochs = read_epochs(storage, manifests, contracts)
+    return LakeSnapshot(flag, manifests, contracts, files, segments, (), unaccounted, epochs=epochs)
+
+
+def locate_files(storage: Storage, snapshot: LakeSnapshot) -> LakeSnapshot:
+    """Return a snapshot that says which of its files are still staged, and which are missing."""
+    existing = _list_existing(storage, snapshot.files)
+    if lost := [segment.name for _, segment in snapshot.segments if segment.name not in existing]:
         error = missing_error(storage, lost)
         # A snapshot of all flags tolerates a lost segment, so that only queries of open events fail.
-        if flag is not None or isinstance(error, FilesReplaced):
+        if snapshot.flag is not None or isinstance(error, FilesReplaced):
             raise error
 
-    files, missing = _locate(storage, files, manifests, existing)
-    return LakeSnapshot(flag, manifests, contracts, files, segments, missing, _count_unaccounted(manifests, listed))
+    files, missing = _locate(storage, snapshot.files, snapshot.manifests, existing)
+    return replace(snapshot, files=files, missing=missing)
 
 
 def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: int = 0) -> LakeSnapshot:
@@ -116,7 +168,8 @@ def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: i
     that its manifests had read. Raises FilesReplaced if retention has deleted some since, or the topics have changed.
     Also raises the errors of `take_snapshot`.
     """
-    newer = _only_partitions(take_snapshot(storage, snapshot.flag, longest_window), _partitions_of(snapshot))
+    listed = list_snapshot(storage, snapshot.flag, longest_window).during(snapshot.selection)
+    newer = locate_files(storage, _only_partitions(listed, _partitions_of(snapshot)))
     if newer.missing:
         raise missing_error(storage, newer.missing)
     if newer.generation != snapshot.generation or _retention_limits(newer) != _retention_limits(snapshot):
@@ -124,7 +177,7 @@ def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: i
 
     topics = ((manifest, topic) for manifest in snapshot.manifests for topic in manifest.topics.values())
     end_offsets = {manifest.log(topic.name): topic.next_offset for manifest, topic in topics}
-    return replace(snapshot, files=newer.files, segments=newer.segments, end_offsets=end_offsets)
+    return replace(snapshot, files=newer.files, segments=newer.segments, missing=(), end_offsets=end_offsets)
 
 
 def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
@@ -150,7 +203,9 @@ def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
     files += _as_files(_list_files(storage, others).filter(pc.field("table") == "refused"))
     files, missing = _locate(storage, files, manifests, _list_existing(storage, files))
     segments = [(manifest, segment) for manifest in owners for segment in manifest.segments]
-    return LakeSnapshot(None, manifests, stored_contracts(storage, manifests), files, segments, missing, 0)
+    contracts = stored_contracts(storage, manifests)
+    epochs = read_epochs(storage, manifests, contracts)
+    return LakeSnapshot(None, manifests, contracts, files, segments, missing, 0, epochs=epochs)
 
 
 def select_tables(storage: Storage, selection: TableSelection) -> LakeSnapshot:

@@ -13,7 +13,7 @@ from readout.observe.live.protection import running_responders
 from readout.observe.metadata import FlagMetadata
 from signals.responses import read_presences
 from sinks.formats.tables import day_of
-from sinks.snapshot import LakeSnapshot, longest_window_of, take_snapshot
+from sinks.snapshot import LakeSnapshot, list_snapshot, longest_window_of
 from sinks.storage import open_storage
 from unit_metrics.lake.warehouse_rows import find_table_files
 
@@ -47,7 +47,7 @@ class ReadoutFingerprint:
 
 def _read_content(lake: str, flag_key: str, now: int) -> object:
     storage = open_storage(lake)
-    snapshot = take_snapshot(storage, flag_key)
+    snapshot = list_snapshot(storage, flag_key)
     contract = snapshot.contracts[-1]
     responders = running_responders(read_presences(storage), to_datetime(now))
     return {

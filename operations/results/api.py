@@ -29,7 +29,7 @@ from unit_metrics.lake.read_only import check_read_only, lock_settings
 from unit_metrics.tasks.choice import engine_for
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.reader import SnapshotReader
-from unit_metrics.views import read_in_tasks, read_with_retries
+from unit_metrics.views import read_experiment, read_with_retries
 from unit_metrics.views.comparison import comparison_schema, read_comparison_rows
 
 __all__ = ["EvidenceError", "Lake", "Readout", "open_lake"]
@@ -98,11 +98,10 @@ class Lake:
     def units(self, flag: str, *, experiment: str | None = None) -> pa.Table:
         """Return the units that the flag's readout compares, with their weights and a column for each metric."""
 
-        def read(reader: SnapshotReader) -> pa.Table:
-            history = ExperimentHistory.read(reader, flag, experiment)
+        def read(reader: SnapshotReader, history: ExperimentHistory) -> pa.Table:
             return pa.Table.from_batches(read_comparison_rows(reader, history), comparison_schema(history.contracts))
 
-        return read_in_tasks(self._location, flag, read, open_engine=self._open_engine)
+        return read_experiment(self._location, flag, read, experiment=experiment, open_engine=self._open_engine)
 
     def sql(self, query: str, parameters: Sequence[object] | Mapping[str, object] = ()) -> pa.Table:
         """Run one DuckDB query on the lake's views. `parameters` are the values of its `?` or `$name`."""

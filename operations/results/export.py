@@ -23,7 +23,7 @@ from sinks.storage.temporary import process_directory, translate_temporary_file_
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.reader import SnapshotReader
-from unit_metrics.views import read_in_tasks
+from unit_metrics.views import read_experiment
 from unit_metrics.views.calls import CallFiles
 from unit_metrics.views.comparison import comparison_rows, comparison_schema, read_comparison_rows
 
@@ -111,10 +111,10 @@ class FlagExport:
         last_digests = self._last.call_digests if self._last else {}
         published = {name: digest for name, digest in last_digests.items() if name in existing}
         with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
-            results = read_in_tasks(
+            results = read_experiment(
                 self.lake,
                 self.flag_key,
-                lambda reader: self._compute(reader, now, layout, published, Path(scratch)),
+                lambda reader, history: self._compute(reader, history, now, layout, published, Path(scratch)),
                 open_engine=self.open_engine,
             )
             self._last = None  # after a failure halfway, the next export writes everything
@@ -130,17 +130,23 @@ class FlagExport:
         return {name for name in names if name in {_UNITS, _METRICS, _ALL_CALLS} or _DAY_OF_CALLS.fullmatch(name)}
 
     def _compute(
-        self, reader: SnapshotReader, now: datetime, layout: CallsLayout, published: Mapping[str, object], scratch: Path
+        self,
+        reader: SnapshotReader,
+        history: ExperimentHistory,
+        now: datetime,
+        layout: CallsLayout,
+        published: Mapping[str, object],
+        scratch: Path,
     ) -> _Results:
         """Write the results to temporary files, except the files of calls whose digest is `published`."""
-        history = ExperimentHistory.read(reader, self.flag_key)
         with translate_temporary_file_errors():
             directory = Path(tempfile.mkdtemp(dir=scratch))  # a compaction may cause a second attempt
         unit_count, metric_count = _write_readout(reader, history, now, directory)
         results = _Results(rows={"units": unit_count}, new_files={_UNITS: directory / _UNITS}, call_digests={})
 
         if layout != "none":
-            calls = CallFiles(history.survey.reader_for(reader, None), history.contract, directory)
+            with reader.reopen(None) as all_days:
+                calls = CallFiles(history.survey.reader_for(all_days, None), history.contract, directory)
             results.rows["calls"] = calls.count()
             for name, days in _files_of_calls(calls.days, layout):
                 results.call_digests[name] = calls.digest(days)

@@ -32,7 +32,7 @@ from unit_metrics.history.traffic import ALL_TIME
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import SnapshotReader
-from unit_metrics.views import read_in_tasks
+from unit_metrics.views import read_experiment
 
 
 class Observation(NamedTuple):
@@ -58,10 +58,12 @@ def observe(  # noqa: PLR0913 - options
     `newer` is a flag file that no worker has read. Raises UnknownFlag, UnknownExperiment, and the errors of `connect`.
     """
 
-    def read(reader: SnapshotReader) -> ObservedRelease:
-        return observe_snapshot(reader, ExperimentHistory.read(reader, flag_key, experiment, newer), now).release
+    def read(reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
+        return observe_snapshot(reader, history, now).release
 
-    return read_in_tasks(lake, flag_key, read, newer=newer, open_engine=open_engine, progress=progress)
+    return read_experiment(
+        lake, flag_key, read, experiment=experiment, newer=newer, open_engine=open_engine, progress=progress
+    )
 
 
 def observe_snapshot(
@@ -87,16 +89,17 @@ def observe_snapshot(
 def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRelease:
     """Recompute a readout that version 0.0.2 saved, from the facts and the flag file that it used."""
 
-    def read(reader: SnapshotReader) -> ObservedRelease:
-        # Pretend that retention has deleted all events, so that the readout is computed from facts alone.
-        reader.metadata.execute("INSERT INTO retention VALUES (?, '9999-01-01', NULL)", [saved.flag_key])
-        history = ExperimentHistory.read(reader, saved.flag_key).as_of(saved.contract_version)
+    def read(reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
         metadata = FlagMetadata.read(open_storage(str(lake)), saved.flag_key)
-        observed, _ = _observe_experiment(reader, history, metadata, saved.as_of)
+        with reader.reopen(None) as all_days:
+            # Pretend that retention has deleted all events, so that the readout is computed from facts alone.
+            all_days.metadata.execute("INSERT INTO retention VALUES (?, '9999-01-01', NULL)", [saved.flag_key])
+            history = ExperimentHistory.read(all_days, history.calendar, history.contract, ALL_TIME)
+            observed, _ = _observe_experiment(all_days, history.as_of(saved.contract_version), metadata, saved.as_of)
         losses = RecordLosses(saved.refused, unaccounted=saved.unaccounted)
         return replace(observed, epoch=saved.epoch, losses=losses, notes=(), deleted=())
 
-    return read_in_tasks(lake, saved.flag_key, read, checkpoints=saved.checkpoints)
+    return read_experiment(lake, saved.flag_key, read, checkpoints=saved.checkpoints)
 
 
 def _observe_experiment(

@@ -31,15 +31,16 @@ def observe_signals(
     """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
 
     A signal from before the experiment is left out, unless it still holds the release, that is, blocks its next step.
-    The loser of an earlier release holds nothing.
+    The loser of an earlier release holds nothing, also after it has left the flag file.
     """
-    earlier_losers = {*history.contract.flag.retired} - {*history.contract.allocation}
+    removed = {name for version in history.contracts for name in version.flag.retired} - {*history.contract.variations}
+    earlier_losers = {*history.contract.flag.retired, *removed} - {*history.contract.allocation}
     for signal in reversed(signals):
         if signal.time > min(now, history.span.until) or signal.variation in earlier_losers:
             continue
         holds = signal.is_open(now)
         if review := reviews.get(signal.id):  # a severe issue holds until it is acknowledged, or its route is replaced
-            is_of_present_route = signal.variation is None or signal.time >= history.route_since(signal.variation)
+            is_of_present_route = signal.variation is None or history.had_current_route(signal.variation, signal.time)
             holds = review.acknowledgement is None and is_of_present_route
         if holds or signal.time >= history.span.since:
             yield ObservedSignal(

@@ -42,10 +42,10 @@ class _FirstUse(NamedTuple):
 
 
 def read_timeline(population: ExperimentPopulation, now: int) -> ReleaseTimeline:
-    """Return the timeline from the experiment's first call to its last."""
+    """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago."""
     history = population.history
     traffic = population.history.traffic
-    used = traffic.extent(history.span.contains(traffic.first))
+    used = traffic.extent(history.span.intersection(history.covered).contains(traffic.first))
     if used is None:
         return ReleaseTimeline()
 
@@ -83,14 +83,30 @@ def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
 
 
 def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
-    """Yield the experiments of the flag, oldest first."""
-    for key in dict.fromkeys(version.contract.experiment_key for version in history.versions):
-        if key is None:
-            continue
-
+    """Yield the experiments of the flag, oldest first. Flag files give the times that lie outside of the survey."""
+    covered = history.covered
+    for key, start in history.calendar.starts.items():
         used = enclosing_span(version.used for version in history.versions if version.contract.experiment_key == key)
+        if covered != ALL_TIME:
+            declared = TimeSpan(start, history.calendar.span_of(key).until)
+            used = _complete_span(used, declared, covered)
         since, until = (to_second(to_datetime(time)) for time in used) if used else (None, None)
         yield ExperimentRow(key=key, from_=since, until=until)
+
+
+def _complete_span(used: TimeSpan | None, declared: TimeSpan, covered: TimeSpan) -> TimeSpan | None:
+    """Return the span of an experiment's calls, with the declared time for each end that was not surveyed."""
+    is_current = declared.until == ALL_TIME.until
+    if used is None:
+        has_no_calls = is_current or declared.intersection(covered) == declared
+        return None if has_no_calls else declared
+
+    since, until = declared
+    if covered.since <= since < covered.until:
+        since = used.since
+    if is_current or covered.since <= until < covered.until:
+        until = used.until
+    return TimeSpan(since, until)
 
 
 def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:

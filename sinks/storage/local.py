@@ -139,7 +139,8 @@ class LocalStorage:
                 for directory, subdirectories, files in os.walk(top, onerror=raise_unless_missing):
                     subdirectories[:] = [name for name in subdirectories if not name.startswith(".")]
                     relative = Path(directory).relative_to(self.root)
-                    names += [(relative / name).as_posix() for name in files if not name.startswith(".")]
+                    prefix = "".join(f"{part}/" for part in relative.parts)
+                    names += [prefix + name for name in files if not name.startswith(".")]
         return sorted(names)
 
     def versions(self, directory: str) -> dict[str, str]:

@@ -29,7 +29,7 @@ from tests.support.metrics.requests import FAULTS, RULES, DrawnRequests
 from tests.support.readout.releases import BEGIN, MINUTE, at
 from tests.support.signals.example import SIGNAL
 from unit_metrics.kernel.requests import Ending
-from unit_metrics.views import connect, read_in_tasks
+from unit_metrics.views import connect, read_experiment
 from unit_metrics.views.calls import CallFiles
 
 pytestmark = pytest.mark.slow
@@ -119,7 +119,9 @@ def test_right_now(drawn, variation):
 
 def test_the_export(drawn, tmp_path, monkeypatch):
     monkeypatch.setattr("unit_metrics.views.calls.CALLS_PER_CHUNK", 500)
-    files = read_in_tasks(drawn.play.root, "route", lambda reader: CallFiles(reader, drawn.play.contract(), tmp_path))
+    files = read_experiment(
+        drawn.play.root, "route", lambda reader, _: CallFiles(reader, drawn.play.contract(), tmp_path)
+    )
     files.write(files.days, tmp_path / "calls.parquet")
     names = [f"request_{name}" for name in ("ending", "attempts", "fallback", "latency_ms", "cost")]
     exported = [

@@ -20,9 +20,8 @@ from tests.support.readout.slicing import slice_finely
 from unit_metrics.cohorts.unit_sets import EntrySet
 from unit_metrics.cohorts.values import values_of
 from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.traffic import TimeSpan
-from unit_metrics.views import read_in_tasks
+from unit_metrics.views import read_experiment
 
 pytestmark = pytest.mark.slow
 
@@ -202,12 +201,11 @@ def test_entries_match_the_reference_model(tmp_path, monkeypatch, seed, calls_pe
 
     scopes = {name: [TimeSpan(*map(time_of, hours))] for name, hours in SCOPES.items()}
 
-    def read(reader):
-        history = ExperimentHistory.read(reader, "route")
+    def read(reader, history):
         entries = EntrySet.read(reader, history, EntryQuery(scopes, VARIATIONS, attributes=["plan"], with_ids=True))
         return history, [*entries.map_blocks(lambda block: block)]
 
-    history, entries = read_in_tasks(tmp_path, "route", read)
+    history, entries = read_experiment(tmp_path, "route", read)
 
     by_unit = {}
     for event in events:

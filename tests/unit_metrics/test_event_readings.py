@@ -12,7 +12,7 @@ from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.lake.metrics import group_by_source
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.templates import _ENVIRONMENT
-from unit_metrics.views import read_in_tasks
+from unit_metrics.views import read_experiment
 
 TIERS = [None, "", "pro", "free", "5", "5.0", "yes", 5, 1.1, "1.10", True, False]
 CONDITIONS = ["pro", ["pro", 5], "5", 1.1, "1.10", True, None, [None, "free"], {"not": "pro"}, {"not": [None, 5]}]
@@ -64,4 +64,4 @@ def test_readings_equal_those_of_the_views_for_any_condition(tmp_path):
             assert comparable(readings) == comparable(in_views[column.name].to_pylist()), column.metric
         return {*comparable(reading for column in source.columns for reading in in_views[column.name].to_pylist())}
 
-    assert read_in_tasks(tmp_path, "route", lambda reader: reader.map(compare)) == [{None, "unknown", 0, 1, 3}]
+    assert read_experiment(tmp_path, "route", lambda reader, _: reader.map(compare)) == [{None, "unknown", 0, 1, 3}]

@@ -14,11 +14,11 @@ import duckdb
 import numpy as np
 
 from contracts.changes import is_shared_change
-from contracts.errors import UnknownExperiment, UnknownFlag
+from contracts.errors import UnknownExperiment
 from contracts.flag_files import State
 from contracts.flags import Contract, Route, unit_kind
-from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.formats.arrays import Booleans
+from unit_metrics.history.calendar import ExperimentCalendar
 from unit_metrics.history.survey import FlagSurvey
 from unit_metrics.history.traffic import ALL_TIME, TimeSpan, TrafficCounts, enclosing_span
 from unit_metrics.tasks.reader import SnapshotReader
@@ -35,7 +35,7 @@ class FlagVersion(NamedTuple):
     contract: Contract
     epoch: int
     used: TimeSpan | None
-    """The span of the exposures that were read under this version; None if there were no exposures."""
+    """The span of the surveyed exposures that were read under this version; None if there are none."""
 
 
 class DeclaredSplit(NamedTuple):
@@ -55,29 +55,24 @@ class ExperimentHistory:
     contract: Contract
     """The newest version of this experiment, with its `tested_routes`."""
     survey: FlagSurvey
+    calendar: ExperimentCalendar
+    covered: TimeSpan
+    """The survey has all calls of this span, and the flag's latest calls. See `selection.py`."""
 
     @classmethod
-    def read(
-        cls, reader: SnapshotReader, flag_key: str, experiment: str | None = None, newer: Contract | None = None
-    ) -> Self:
-        """Read the experiment with this key, or the newest one. `newer` is a flag file that no worker has read yet.
-
-        Raises UnknownFlag or UnknownExperiment.
-        """
-        epochs = _read_contracts(reader.metadata, flag_key)
-        if newer is not None:
-            _, newest_epoch = epochs[-1]
-            epochs.append((newer, newest_epoch))
-        contracts = [contract for contract, _ in epochs]
-        current = _newest_contract(contracts, experiment)
-
-        routes = [route for contract in contracts for route in contract.variations.values()]
+    def read(cls, reader: SnapshotReader, calendar: ExperimentCalendar, current: Contract, covered: TimeSpan) -> Self:
+        """Survey the experiment whose newest version is `current`."""
+        routes = [route for contract in calendar.versions for route in contract.variations.values()]
         survey = FlagSurvey.read(reader, current, (name for route in routes for name in route.settings))
-        traffic = survey.traffic
-        versions = [
-            FlagVersion(contract, epoch, traffic.extent(_read_under(traffic, [contract]))) for contract, epoch in epochs
-        ]
-        history = cls(versions, current, survey)
+
+        snapshot = reader.whole.snapshot
+        newest_epoch = snapshot.epochs[snapshot.contracts[-1].version]  # also of a file that no worker has read yet
+        versions = []
+        for contract in calendar.versions:
+            used = survey.traffic.extent(_read_under(survey.traffic, [contract]))
+            versions.append(FlagVersion(contract, snapshot.epochs.get(contract.version, newest_epoch), used))
+
+        history = cls(versions, current, survey, calendar, covered)
         return replace(history, contract=replace(current, variations=history.tested_routes()))
 
     @property
@@ -164,14 +159,24 @@ class ExperimentHistory:
             if has_changed and not is_shared_change(self.contract, declared, name):
                 yield name
 
-    def route_since(self, variation: str) -> int:
-        """Return when a variation first ran its current route; 0 if it never ran another route."""
+    def had_current_route(self, variation: str, time: int) -> bool:
+        """Return whether a variation has run its current route ever since a time."""
+        if time < self.covered.since:  # that traffic was not read
+            earlier = self.calendar.version_at(time).variations.get(variation)
+            current = self.contract.variations.get(variation)
+            if earlier and current and earlier.conflicts(current):
+                return False
+
         traffic = self.traffic
         before = traffic.extent(self._ran_replaced_route & traffic.is_variation(variation))
         if before is None:
-            return ALL_TIME.since
+            return True
         after = traffic.extent(traffic.is_variation(variation) & (traffic.first >= before.until))
-        return after.since if after else ALL_TIME.until
+        return after is not None and time >= after.since
+
+    def has_calls_under(self, contracts: Collection[Contract], span: TimeSpan) -> bool:
+        """Return whether any call in a span was read under one of these versions."""
+        return bool((_read_under(self.traffic, contracts) & span.contains(self.traffic.first)).any())
 
     def phase_at(self, now: int) -> Phase:
         """Return the phase whose units a readout compares at a time."""
@@ -315,17 +320,7 @@ def flag_keys(connection: duckdb.DuckDBPyConnection) -> list[str]:
     return [key for (key,) in connection.sql("SELECT DISTINCT flag_key FROM source.contracts ORDER BY ALL").fetchall()]
 
 
-def _read_contracts(connection: duckdb.DuckDBPyConnection, flag_key: str) -> list[tuple[Contract, int]]:
-    """Return the versions of a flag file with their epochs, oldest first. Raises UnknownFlag."""
-    stored = connection.execute(
-        "SELECT contract_version, text, epoch FROM source.contracts WHERE flag_key = ? ORDER BY rowid", [flag_key]
-    ).fetchall()
-    if not stored:
-        raise UnknownFlag(f"the lake has no flag {flag_key}; it has: {', '.join(flag_keys(connection)) or 'none'}")
-    return [(stored_contract(contract_name(version), text.encode()), epoch) for version, text, epoch in stored]
-
-
-def _newest_contract(versions: Sequence[Contract], experiment: str | None) -> Contract:
+def newest_contract(versions: Sequence[Contract], experiment: str | None) -> Contract:
     """Return the newest version of the named experiment, or of the newest experiment. Raises UnknownExperiment."""
     experiments = [contract for contract in versions if contract.experiment_key]
     if experiment is None:

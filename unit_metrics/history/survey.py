@@ -69,11 +69,8 @@ class FlagSurvey:
     """The result of `classify_attributes`; empty if the flag file lists its attributes."""
     part_calls: Sequence[int]
     """The number of calls in each part of the snapshot."""
-    has_shared_rows: bool
-    """Whether a row that a metric reads may concern units in several partitions.
-
-    A relayed database row can move to another unit, and a trace in a warehouse table can have calls of several units.
-    """
+    joins_by_trace: bool
+    """Whether a metric reads a warehouse table of traces."""
 
     @classmethod
     def read(cls, reader: SnapshotReader, contract: Contract, named_settings: Iterable[str]) -> Self:
@@ -83,22 +80,28 @@ class FlagSurvey:
 
         events = merge_all(part.events for part in parts)
         tables = [metric.table for metric in contract.plain_metrics if metric.table]
-        has_versions = any(counts.versioned for counts in events.values())
         return cls(
             traffic=traffic_query.merge(part.traffic for part in parts),
             events=events,
             closed=[windows for part in parts for windows in part.closed],
             attributes=classify_attributes(part.attributes for part in parts),
             part_calls=[int(part.traffic["calls"].to_numpy().sum()) for part in parts],
-            has_shared_rows=has_versions or any(table.traces_of for table in tables),
+            joins_by_trace=any(table.traces_of for table in tables),
         )
+
+    @property
+    def has_versions(self) -> bool:
+        """Whether any flagless event is a version of a database row."""
+        return any(counts.versioned for counts in self.events.values())
 
     def reader_for(self, reader: SnapshotReader, unit: str | None) -> SnapshotReader:
         """Return a reader in which each part has all rows of its units.
 
-        `unit` is an attribute such as `customer_id`, or None for the assigned unit.
+        `unit` is an attribute such as `customer_id`, or None for the assigned unit. Rows may also concern several
+        partitions because a relayed database row can move to another unit, and a trace can have calls of several units.
         """
-        return reader.undivided if unit or self.has_shared_rows else reader
+        has_shared_rows = unit or self.has_versions or self.joins_by_trace
+        return reader.undivided if has_shared_rows else reader
 
     def calls_per_part(self, reader: SnapshotReader) -> Sequence[int]:
         """Return the number of calls in each part of a reader, which may be undivided."""

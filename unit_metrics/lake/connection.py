@@ -17,7 +17,6 @@ from typing import Final, TypeVar
 import duckdb
 import pyarrow as pa
 
-from contracts.changes import epochs, versions_of_multi_epoch_flags
 from contracts.dead_letters import REASONS
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import ROUTE_DIMENSIONS, Metric
@@ -206,9 +205,9 @@ def _table_queries(location: str, snapshot: LakeSnapshot, checkpoints: Mapping[i
 
 def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:
     """Fill the tables that describe manifests and contracts."""
-    contracts = snapshot.contracts
-    numbers = epochs(contracts, _first_used(connection, versions_of_multi_epoch_flags(contracts)))
-    for name, rows in (manifest_tables(storage, snapshot) | contract_tables(contracts, numbers)).items():
+    for name, rows in (
+        manifest_tables(storage, snapshot) | contract_tables(snapshot.contracts, snapshot.epochs)
+    ).items():
         if rows:
             schema = connection.table(name).to_arrow_table().schema
             _insert(connection, name, pa.Table.from_pylist(rows, schema))
@@ -293,15 +292,3 @@ def _decided_reader(
         return lambda: decided
     read = partial(DecidedOffsets.query, snapshot=snapshot)
     return partial(query_snapshot_tables, location, snapshot, DECIDED_TABLES, read)
-
-
-def _first_used(connection: duckdb.DuckDBPyConnection, versions: Sequence[str]) -> dict[str, int]:
-    """Return when the first window of each of these versions began, in µs; versions without facts are left out."""
-    if not versions:
-        return {}  # each flag has one epoch: no need to read files
-    used = connection.execute(
-        "SELECT contract_version, epoch_us(min(window_start)) FROM source.facts "
-        "WHERE contract_version IN ? GROUP BY contract_version",
-        [list(versions)],
-    )
-    return dict(used.fetchall())

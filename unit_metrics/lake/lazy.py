@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
+from pyarrow.fs import LocalFileSystem
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,3 +44,38 @@ class LazyDataset(ds.InMemoryDataset):  # type: ignore[misc]
         else:
             batches = (batch.filter(filter).select(schema.names) for batch in self._batches(self.schema))
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, batches))
+
+
+class ExperimentDataset(ds.InMemoryDataset):  # type: ignore[misc]
+    """Like `LazyDataset`, but it computes only the experiments that a query's filter on `experiment_key` allows.
+
+    `batches` takes the keys of these experiments, and the names of the columns that the query needs.
+    """
+
+    def __init__(
+        self,
+        schema: pa.Schema,
+        keys: Iterable[str | None],
+        batches: Callable[[Sequence[str | None], Sequence[str]], Iterable[pa.RecordBatch]],
+    ) -> None:
+        super().__init__(schema.empty_table())
+        self._keys = [*dict.fromkeys(keys)]
+        self._batches = batches
+
+    def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
+        """Return an object whose `to_reader` reads these columns and rows."""
+        schema = pa.schema(map(self.schema.field, columns or self.schema.names))
+        if filter is None:
+            batches = self._batches(self._keys, schema.names)
+        else:
+            keys = [key for key in self._keys if self._may_match(key, filter)]
+            batches = (batch.filter(filter) for batch in self._batches(keys, self.schema.names))
+        selected = (batch.select(schema.names) for batch in batches)
+        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, selected))
+
+    def _may_match(self, key: str | None, condition: pc.Expression) -> bool:
+        """Ask Arrow whether it would read a partition that has only this key. No file is opened."""
+        column = pc.field("experiment_key")
+        partition = column.is_null() if key is None else column == key
+        files = ds.FileSystemDataset.from_paths(["-"], self.schema, ds.IpcFileFormat(), LocalFileSystem(), [partition])
+        return bool([*files.get_fragments(condition)])

@@ -1,7 +1,7 @@
 """Divides a snapshot of one flag into parts, and runs a function or a query on each part."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, Self, TypeVar
@@ -9,8 +9,9 @@ from typing import Any, Final, Self, TypeVar
 import duckdb
 
 from contracts.errors import FilesReplaced
-from sinks.snapshot import LakeSnapshot, group_partitions, with_newer_files
+from sinks.snapshot import LakeSnapshot, group_partitions, locate_files, with_newer_files
 from sinks.storage import open_storage
+from sinks.time_selection import TimeSelection
 from unit_metrics.lake.connection import LakeSource, translated_errors
 from unit_metrics.lake.records import LakeRecords, RecordIndex
 from unit_metrics.lake.retries import retry_on_compaction
@@ -51,6 +52,15 @@ class LakePart(LakeSource):
             self.location, self.snapshot, self.checkpoints, self.new_metrics, self.index, concurrent_tasks
         )
 
+    def select(self, selection: TimeSelection | None) -> Self:
+        """Return the selected files, or the files that have replaced them since. Raises DamagedFile."""
+        selected = replace(self, snapshot=self.snapshot.during(selection))
+        with suppress(FilesReplaced):
+            located = locate_files(open_storage(self.location), selected.snapshot)
+            if not located.missing:
+                return replace(self, snapshot=located)
+        return selected.with_newer_files()
+
     def with_newer_files(self) -> Self:
         """Return the same records in today's files. Raises FilesReplaced if they are no longer the same."""
         longest_window = max((metric.window_us for metric in self.new_metrics), default=0)
@@ -70,7 +80,10 @@ class SnapshotReader:
     """
 
     engine: Engine
+    flag: LakePart
+    """All files of the flag."""
     whole: LakePart
+    """The selected files."""
     parts: Sequence[LakePart]
     metadata: duckdb.DuckDBPyConnection
     """A connection for the tables about manifests and flag files. It may lack the open events."""
@@ -78,8 +91,15 @@ class SnapshotReader:
 
     @classmethod
     @contextmanager
-    def open(cls, whole: LakePart, open_engine: OpenEngine, progress: Progress = no_progress) -> Iterator[Self]:
+    def open(
+        cls,
+        flag: LakePart,
+        open_engine: OpenEngine,
+        progress: Progress = no_progress,
+        selection: TimeSelection | None = None,
+    ) -> Iterator[Self]:
         """Yield a reader of a snapshot. Raises the errors of `translate_query_error`, also for the block."""
+        whole = flag.select(selection)
         snapshot = whole.snapshot
         whole = replace(whole, table_files=list_table_files(whole.location, whole.table_metrics))
 
@@ -95,7 +115,11 @@ class SnapshotReader:
                 parts = [whole]
             else:
                 parts = [replace(whole, snapshot=part) for part in group_partitions(snapshot, ROWS_PER_PART)]
-            yield cls(engine, whole, parts, metadata, progress)
+            yield cls(engine, flag, whole, parts, metadata, progress)
+
+    def reopen(self, selection: TimeSelection | None) -> AbstractContextManager[Self]:
+        """Return a reader of other days of the same snapshot. None selects all days."""
+        return self.open(self.flag, lambda: nullcontext(self.engine), self.progress, selection)
 
     @property
     def undivided(self) -> Self:

@@ -17,6 +17,7 @@ from sinks.committing.lineage import read_lake_id
 from sinks.snapshot import (
     LakeSnapshot,
     TableSelection,
+    list_snapshot,
     longest_window_of,
     missing_error,
     select_tables,
@@ -24,6 +25,8 @@ from sinks.snapshot import (
     take_snapshot,
 )
 from sinks.storage import Storage, location_of, open_storage
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import open_experiment
 from unit_metrics.lake.connection import closed_on_error, connect_to_snapshot, query_snapshot_tables
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
@@ -107,28 +110,29 @@ def read_with_retries(
         yield result
 
 
-def read_in_tasks(  # noqa: PLR0913 - options
+def read_experiment(  # noqa: PLR0913 - options
     lake: str | Path,
     flag: str,
-    read: Callable[[SnapshotReader], _T],
+    read: Callable[[SnapshotReader, ExperimentHistory], _T],
     *,
+    experiment: str | None = None,
     checkpoints: Mapping[int, int] | None = None,
     newer: Contract | None = None,
     open_engine: OpenEngine = LocalEngine,
     progress: Progress = no_progress,
 ) -> _T:
-    """Return the result of `read` on a reader of the flag's current snapshot. Retries after a compaction.
+    """Return the result of `read` on the named or the newest experiment of a flag. Retries after a compaction.
 
-    `newer` is a flag file that no worker has read yet. Raises the errors of `read_with_retries`.
+    `newer` is a flag file that no worker has read yet. Raises UnknownExperiment, and the errors of `read_with_retries`.
     """
     location, storage = _open_lake(lake)
     new_metrics = newer.plain_metrics if newer else []
 
     def attempt() -> _T:
-        snapshot = _take_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
+        snapshot = list_snapshot(storage, flag, longest_window_of(newer) if newer else 0)
         whole = LakePart(location, snapshot, checkpoints, new_metrics)
-        with SnapshotReader.open(whole, open_engine, progress) as reader:
-            return read(reader)
+        with open_experiment(whole, experiment, newer, open_engine, progress) as (reader, history):
+            return read(reader, history)
 
     return retry_on_compaction(attempt)
 

@@ -5,7 +5,7 @@ The readout's own code computes the rows, so the view and the readout give the s
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
 from typing import Final
@@ -23,10 +23,10 @@ from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import EntryTable, UnitGroup
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import open_experiment
 from unit_metrics.lake.flag_views import metric_columns, view_name
-from unit_metrics.lake.lazy import LazyTable
+from unit_metrics.lake.lazy import ExperimentDataset
 from unit_metrics.tasks.distribution import WeightedDistribution
-from unit_metrics.tasks.engine import LocalEngine
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
 _FIELDS: Final = pa.schema(
@@ -61,7 +61,8 @@ def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePar
     numbers = duckdb.list_type("DOUBLE")
     connection.create_function("weighted_quantile", _quantile_of_lists, [numbers, numbers, "DOUBLE"], "DOUBLE")
     for flag_key, versions in lake.snapshot.versions_by_flag.items():
-        rows = LazyTable(comparison_schema(versions), partial(_read_rows, lake, versions))
+        keys = (version.experiment_key for version in versions if version.experiment_key)
+        rows = ExperimentDataset(comparison_schema(versions), keys, partial(_read_rows, lake, flag_key))
         connection.from_arrow(rows).create_view(view_name("comparison", flag_key))
 
 
@@ -145,11 +146,11 @@ def _metrics(versions: Sequence[Contract]) -> list[Metric]:
     return [metric for contract in versions for metric in contract.plain_metrics]
 
 
-def _read_rows(lake: LakePart, versions: Sequence[Contract]) -> Iterator[pa.RecordBatch]:
-    """Yield the rows of all experiments of a flag."""
-    with SnapshotReader.open(lake, LocalEngine) as reader:
-        for key in dict.fromkeys(version.experiment_key for version in versions if version.experiment_key):
-            history = ExperimentHistory.read(reader, versions[0].flag_key, key)
+def _read_rows(lake: LakePart, flag_key: str, keys: Sequence[str | None], _columns: object) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of some experiments of a flag."""
+    flag = replace(lake, snapshot=lake.snapshot.of_flag(flag_key))
+    for key in keys:
+        with open_experiment(flag, key) as (reader, history):
             yield from read_comparison_rows(reader, history)
 
 

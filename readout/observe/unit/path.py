@@ -21,7 +21,7 @@ from unit_metrics.history.history import flag_keys
 from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
-from unit_metrics.views import query_unit, read_in_tasks, read_with_retries
+from unit_metrics.views import query_unit, read_experiment, read_with_retries
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
@@ -80,7 +80,7 @@ def read_unit_path(
 
         windows = [window for window in id_rows.windows if window["flag_key"] == flag_key]
         read = partial(as_assigned_unit, UnitRows(unit, flag_key, rows, windows))
-        result = read_in_tasks(lake, flag_key, read, open_engine=open_engine, progress=progress)
+        result = read_experiment(lake, flag_key, read, open_engine=open_engine, progress=progress)
         was_assigned = result.windows or result.counts_as
         if was_assigned or flag_key not in flags_as_other_unit:
             results.append(result)
@@ -108,7 +108,7 @@ def _read_as_other_units(
     for flag_key in id_rows.flags_with_other_units:
         unit_rows = UnitRows(unit, flag_key, id_rows.records.get(flag_key, without_flag))
         read = partial(as_other_units, unit_rows)
-        results += read_in_tasks(lake, flag_key, read, open_engine=open_engine, progress=progress)
+        results += read_experiment(lake, flag_key, read, open_engine=open_engine, progress=progress)
     return results
 
 

@@ -28,11 +28,10 @@ class UnitRows(NamedTuple):
     windows: Sequence[Row] = ()
 
 
-def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader) -> UnitUnderFlag:
+def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: ExperimentHistory) -> UnitUnderFlag:
     """Return how an ID counts as the unit that the flag assigns: for which variation, with which values, or why not."""
     unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
-    history = ExperimentHistory.read(reader, flag_key)
     windows = _to_windows(unit_rows.windows, history)
 
     entry = UnitEntry.read(reader, history, unit, None)
@@ -66,10 +65,9 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader) -> UnitUnderFl
     )
 
 
-def as_other_units(unit_rows: UnitRows, reader: SnapshotReader) -> list[UnitUnderFlag]:
+def as_other_units(unit_rows: UnitRows, reader: SnapshotReader, history: ExperimentHistory) -> list[UnitUnderFlag]:
     """Return how an ID counts as a metric's own unit, such as a customer; nothing if no exposure has that ID."""
     unit, flag_key, rows, _ = unit_rows
-    history = ExperimentHistory.read(reader, flag_key)
     metrics = [metric for metric in metrics_by_role(history.contract) if isinstance(metric, Metric) and metric.unit]
     records = msgspec.convert(rows, list[RecordOfUnit])
 

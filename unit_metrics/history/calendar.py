@@ -1,0 +1,87 @@
+"""When a flag's experiments ran, according to its flag files alone. That decides which days a readout reads."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final
+
+from contracts.durations import DAY
+from contracts.flags import Contract
+from contracts.times import MIN_TIME
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+
+RECENT: Final = 7 * DAY
+"""How far the checks of a flag's present traffic look back."""
+
+_MIN_LOOK_BACK: Final = 28 * DAY
+
+
+@dataclass(frozen=True)
+class ExperimentCalendar:
+    """The declared times of experiments, in µs. A flag file may have been edited late, so traffic must confirm them."""
+
+    versions: Sequence[Contract]
+    """All versions of the flag file, oldest first."""
+    changed_at: Mapping[str, int]
+    """When each version was written; unknown for the versions of early lake formats."""
+
+    @cached_property
+    def starts(self) -> dict[str, int]:
+        """When each experiment began, oldest first: at its first own state, or else with its first flag file."""
+        starts: dict[str, int] = {}
+        inherited = {MIN_TIME}  # a release plan without steps is offline from that time
+        previous_start = 0
+        for key, versions in self._by_experiment.items():
+            times = {since for version in versions for _, since in version.states} - inherited
+            inherited |= times
+
+            written_at = self.changed_at.get(versions[0].version, 0)
+            if written_at > previous_start:  # a copied file may have any time
+                times.add(written_at)
+            starts[key] = previous_start = min(times, default=previous_start)
+        return starts
+
+    def span_of(self, key: str | None) -> TimeSpan:
+        """Return the time from the start of an experiment to the start of the next. The first begins at 0."""
+        if key is None:
+            return ALL_TIME
+        since = self.starts[key] if self.before(key) else ALL_TIME.since
+        later_starts = (self.starts[str(version.experiment_key)] for version in self.after(key))
+        return TimeSpan(since, next(later_starts, ALL_TIME.until))
+
+    def before(self, key: str | None) -> list[Contract]:
+        """Return the versions of the experiments that precede an experiment."""
+        return _experiments_until(key, self.versions)
+
+    def after(self, key: str | None) -> list[Contract]:
+        """Return the versions of the experiments that follow an experiment."""
+        return _experiments_until(key, reversed(self.versions))[::-1]
+
+    def version_at(self, time: int) -> Contract:
+        """Return the newest version that was written by a time, or else the first version."""
+        written = [version for version in self.versions if self.changed_at.get(version.version, 0) <= time]
+        return written[-1] if written else self.versions[0]
+
+    @cached_property
+    def _by_experiment(self) -> dict[str, list[Contract]]:
+        experiments: dict[str, list[Contract]] = {}
+        for version in self.versions:
+            if version.experiment_key:
+                experiments.setdefault(version.experiment_key, []).append(version)
+        return experiments
+
+
+def look_back(contract: Contract) -> int:
+    """Return how long before an outcome its exposure is searched for: 28 days, or the longest metric window."""
+    return max(contract.window.maximum, _MIN_LOOK_BACK)
+
+
+def _experiments_until(key: str | None, versions: Iterable[Contract]) -> list[Contract]:
+    """Return the versions with an experiment that come before the first version with this key."""
+    others = []
+    for version in versions:
+        if version.experiment_key == key:
+            break
+        if version.experiment_key:
+            others.append(version)
+    return others

@@ -1,0 +1,139 @@
+"""Opens the days of a flag that one experiment needs, so that a readout's cost does not grow with the flag's age.
+
+These are the experiment's own days, the metric windows of its last units, and the flag's latest traffic. For example,
+a readout of the 10th of 52 weekly releases reads week 10, a few days around it, and the end of week 52.
+
+The flag files give a first estimate. If the traffic does not show the neighbouring experiments at its edges, the
+margin grows until it does, or until all files are read.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+from contracts.durations import DAY, HOUR
+from contracts.flags import Contract
+from sinks.committing.contract_store import releases_of
+from sinks.snapshot import LakeSnapshot
+from sinks.storage import open_storage
+from sinks.time_selection import TimeSelection
+from unit_metrics.history.calendar import RECENT, ExperimentCalendar
+from unit_metrics.history.history import ExperimentHistory, newest_contract
+from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.tasks.engine import LocalEngine, OpenEngine
+from unit_metrics.tasks.progress import Progress, no_progress
+from unit_metrics.tasks.reader import LakePart, SnapshotReader
+
+FIRST_MARGIN: Final = 12 * HOUR
+_MARGIN_GROWTH: Final = 6
+
+
+@contextmanager
+def open_experiment(
+    flag: LakePart,
+    experiment: str | None = None,
+    newer: Contract | None = None,
+    open_engine: OpenEngine = LocalEngine,
+    progress: Progress = no_progress,
+) -> Iterator[tuple[SnapshotReader, ExperimentHistory]]:
+    """Yield a reader and the history of the experiment with this key, or of the newest one.
+
+    `flag` has all files of one flag. `newer` is a flag file that no worker has read yet. Raises UnknownExperiment.
+    """
+    calendar = _read_calendar(flag, newer)
+    days = _ExperimentDays(calendar, newest_contract(calendar.versions, experiment), flag.snapshot, FIRST_MARGIN)
+
+    with open_engine() as engine:
+        while True:
+            with SnapshotReader.open(flag, lambda: nullcontext(engine), progress, days.selection) as reader:
+                history = ExperimentHistory.read(reader, calendar, days.contract, days.covered)
+                wider = days.widened_for(history)
+                if wider is None:
+                    yield reader, history
+                    return
+            days = wider
+
+
+@dataclass(frozen=True)
+class _ExperimentDays:
+    """An estimate of the days that an experiment needs."""
+
+    calendar: ExperimentCalendar
+    contract: Contract
+    snapshot: LakeSnapshot
+    margin: int
+    with_later_versions: bool = False
+
+    @property
+    def covered(self) -> TimeSpan:
+        """The span in which all calls are read with their metric windows. It is open where nothing is skipped."""
+        since = self._declared.since - self.margin
+        if since <= self.snapshot.time_limits[0]:
+            since = ALL_TIME.since
+
+        until = (self._finished_at or self._declared.until) + self.margin
+        if until + self._window >= self._latest.since:
+            until = ALL_TIME.until
+        return TimeSpan(since, until)
+
+    @property
+    def selection(self) -> TimeSelection:
+        since, until = self.covered
+        return TimeSelection([(since, until + self._window), self._latest], self.with_later_versions)
+
+    def widened_for(self, history: ExperimentHistory) -> Self | None:
+        """Return a wider estimate; None if the traffic confirms this estimate."""
+        if not (self._shows_start(history) and self._shows_end(history)):
+            return replace(self, margin=self.margin * _MARGIN_GROWTH)
+
+        if history.survey.has_versions:
+            wider = replace(self, with_later_versions=True)
+            if self.snapshot.during(wider.selection).rows > self.snapshot.during(self.selection).rows:
+                return wider
+        return None
+
+    def _shows_start(self, history: ExperimentHistory) -> bool:
+        """Return whether an earlier experiment had calls in the margin before the declared start."""
+        if self.covered.since == ALL_TIME.since:
+            return True
+        margin = TimeSpan(self.covered.since, self._declared.since)
+        return history.has_calls_under(self.calendar.before(self.contract.experiment_key), margin)
+
+    def _shows_end(self, history: ExperimentHistory) -> bool:
+        """Return whether a later experiment has taken over in the margin after the declared end."""
+        if self.covered.until == ALL_TIME.until or self._finished_at:
+            return True
+        margin = TimeSpan(self._declared.until, self.covered.until)
+        has_successor = history.has_calls_under(self.calendar.after(self.contract.experiment_key), margin)
+        return has_successor and history.span.until <= margin.until
+
+    @property
+    def _declared(self) -> TimeSpan:
+        return self.calendar.span_of(self.contract.experiment_key)
+
+    @property
+    def _finished_at(self) -> int | None:
+        """When the state `cleanup` began, unless the next experiment followed within a week."""
+        for state, since in self.contract.states[-1:]:
+            if state == "cleanup" and since + RECENT < self._declared.until:
+                return since
+        return None
+
+    @property
+    def _window(self) -> int:
+        """How long the last units are followed. Beyond a `minimumWindow`, visits count only during the test."""
+        return max((metric.window.minimum for metric in self.contract.plain_metrics), default=self.contract.window_us)
+
+    @property
+    def _latest(self) -> TimeSpan:
+        """The flag's latest traffic. For a past experiment, it only has to show which routes still run."""
+        is_past = self._declared.until != ALL_TIME.until
+        length = DAY if is_past else RECENT
+        return TimeSpan(self.snapshot.time_limits[1] - length, ALL_TIME.until)
+
+
+def _read_calendar(flag: LakePart, newer: Contract | None) -> ExperimentCalendar:
+    versions = [*flag.snapshot.contracts, *filter(None, [newer])]
+    releases = releases_of(open_storage(flag.location), versions[0].flag_key)
+    return ExperimentCalendar(versions, {release.version: release.changed_at for release in reversed(releases)})
