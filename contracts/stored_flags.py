@@ -30,14 +30,16 @@ def load_validated_contract(text: str, file: str) -> Contract:
     return load_contract(text, file)
 
 
-def _read_node(node: yaml.Node) -> Any:  # noqa: ANN401 - whatever YAML holds
+def _read_node(node: yaml.Node | None) -> Any:  # noqa: ANN401 - whatever YAML holds
     match node:
         case yaml.ScalarNode():
             return node.value if node.style else _read_unquoted(node.value)
         case yaml.SequenceNode():
             return [*map(_read_node, node.value)]
-        case _:
+        case yaml.MappingNode():
             return _read_block(node)
+        case _:
+            raise ValueError("the file is empty")
 
 
 def _read_block(node: yaml.Node) -> dict[str, Any]:

@@ -353,7 +353,7 @@ def _locate(
     missing = []
     for file in files:
         if file.name in existing:
-            located.append(file)
+            located.append(file.model_copy(update={"staged": None}) if file.staged else file)
         elif file.name in staged and storage.exists(staged[file.name]):
             located.append(file.model_copy(update={"staged": staged[file.name]}))
         else:

@@ -2,9 +2,10 @@
 
 import re
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import date, datetime
+from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 from urllib.parse import quote
@@ -15,6 +16,7 @@ import pyarrow.parquet as pq
 from contracts.errors import SettingsError
 from contracts.times import to_microseconds
 from operations.readouts.fingerprint import ReadoutFingerprint
+from operations.results.exported_calls import ExportedCalls, update_calls
 from operations.results.tables import metrics_table
 from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
@@ -28,10 +30,12 @@ from unit_metrics.views.calls import CallFiles
 from unit_metrics.views.comparison import comparison_rows, comparison_schema, read_comparison_rows
 
 CallsLayout = Literal["file", "daily", "none"]
+_ComputeCalls = Callable[[ExportedCalls], tuple[ExportedCalls, CallFiles | None]]
 
 _UNITS: Final = "units.parquet"
 _METRICS: Final = "metrics.parquet"
 _ALL_CALLS: Final = "calls.parquet"
+_DAILY_STATE: Final = "_calls.json"
 _DAY_OF_CALLS: Final = re.compile(r"calls/\d{4}-\d\d-\d\d\.parquet")
 
 
@@ -73,12 +77,13 @@ class _Results:
     rows: dict[str, int]
     new_files: dict[str, Path]
     """The temporary files to publish, by name. `metrics.parquet` is last, so it shows that the others are new too."""
-    call_digests: dict[str, object]
-    """For each file of calls, new or not, a value that changes with its content."""
+    calls: ExportedCalls = field(default_factory=ExportedCalls)
+    call_files: Sequence[str] = ()
+    """The names of all files of calls, new or not."""
 
     @property
     def names(self) -> set[str]:
-        return {*self.new_files, *self.call_digests}
+        return {*self.new_files, *self.call_files}
 
 
 @dataclass
@@ -107,14 +112,11 @@ class FlagExport:
 
         has_daily_files = any(map(_DAY_OF_CALLS.fullmatch, existing))
         layout = self.layout or ("daily" if has_daily_files else "file")
-        # A file of calls need not be written again if it still exists, and its digest is unchanged.
-        last_digests = self._last.call_digests if self._last else {}
-        published = {name: digest for name, digest in last_digests.items() if name in existing}
         with tempfile.TemporaryDirectory(prefix="results-", dir=process_directory()) as scratch:
             results = read_experiment(
                 self.lake,
                 self.flag_key,
-                lambda reader, history: self._compute(reader, history, now, layout, published, Path(scratch)),
+                lambda reader, history: self._compute(reader, history, now, layout, existing, Path(scratch)),
                 open_engine=self.open_engine,
             )
             self._last = None  # after a failure halfway, the next export writes everything
@@ -127,44 +129,76 @@ class FlagExport:
         """Return the files in the flag's folder that an export has written."""
         folder = _folder_of(self.flag_key)
         names = [name.removeprefix(f"{folder}/") for name in self.destination.storage.list(folder)]
-        return {name for name in names if name in {_UNITS, _METRICS, _ALL_CALLS} or _DAY_OF_CALLS.fullmatch(name)}
+        return {
+            name
+            for name in names
+            if name in {_UNITS, _METRICS, _ALL_CALLS, _DAILY_STATE} or _DAY_OF_CALLS.fullmatch(name)
+        }
 
-    def _compute(
+    def _compute(  # noqa: PLR0913, PLR0917 - the lake's state, and that of the destination
         self,
         reader: SnapshotReader,
         history: ExperimentHistory,
         now: datetime,
         layout: CallsLayout,
-        published: Mapping[str, object],
+        existing: set[str],
         scratch: Path,
     ) -> _Results:
-        """Write the results to temporary files, except the files of calls whose digest is `published`."""
+        """Write the results to temporary files, except the files of calls that exist and are unchanged."""
         with translate_temporary_file_errors():
             directory = Path(tempfile.mkdtemp(dir=scratch))  # a compaction may cause a second attempt
         unit_count, metric_count = _write_readout(reader, history, now, directory)
-        results = _Results(rows={"units": unit_count}, new_files={_UNITS: directory / _UNITS}, call_digests={})
+        results = _Results(rows={"units": unit_count}, new_files={_UNITS: directory / _UNITS})
 
         if layout != "none":
-            with reader.reopen(None) as all_days:
-                calls = CallFiles(history.survey.reader_for(all_days, None), history.contract, directory)
-            results.rows["calls"] = calls.count()
-            for name, days in _files_of_calls(calls.days, layout):
-                results.call_digests[name] = calls.digest(days)
-                if results.call_digests[name] != published.get(name):
-                    results.new_files[name] = directory / name.replace("/", "-")
-                    calls.write(days, results.new_files[name])
+            add_calls = self._add_daily_calls if layout == "daily" else self._add_all_calls
+            add_calls(results, partial(update_calls, reader, history.contract, scratch=directory), existing, directory)
+            results.rows["calls"] = sum(day.rows for day in results.calls.days.values())
 
         results.rows["metrics"] = metric_count
         results.new_files[_METRICS] = directory / _METRICS
         return results
 
+    def _add_daily_calls(self, results: _Results, compute: _ComputeCalls, existing: set[str], directory: Path) -> None:
+        before = self._read_daily_state(existing)
+        results.calls, calls = compute(before)
+        results.call_files = [*map(_file_of_day, results.calls.days), _DAILY_STATE]
+        if calls is None:
+            return
+
+        for day in results.calls.changed_days(before):
+            file = results.new_files[_file_of_day(day)] = directory / f"{day}.parquet"
+            calls.write([day], file)
+
+    def _add_all_calls(self, results: _Results, compute: _ComputeCalls, existing: set[str], directory: Path) -> None:
+        results.calls, calls = compute(ExportedCalls())
+        results.call_files = [_ALL_CALLS]
+
+        is_unchanged = self._last and _ALL_CALLS in existing and results.calls.has_same_content(self._last.calls)
+        if calls and not is_unchanged:
+            file = results.new_files[_ALL_CALLS] = directory / _ALL_CALLS
+            calls.write(calls.days, file)
+
+    def _read_daily_state(self, existing: set[str]) -> ExportedCalls:
+        """Return what the last export has written and still exists; nothing if that is unknown."""
+        try:
+            content = self.destination.storage.read(f"{_folder_of(self.flag_key)}/{_DAILY_STATE}")
+            state = msgspec.json.decode(content, type=ExportedCalls)
+        except (FileNotFoundError, ValueError):
+            return ExportedCalls()
+        return state.without([day for day in state.days if _file_of_day(day) not in existing])
+
     def _publish(self, results: _Results, obsolete: set[str]) -> None:
         """Upload the new files. Delete earlier files of calls, since they may have forgotten units or expired days."""
         folder = _folder_of(self.flag_key)
+        state = f"{folder}/{_DAILY_STATE}"
+        self.destination.storage.delete(state)  # it would be wrong after a failure halfway
         for name, file in results.new_files.items():
             if name == _METRICS:  # it comes last, and shows readers that the export is complete
                 self.destination.storage.delete(*(f"{folder}/{old_name}" for old_name in sorted(obsolete)))
             self.destination.storage.replace(f"{folder}/{name}", file)
+        if _DAILY_STATE in results.call_files:
+            self.destination.storage.replace(state, msgspec.json.encode(results.calls))
 
     def _describe(self, results: _Results, written: list[str]) -> ExportedFlag:
         directory = f"{self.destination.as_given}/{_folder_of(self.flag_key)}"
@@ -186,12 +220,8 @@ def _write_readout(
     return pq.read_metadata(directory / _UNITS).num_rows, len(metrics)
 
 
-def _files_of_calls(days: Sequence[date], layout: CallsLayout) -> Iterator[tuple[str, Sequence[date]]]:
-    """Yield the name of each file of calls, and its days."""
-    if layout == "file":
-        yield _ALL_CALLS, days
-    else:
-        yield from ((f"calls/{day}.parquet", [day]) for day in days)
+def _file_of_day(day: date) -> str:
+    return f"calls/{day}.parquet"
 
 
 def _resolve_location(place: str) -> str:

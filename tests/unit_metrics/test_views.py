@@ -16,7 +16,7 @@ from contracts.errors import DamagedFile, LakeError, StorageUnavailable
 from contracts.fates import MARKS
 from operations.live_facts import create_live_facts
 from sinks.committing.lineage import Lineage, open_lake
-from sinks.committing.manifest import FileRef
+from sinks.committing.manifest import ContractUse, FileRef
 from sinks.formats.tables import TABLES, stage_table
 from sinks.maintenance.rewriting import record_removal
 from sinks.snapshot import take_snapshot
@@ -38,12 +38,16 @@ class _Lake:
         self.root = root
         self.storage = LocalStorage(root)
         open_lake(self.storage, lambda: "lake")
+        self._uses: dict[str, ContractUse] = {}
         self._unlisted: dict[int, list[FileRef]] = {}
 
     def stage(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> tuple[FileRef, ...]:
         return stage_table(self.storage, name, table(name, *rows), stamp(seq, partition=partition))
 
     def publish(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> None:
+        for row in table(name, *rows).to_pylist() if name == "facts" else ():  # as the worker records it
+            offsets = {"exposures": (len(self._uses), len(self._uses))}
+            self._uses.setdefault(row["contract_version"], ContractUse(flag_key=row["flag_key"], offsets=offsets))
         for file in self.stage(name, *rows, seq=seq, partition=partition):
             self.storage.copy({file.name: str(file.staged)})
             self._unlisted.setdefault(partition, []).append(file.model_copy(update={"staged": None}))
@@ -54,7 +58,7 @@ class _Lake:
             partition, files = self._unlisted.popitem()
             lineage = Lineage(self.storage, partition)
             newest = lineage.newest() or manifest(0, partition=partition)
-            lineage.commit(newest.successor("a", NOON, (), files=(*newest.files, *files)))
+            lineage.commit(newest.successor("a", NOON, (), files=(*newest.files, *files), contracts=self._uses))
 
     def commit(self, seq: int = 1, **fields: Any) -> None:
         made = manifest(seq, **fields)

@@ -162,6 +162,8 @@ class _ComparedRoutes:
 
 def _first_answer(traffic: TrafficCounts, variation: str, planned: Sequence[Route]) -> int:
     """Return when a model of these routes first answered in a variation."""
+    if variation not in traffic.variation.values:  # saves compiling a pattern for each retired model
+        return NEVER
     is_planned = traffic.route.where(
         lambda model, _prompt, _retrieval, settings: (
             CallMark.PLANNED_MODEL in classify_model(model, settings, planned, ())

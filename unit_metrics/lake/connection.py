@@ -1,4 +1,4 @@
-"""Opens a snapshot of the lake in DuckDB, with the views that `views.sql` and `flag_views.py` define.
+"""Opens a snapshot of the lake in DuckDB, with the views that `views.sql` defines.
 
 Views are created `WITH (defer_binding)`, so DuckDB resolves a view only when a query uses it. Otherwise it would list
 the files below each view at once: with 3,000 files and 100 flags that takes 20 s.
@@ -8,7 +8,7 @@ the files below each view at once: with 3,000 files and 100 flags that takes 20 
 import glob
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from string import Template
@@ -29,21 +29,14 @@ from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translate_query_error
-from unit_metrics.lake.flag_views import flag_views
 from unit_metrics.lake.open_events import OpenEvents
 from unit_metrics.lake.templates import render
-from unit_metrics.lake.view_tables import contract_tables, manifest_tables, range_table
+from unit_metrics.lake.view_tables import contract_rows, manifest_tables, range_table, variation_tables
 from unit_metrics.lake.warehouse_views import add_tables
 
 _T = TypeVar("_T")
 
 _TABLE_VIEWS: Final = {table: table for table in TABLES} | {"facts": "source.facts"}
-
-_FLAGLESS_EVENT_NAMES: Final = """
-    SELECT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM unit_events
-    UNION
-    FROM source.deleted_names
-"""
 
 
 def _count_columns(condition: str, names: Iterable[str]) -> str:
@@ -79,6 +72,8 @@ class LakeSource:
     """Facts that were published after these checkpoints are left out."""
     new_metrics: Sequence[Metric] = ()
     """The metrics of a flag file that the lake does not have yet. They may name further tables."""
+    unreadable_tables: dict[str, str] = field(default_factory=dict, compare=False, kw_only=True)
+    """The error of each warehouse table that a query could not read, shared with the connections behind its views."""
 
     @property
     def table_metrics(self) -> list[Metric]:
@@ -87,16 +82,14 @@ class LakeSource:
         return [metric for metric in (*stored, *self.new_metrics) if metric.table]
 
 
-def connect_to_snapshot(source: LakeSource, *, flag_views: bool = False) -> duckdb.DuckDBPyConnection:
-    """Return a connection with the views of a snapshot; close it after use. `views.connect` explains `flag_views`."""
+def connect_to_snapshot(source: LakeSource) -> duckdb.DuckDBPyConnection:
+    """Return a connection with the views of a snapshot; close it after use."""
     connection = connect_to_tables(source)
     with closed_on_error(connection, source.location):
         for view in _TABLE_VIEWS.values():  # report an unreadable table now: users' queries raise DuckDB's errors
             connection.table(view)
         read_decided = _decided_reader(connection, source.location, source.snapshot)
         create_views(connection, source, OpenEvents(open_storage(source.location), source.snapshot, read_decided, {}))
-        if flag_views:
-            _create_flag_views(connection, source.snapshot, with_unit_events=source.checkpoints is None)
     return connection
 
 
@@ -118,7 +111,7 @@ def create_views(connection: duckdb.DuckDBPyConnection, source: LakeSource, open
     _fill_tables(connection, storage, source.snapshot)
     if source.snapshot.flag is None:  # otherwise the records of other flags would seem lost
         _create_account(connection, storage, source.snapshot)
-    add_tables(connection, source.location, source.table_metrics)
+    add_tables(connection, source.location, source.table_metrics, source.unreadable_tables)
 
 
 def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
@@ -205,12 +198,16 @@ def _table_queries(location: str, snapshot: LakeSnapshot, checkpoints: Mapping[i
 
 def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:
     """Fill the tables that describe manifests and contracts."""
-    for name, rows in (
-        manifest_tables(storage, snapshot) | contract_tables(snapshot.contracts, snapshot.epochs)
-    ).items():
+    tables = manifest_tables(storage, snapshot) | {"source.contracts": contract_rows(snapshot)}
+    for name, rows in tables.items():
         if rows:
             schema = connection.table(name).to_arrow_table().schema
             _insert(connection, name, pa.Table.from_pylist(rows, schema))
+
+    connection.execute("USE source")
+    for name, table in variation_tables(snapshot.contracts).items():
+        connection.from_arrow(table).create_view(name)
+    connection.execute("USE memory.main")
 
     connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
     connection.execute(f"SET VARIABLE generation = {snapshot.generation}")
@@ -226,20 +223,6 @@ def _create_account(connection: duckdb.DuckDBPyConnection, storage: Storage, sna
 def _insert(connection: duckdb.DuckDBPyConnection, table: str, new_rows: pa.Table) -> None:
     if len(new_rows):
         connection.execute(f"INSERT INTO {table} FROM new_rows")  # DuckDB finds the variable; `insert_into` is slower
-
-
-def _create_flag_views(
-    connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot, *, with_unit_events: bool
-) -> None:
-    """Create the views of each flag. Without `with_unit_events`, they leave out the rows of that table."""
-    manifests = snapshot.manifests
-    flagless: set[tuple[str, str]] | None = {name for manifest in manifests for name in manifest.deleted_names}
-    if with_unit_events and any(file.table == "unit_events" for file in snapshot.files):
-        # Looking up which event names occur without a flag is worthwhile only if retention has deleted events.
-        has_lost = any(horizon.events_since for manifest in manifests for horizon in manifest.horizons.values())
-        flagless = {*connection.sql(_FLAGLESS_EVENT_NAMES).fetchall()} if has_lost else None
-    for statement in flag_views(snapshot.versions_by_flag, flagless):
-        connection.execute(statement)
 
 
 def _published_by(checkpoints: Mapping[int, int] | None) -> str:

@@ -1,4 +1,4 @@
-"""The views of each flag: `metrics_<flag key>` has its facts, and `units_<flag key>` the units of its A/B test.
+"""Names the views of each flag and their columns, and defines `metrics_<flag key>`, which has the flag's facts.
 
 A view's name depends only on its flag key, so a new flag never renames another flag's view. DuckDB ignores case, but
 flag keys do not, so only a key in lower case is used unchanged.
@@ -15,8 +15,6 @@ from typing import Final
 from contracts.flags import Contract
 from sinks.formats.tables import FACTS
 from sinks.sql_text import literal, quote_identifier
-from unit_metrics.lake.metrics import EventName
-from unit_metrics.lake.unit_views import units_query
 
 _RESERVED_COLUMNS: Final = frozenset(
     {*FACTS.names, "dt", "epoch"}
@@ -37,12 +35,8 @@ def view_name(kind: str, flag_key: str) -> str:
     return f"{kind}_{flag_key if plain else _add_hash_suffix(flag_key)}"
 
 
-def flag_views(flags: Mapping[str, Sequence[Contract]], flagless_events: Collection[EventName] | None) -> Iterator[str]:
-    """Yield the statements that create the views of each flag, given all versions of its contract, the newest last.
-
-    A metric is defined by the newest version that has it. `flagless_events` are the events that may name no flag; None
-    if any event may.
-    """
+def fact_views(flags: Mapping[str, Sequence[Contract]]) -> Iterator[str]:
+    """Yield the statement that creates the view `metrics_…` of each flag, given all versions of its contract."""
     for flag_key, versions in sorted(flags.items()):
         in_facts = {metric.name: metric for contract in versions for metric in contract.fact_metrics}
         measured = {metric.name: metric for contract in versions for metric in contract.plain_metrics}
@@ -52,9 +46,6 @@ def flag_views(flags: Mapping[str, Sequence[Contract]], flagless_events: Collect
             f"CREATE VIEW {quote_identifier(view_name('metrics', flag_key))} WITH (defer_binding) AS "
             f"SELECT *{values} FROM facts WHERE flag_key = {literal(flag_key)}"
         )
-        metrics = {columns[name]: metric for name, metric in measured.items()}
-        query = units_query(flag_key, versions, metrics, flagless_events)
-        yield f"CREATE VIEW {quote_identifier(view_name('units', flag_key))} WITH (defer_binding) AS {query}"
 
 
 def metric_columns(metrics: Collection[str], taken: Collection[str] = _RESERVED_COLUMNS) -> dict[str, str]:

@@ -15,8 +15,10 @@
         , {{ metrics.in_window(column) }} AND {{ column.name }} IS NOT NULL AND {{ column.name }}_unreadable AS {{ column.name }}_unreadable
         {% endif %}
         {% endfor %}
-    FROM ({{ metrics.readings(source, flag_key, since) }})
-    JOIN {{ entries }} USING (unit_id)
+    -- A window lies within two periods. Without them, each reading would meet its unit's entries of all experiments.
+    {% set period = source.longest_window + EARLINESS %}
+    FROM (SELECT *, (epoch_us(event_time) + {{ EARLINESS }}) // {{ period }} AS period FROM ({{ metrics.readings(source, flag_key, since) }}))
+    JOIN (SELECT *, epoch_us(entered_at) // {{ period }} + unnest([0, 1]) AS period FROM {{ entries }}) USING (unit_id, period)
     WHERE age >= -{{ EARLINESS }} AND age < {{ source.longest_window }}
     QUALIFY row_number() OVER (PARTITION BY hash(unit_id, variation, entered_at, copy) ORDER BY arrival, checksum) = 1
 ),
@@ -74,16 +76,17 @@ entering_exposures AS (
         WHERE (closed.unit_id, closed.variation) = (late.unit_id, late.variation)
             AND late.event_time >= window_start AND late.event_time < window_end
     )
-    {% for experiment in experiments %}
-    {% for start, end in experiment.tests or () %}
     UNION ALL BY NAME
     SELECT * EXCLUDE ("values") REPLACE (map_entries(attributes) AS attributes)
     FROM events
-    WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND list_contains({{ experiment.versions | texts }}, contract_version)
-        AND window_start >= {{ since }} AND window_start < make_timestamptz({{ start }})
-        AND event_time >= make_timestamptz({{ start }}) AND event_time < make_timestamptz({{ end }})
-    {% endfor %}
-    {% endfor %}
+    WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND window_start >= {{ since }} AND (false
+        {% for experiment in experiments %}
+        {% for start, end in experiment.tests or () %}
+        OR window_start < make_timestamptz({{ start }}) AND event_time >= make_timestamptz({{ start }})
+            AND event_time < make_timestamptz({{ end }}) AND list_contains({{ experiment.versions | texts }}, contract_version)
+        {% endfor %}
+        {% endfor %}
+    )
 ),
 open_exposures AS NOT MATERIALIZED (
     FROM source.open_events WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND {{ is_in_test("event_time") }}
@@ -129,6 +132,7 @@ first_windows AS (
     -- been assigned are left out, which affects all variations alike. A flag without states is always in its test.
     FROM windows
     WHERE {{ is_in_test("entered_at", otherwise="coalesce(state, 'ab') = 'ab' AND NOT list_contains(flags, 'wrong_state')") }}
+        AND list_contains({{ wanted_versions | texts }}, contract_version)
         AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])
         {% for experiment in experiments if experiment.is_excluded %}
         AND (list_contains({{ experiment.versions | texts }}, contract_version) AND ({{ experiment.is_excluded }})) IS NOT TRUE
@@ -218,5 +222,7 @@ SELECT
     attributes,
     partition,
     checkpoint,
-    known_until
+    known_until,
+    experiment_key
 FROM measured
+LEFT JOIN (SELECT contract_version, experiment_key FROM source.contracts) USING (contract_version)

@@ -45,17 +45,6 @@ CREATE TABLE source.contracts (
     unit VARCHAR, eligible_segment VARCHAR, excluded_segments VARCHAR[], excluded_values STRUCT(attribute VARCHAR, "value" VARCHAR)[]
 );
 
--- A row is the route of a variation in one contract version. NULL matches any value.
-CREATE TABLE source.routes (
-    contract_version VARCHAR, variation VARCHAR, model_route VARCHAR, prompt_version VARCHAR, retrieval_profile VARCHAR,
-    model_pattern VARCHAR, settings VARCHAR
-);
-
--- A row is a state of a version's experiment for one variation, with its time span.
-CREATE TABLE source.states (
-    contract_version VARCHAR, variation VARCHAR, state VARCHAR, since TIMESTAMPTZ, until TIMESTAMPTZ, is_wrong BOOLEAN
-);
-
 -- A row is a fact with the epoch of its contract.
 CREATE VIEW facts WITH (defer_binding) AS
 SELECT stored.*, contracts.epoch

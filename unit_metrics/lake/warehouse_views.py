@@ -38,12 +38,13 @@ def relation_name(metric: Metric) -> str:
     return "source.table_" + hashlib.sha256(repr((metric.table, metric.field, metric.where)).encode()).hexdigest()[:16]
 
 
-def add_tables(connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterable[Metric]) -> None:
+def add_tables(
+    connection: duckdb.DuckDBPyConnection, lake: str, metrics: Iterable[Metric], unreadable: dict[str, str]
+) -> None:
     """Create the relations of these metrics. A relation reads its files whenever a query needs it.
 
-    A relation that cannot be read has no rows, and `source.unread` has a row with the error.
+    A relation that cannot be read has no rows. Its error is added to `unreadable`, which `source.unread` shows.
     """
-    unreadable: dict[str, str] = {}
 
     def read(name: str, metric: Metric) -> Iterator[pa.RecordBatch]:
         try:

@@ -9,6 +9,7 @@ from typing import Any, Final, Self, TypeVar
 import duckdb
 
 from contracts.errors import FilesReplaced
+from contracts.relay_markers import VERSION_MARKER
 from sinks.snapshot import LakeSnapshot, group_partitions, locate_files, with_newer_files
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
@@ -23,6 +24,9 @@ _Result = TypeVar("_Result")
 
 ROWS_PER_PART: Final = 1_500_000
 """Partitions are combined until they have this many rows, because opening a part takes as long as 100,000 rows."""
+
+ROWS_PER_SQL_PART: Final = 500_000
+"""The same for queries that hold all rows of a part in memory, at about 400 bytes per row."""
 
 _HAS_EARLIER_GENERATION: Final = """
     SELECT 1 FROM events WHERE generation < $generation
@@ -97,13 +101,15 @@ class SnapshotReader:
         open_engine: OpenEngine,
         progress: Progress = no_progress,
         selection: TimeSelection | None = None,
+        rows_per_part: int | None = None,
     ) -> Iterator[Self]:
         """Yield a reader of a snapshot. Raises the errors of `translate_query_error`, also for the block."""
         whole = flag.select(selection)
         snapshot = whole.snapshot
         whole = replace(whole, table_files=list_table_files(whole.location, whole.table_metrics))
 
-        is_small = snapshot.rows < ROWS_PER_PART
+        rows_per_part = rows_per_part or ROWS_PER_PART
+        is_small = snapshot.rows < rows_per_part
         described = whole if is_small else replace(whole, snapshot=replace(snapshot, segments=()))
 
         with open_engine() as engine, closing(described.open()) as records, translated_errors(whole.location):
@@ -114,17 +120,22 @@ class SnapshotReader:
             elif _units_may_have_moved(metadata, snapshot):
                 parts = [whole]
             else:
-                parts = [replace(whole, snapshot=part) for part in group_partitions(snapshot, ROWS_PER_PART)]
+                parts = [replace(whole, snapshot=part) for part in group_partitions(snapshot, rows_per_part)]
             yield cls(engine, flag, whole, parts, metadata, progress)
 
-    def reopen(self, selection: TimeSelection | None) -> AbstractContextManager[Self]:
+    def reopen(self, selection: TimeSelection | None, rows_per_part: int | None = None) -> AbstractContextManager[Self]:
         """Return a reader of other days of the same snapshot. None selects all days."""
-        return self.open(self.flag, lambda: nullcontext(self.engine), self.progress, selection)
+        return self.open(self.flag, lambda: nullcontext(self.engine), self.progress, selection, rows_per_part)
 
     @property
     def undivided(self) -> Self:
         """A reader of the same snapshot in a single part."""
         return replace(self, parts=[self.whole])
+
+    def has_row_versions(self) -> bool:
+        """Return whether any flagless event is a version of a database row, which may have moved to another unit."""
+        query = 'SELECT 1 FROM unit_events WHERE "values"[?] IS NOT NULL LIMIT 1'
+        return bool(self.metadata.execute(query, [VERSION_MARKER]).fetchall())
 
     def query(self, sql: str, parameters: Mapping[str, object] | None = None) -> list[tuple[Any, ...]]:
         """Run a query on each part, and return the rows of all parts."""

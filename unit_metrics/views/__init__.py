@@ -28,11 +28,13 @@ from sinks.storage import Storage, location_of, open_storage
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.selection import open_experiment
 from unit_metrics.lake.connection import closed_on_error, connect_to_snapshot, query_snapshot_tables
+from unit_metrics.lake.flag_views import fact_views
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
 from unit_metrics.views.comparison import create_comparison_views
+from unit_metrics.views.units import create_unit_views
 
 _T = TypeVar("_T")
 
@@ -59,8 +61,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     `longest_window` (µs) for a longer window than the lake's contracts have, and `since` (µs) to leave out the flag's
     earlier days. There is no view `account` then; use `count_unaccounted`.
 
-    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views, which take 20 ms per flag to
-    create.
+    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views.
 
     The connection never writes to the lake. Raises `UnknownFlag` if the lake does not know the flag, `LakeError` if
     there is no lake at the path, `DamagedFile` if a file has changed, and `StorageUnavailable` if the lake cannot be
@@ -70,9 +71,12 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
 
     def attempt() -> duckdb.DuckDBPyConnection:
         whole = LakePart(location, _take_snapshot(storage, flag, longest_window, since), checkpoints)
-        connection = connect_to_snapshot(whole, flag_views=flag_views)
+        connection = connect_to_snapshot(whole)
         with closed_on_error(connection, location):
             if flag_views:
+                for statement in fact_views(whole.snapshot.versions_by_flag):
+                    connection.execute(statement)
+                create_unit_views(connection, whole)
                 create_comparison_views(connection, whole)
             if add_views:
                 add_views(connection, whole)

@@ -3,7 +3,7 @@
 
 import glob
 import hashlib
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -24,20 +24,23 @@ from contracts.relay_markers import MARKER_PREFIX
 from sinks.formats.arrays import DictionaryColumn
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
+from sinks.time_selection import TimeSelection
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK
 from unit_metrics.files.session import limit_memory, open_database
+from unit_metrics.history.calendar import look_back
+from unit_metrics.history.traffic import ALL_TIME
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.requests import Ending
 from unit_metrics.lake.flag_views import metric_columns
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
-from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.tasks.reader import ROWS_PER_SQL_PART, SnapshotReader
 
-_Value = tuple[str, str]
+OutcomeValue = tuple[str, str]
 """The name of an outcome, and one of its fields."""
 
 _SORT_MB: Final = 500
-_EPOCH: Final = date(1970, 1, 1)
+FIRST_DAY: Final = date(1970, 1, 1)
 _DAY: Final = f"epoch_us(called_at) // {DAY}"
 
 _COLUMNS: Final = {
@@ -72,46 +75,77 @@ _EVENTS_OF_SLICE: Final = f"""
 """
 
 
+_EARLIEST_CALLS: Final = """
+    SELECT epoch_us(outcomes.event_time) // $day, epoch_us(min(exposures.event_time)) // $day
+    FROM call_of_outcome
+    JOIN flag_outcomes AS outcomes ON outcome = outcomes.rowid
+    JOIN flag_exposures AS exposures ON call = exposures.rowid
+    WHERE epoch_us(outcomes.event_time) >= $since
+    GROUP BY 1
+"""
+
+
+class DayOfCalls(NamedTuple):
+    """The calls of one day."""
+
+    rows: int = 0
+    digest: int = 0
+    """The sum of the hashes of the calls and their outcomes, modulo 2**64."""
+
+
 class PartCalls(NamedTuple):
     """The calls in one part of a snapshot, as the contents of Parquet files. `CallFiles` names their columns."""
 
-    values: Sequence[_Value]
+    values: Sequence[OutcomeValue]
     no_rows: bytes
     """A file that has only the columns."""
     days: Mapping[date, bytes]
-    digests: Mapping[date, int]
-    """For each day, the sum of the hashes of its calls and their outcomes."""
+    totals: Mapping[date, DayOfCalls]
+    earliest_calls: Mapping[date, date]
 
 
 class CallFiles:
     """The calls of a flag, in temporary files by UTC day. A task computes the calls of each part of the snapshot."""
 
-    def __init__(self, reader: SnapshotReader, contract: Contract, directory: Path) -> None:
-        """Compute the calls, and keep them in an empty directory. Each part must have all rows of its units."""
-        self._schemas: list[str] = []
+    def __init__(
+        self,
+        reader: SnapshotReader,
+        contract: Contract,
+        directory: Path,
+        since: date = FIRST_DAY,
+        values: Iterable[OutcomeValue] = (),
+    ) -> None:
+        """Compute the calls from a day on, and keep them in an empty directory. `values` get a column in any case."""
+        self.since = since
+        self.values = [*values]
+        self.days: dict[date, DayOfCalls] = {}
+        self.earliest_calls: dict[date, date] = {}
+        """For each day with outcomes, the day of the earliest call that one of them belongs to."""
+        self._schemas = [_store(_encode_columns(self.values), directory / "values.parquet")]
         self._files = defaultdict[date, list[str]](list)
-        self._sums = Counter[date]()
-        values = set[_Value]()
-        for number, part in enumerate(reader.stream(partial(_read_part, contract))):
-            values.update(part.values)
-            self._sums.update(part.digests)
-            self._schemas.append(_store(part.no_rows, directory / f"{number}.parquet"))
-            for day, content in part.days.items():
-                self._files[day].append(_store(content, directory / f"{number}-{day}.parquet"))
+
+        start = (since - FIRST_DAY).days * DAY
+        selection = TimeSelection([(start - look_back(contract), ALL_TIME.until)], with_later_versions=True)
+        with reader.reopen(selection, ROWS_PER_SQL_PART) as selected:
+            self.has_row_versions = selected.has_row_versions()
+            whole_units = selected.undivided if self.has_row_versions else selected
+            for number, part in enumerate(whole_units.stream(partial(_read_part, contract, start))):
+                self._add(part, directory / str(number))
 
         of_metrics = {(metric.event, metric.field or "") for metric in contract.outcome_metrics}
-        self._columns = _value_columns(sorted(values, key=lambda value: value[::-1]), of_metrics)
+        self._columns = _value_columns(self.values, of_metrics)
 
-    @property
-    def days(self) -> list[date]:
-        return sorted(self._files)
+    def _add(self, part: PartCalls, prefix: Path) -> None:
+        self.values = sorted({*self.values, *part.values}, key=lambda value: value[::-1])
+        self._schemas.append(_store(part.no_rows, Path(f"{prefix}.parquet")))
+        for day, content in part.days.items():
+            self._files[day].append(_store(content, Path(f"{prefix}-{day}.parquet")))
 
-    def count(self) -> int:
-        return sum(pq.read_metadata(file).num_rows for files in self._files.values() for file in files)
-
-    def digest(self, days: Iterable[date]) -> object:
-        """Return a value that changes with the rows of these days, and with the columns."""
-        return self._columns, [(day, self._sums[day]) for day in days]
+        for day, added in part.totals.items():
+            known = self.days.get(day, DayOfCalls())
+            self.days[day] = DayOfCalls(known.rows + added.rows, (known.digest + added.digest) % 2**64)
+        for day, first in part.earliest_calls.items():
+            self.earliest_calls[day] = min(first, self.earliest_calls.get(day, first))
 
     def write(self, days: Iterable[date], file: Path) -> None:
         """Write the calls of some days as one Parquet file, oldest first. All such files have the same columns."""
@@ -126,13 +160,22 @@ class CallFiles:
             rows.write_parquet(str(file), compression="zstd")
 
 
-def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
-    """Return a row for each call of the contract's flag. Creates temporary tables in the connection."""
+def _read_part(contract: Contract, since: int, records: LakeRecords) -> PartCalls:
+    """Return a row for each call of the flag from a time on. Creates temporary tables in the connection."""
     connection = records.connection
     events = sorted({metric.event for metric in contract.outcome_metrics if metric.unit is None})
     connection.execute(
-        render("views/calls.sql", flag_key=contract.flag_key, window_us=contract.window.maximum, metric_events=events)
+        render(
+            "views/calls.sql",
+            flag_key=contract.flag_key,
+            window_us=contract.window.maximum,
+            metric_events=events,
+            outcomes_since=since - DAY,
+        )
     )
+    earliest_calls = connection.execute(_EARLIEST_CALLS, {"day": DAY, "since": since}).fetchall()
+    # Earlier calls were read only to find their outcomes. A request may have begun on the day before.
+    connection.execute("DELETE FROM flag_exposures WHERE epoch_us(event_time) < ?", [since - DAY])
     _create_requests(connection, contract)
     values = connection.sql('SELECT DISTINCT event, unnest("values").key FROM call_outcomes').fetchall()
     values = [(event, field) for event, field in values if not field.startswith(MARKER_PREFIX)]
@@ -151,18 +194,20 @@ def _read_part(contract: Contract, records: LakeRecords) -> PartCalls:
         FROM flag_exposures
         LEFT JOIN (SELECT call, {", ".join(totals)} FROM call_outcomes GROUP BY call) ON call = flag_exposures.rowid
         LEFT JOIN requests ON last_attempt = flag_exposures.rowid
-        LEFT JOIN (SELECT contract_version, experiment_key FROM source.contracts) USING (contract_version);
+        LEFT JOIN (SELECT contract_version, experiment_key FROM source.contracts) USING (contract_version)
+        WHERE epoch_us(event_time) >= {since};
 
         DROP TABLE flag_exposures;
         DROP TABLE flag_outcomes;
         DROP TABLE requests;
     """)
-    sums = connection.sql(f"SELECT {_DAY}, sum(call_hash) FROM calls GROUP BY ALL").fetchall()
+    sums = connection.sql(f"SELECT {_DAY}, count(*), sum(call_hash) FROM calls GROUP BY ALL").fetchall()
     return PartCalls(
         values,
         no_rows=_encode_calls(connection, "false"),
-        days={_EPOCH + timedelta(day): _encode_calls(connection, f"{_DAY} = {day}") for day, _ in sums},
-        digests={_EPOCH + timedelta(day): digest for day, digest in sums},
+        days={FIRST_DAY + timedelta(day): _encode_calls(connection, f"{_DAY} = {day}") for day, *_ in sums},
+        totals={FIRST_DAY + timedelta(day): DayOfCalls(*totals) for day, *totals in sums},
+        earliest_calls={FIRST_DAY + timedelta(day): FIRST_DAY + timedelta(first) for day, first in earliest_calls},
     )
 
 
@@ -200,28 +245,36 @@ def _encode_calls(connection: duckdb.DuckDBPyConnection, condition: str) -> byte
         return file.read_bytes()
 
 
+def _encode_columns(values: Iterable[OutcomeValue]) -> bytes:
+    """Return a Parquet file without rows that has the columns of these values."""
+    schema = pa.schema({"unit_id": pa.string()} | dict.fromkeys(map(_part_column, values), pa.float64()))
+    content = pa.BufferOutputStream()
+    pq.write_table(schema.empty_table(), content)
+    return bytes(content.getvalue())
+
+
 def _store(content: bytes, file: Path) -> str:
     with translate_temporary_file_errors():
         file.write_bytes(content)
     return str(file)
 
 
-def _part_column(value: _Value) -> str:
+def _part_column(value: OutcomeValue) -> str:
     """Return the name that a value's column has in all parts. Its final name depends on the values of other parts."""
     return f"value_{hashlib.sha256(repr(value).encode()).hexdigest()[:16]}"
 
 
-def _value_columns(values: Iterable[_Value], of_metrics: Collection[_Value]) -> dict[_Value, str]:
+def _value_columns(values: Iterable[OutcomeValue], of_metrics: Collection[OutcomeValue]) -> dict[OutcomeValue, str]:
     """Name each column after its field.
 
     If several outcomes have the field, the outcome that a metric reads gets the plain name, and the rest get
     `event.field`.
     """
-    by_field = defaultdict[str, list[_Value]](list)
+    by_field = defaultdict[str, list[OutcomeValue]](list)
     for event, field in values:
         by_field[field].append((event, field))
 
-    names: dict[_Value, str] = {}
+    names: dict[OutcomeValue, str] = {}
     for field, with_field in by_field.items():
         preferred = [value for value in with_field if value in of_metrics] or with_field
         for value in with_field:

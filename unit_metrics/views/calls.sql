@@ -7,7 +7,8 @@
 CREATE OR REPLACE TEMP TABLE flag_{{ kind }}s AS
 SELECT kind, event, unit_id, variation, event_time, event_id, copy, window_start, {{ columns }}
 FROM source.records
-WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}';
+WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}'
+    AND event_time >= make_timestamptz({{ outcomes_since if kind == "outcome" else 0 }});
 
 -- Keep only the first copy of each event.
 DELETE FROM flag_{{ kind }}s WHERE rowid IN (
@@ -39,7 +40,7 @@ INSERT INTO flag_outcomes BY NAME
 WITH without_flag AS (
     SELECT unit_id, event, event_time, map_entries("values") AS "values"
     FROM source.current_unit_events
-    WHERE kind = 'outcome' AND list_contains({{ metric_events | texts }}, event)
+    WHERE kind = 'outcome' AND list_contains({{ metric_events | texts }}, event) AND event_time >= make_timestamptz({{ outcomes_since }})
     QUALIFY row_number() OVER (PARTITION BY unit_id, {{ UNIT_EVENT_KEY }} ORDER BY record_time, "offset") = 1
 )
 SELECT without_flag.*, call_starts.variation
