@@ -39,7 +39,7 @@ def measure(  # noqa: PLR0913 - options of the query
     windows = EntryWindows(readings, entering.unit, entering.time, grows_until)
     matched = _without_mismatched(windows, _first_exposure_to_named(entering.calls, readings), longest_window)
 
-    of_events = MetricWindow.fixed(min(sources[0].longest_window, longest_window))
+    of_events = MetricWindow(*(min(length, longest_window) for length in sources[0].window))
     events = windows.ranges(of_events, -ALLOWED_EARLINESS)
     measured: dict[str, Any] = {
         "answered": events.count(readings["is_outcome"]) > 0,

@@ -8,6 +8,7 @@ from contracts.aggregates import aggregate_traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from contracts.metric_traits import is_expected_per_request
 from contracts.relay_markers import UNREADABLE_PREFIX
+from contracts.windows import MetricWindow
 from unit_metrics.kernel.aggregating import aggregate_sql, as_counted_sql
 from unit_metrics.lake.conditions import conditions_sql, in_entries, in_map
 
@@ -86,6 +87,12 @@ class MetricGroup:
     @property
     def longest_window(self) -> int:
         return max((column.metric.window_us for column in self.columns), default=DEFAULT_WINDOW)
+
+    @property
+    def window(self) -> MetricWindow:
+        """The metric window that covers the windows of all these metrics."""
+        minimum = max((column.metric.window.minimum for column in self.columns), default=DEFAULT_WINDOW)
+        return MetricWindow(minimum, self.longest_window)
 
 
 def group_by_source(

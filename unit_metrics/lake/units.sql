@@ -67,6 +67,15 @@ late AS MATERIALIZED (
     FROM source.unjoined_records
     WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ since }}
 ),
+tests(version, since, until) AS (
+    -- A row is a version of the flag file with a span of its experiment's test, in µs.
+    VALUES (NULL::VARCHAR, 0::BIGINT, 0::BIGINT)
+    {% for experiment in experiments %}
+    {% for start, end in experiment.tests or () %}
+    {% for version in experiment.versions %}, ({{ version | literal }}, {{ start }}, {{ end }}){% endfor %}
+    {% endfor %}
+    {% endfor %}
+),
 entering_exposures AS (
     -- A row is a decided exposure in the test that belongs to none of these facts. It was late, or it falls into a window
     -- from before the test, as when a user of the canary or from before a restart returns.
@@ -79,14 +88,10 @@ entering_exposures AS (
     UNION ALL BY NAME
     SELECT * EXCLUDE ("values") REPLACE (map_entries(attributes) AS attributes)
     FROM events
-    WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND window_start >= {{ since }} AND (false
-        {% for experiment in experiments %}
-        {% for start, end in experiment.tests or () %}
-        OR window_start < make_timestamptz({{ start }}) AND event_time >= make_timestamptz({{ start }})
-            AND event_time < make_timestamptz({{ end }}) AND list_contains({{ experiment.versions | texts }}, contract_version)
-        {% endfor %}
-        {% endfor %}
-    )
+    SEMI JOIN tests AS test
+        ON test.version = contract_version AND epoch_us(window_start) < test.since AND epoch_us(event_time) BETWEEN test.since AND test.until - 1
+    WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND window_start >= {{ since }}
+        AND dt IN ({% for day in days_before_tests %}DATE '{{ day }}', {% endfor %}DATE 'epoch')
 ),
 open_exposures AS NOT MATERIALIZED (
     FROM source.open_events WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND {{ is_in_test("event_time") }}

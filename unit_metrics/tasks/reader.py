@@ -26,7 +26,7 @@ ROWS_PER_PART: Final = 1_500_000
 """Partitions are combined until they have this many rows, because opening a part takes as long as 100,000 rows."""
 
 ROWS_PER_SQL_PART: Final = 500_000
-"""The same for queries that hold all rows of a part in memory, at about 400 bytes per row."""
+"""The same for queries that hold all rows of a part in memory, at about 800 bytes per row."""
 
 _HAS_EARLIER_GENERATION: Final = """
     SELECT 1 FROM events WHERE generation < $generation

@@ -11,6 +11,7 @@ from datetime import date, timedelta
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Lock
 from typing import Final, NamedTuple
 
 import duckdb
@@ -26,7 +27,7 @@ from sinks.sql_text import literal, quote_identifier
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from sinks.time_selection import TimeSelection
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK
-from unit_metrics.files.session import limit_memory, open_database
+from unit_metrics.files.session import configure_for_entries, limit_memory, open_database
 from unit_metrics.history.calendar import look_back
 from unit_metrics.history.traffic import ALL_TIME
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
@@ -39,6 +40,7 @@ from unit_metrics.tasks.reader import ROWS_PER_SQL_PART, SnapshotReader
 OutcomeValue = tuple[str, str]
 """The name of an outcome, and one of its fields."""
 
+_ONE_PART: Final = Lock()
 _SORT_MB: Final = 500
 FIRST_DAY: Final = date(1970, 1, 1)
 _DAY: Final = f"epoch_us(called_at) // {DAY}"
@@ -129,7 +131,7 @@ class CallFiles:
         with reader.reopen(selection, ROWS_PER_SQL_PART) as selected:
             self.has_row_versions = selected.has_row_versions()
             whole_units = selected.undivided if self.has_row_versions else selected
-            for number, part in enumerate(whole_units.stream(partial(_read_part, contract, start))):
+            for number, part in enumerate(whole_units.stream(partial(_read_part_in_turn, contract, start))):
                 self._add(part, directory / str(number))
 
         of_metrics = {(metric.event, metric.field or "") for metric in contract.outcome_metrics}
@@ -158,6 +160,14 @@ class CallFiles:
             rows = connection.read_parquet([*map(glob.escape, files)], union_by_name=True, hive_partitioning=False)
             rows = rows.project(", ".join([*_COLUMNS, *values, *requests])).order("called_at, unit_id")
             rows.write_parquet(str(file), compression="zstd")
+
+
+def _read_part_in_turn(contract: Contract, since: int, records: LakeRecords) -> PartCalls:
+    """Read one part at a time in each process, with all cores. Memory then does not grow with the number of cores."""
+    with _ONE_PART:
+        records.connection.execute("RESET threads")
+        configure_for_entries(records.connection, connections=1)
+        return _read_part(contract, since, records)
 
 
 def _read_part(contract: Contract, since: int, records: LakeRecords) -> PartCalls:

@@ -19,7 +19,7 @@ import pyarrow as pa
 from contracts.columns import TIMESTAMP
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric
-from contracts.times import MAX_TIME
+from contracts.times import MAX_TIME, to_datetime
 from sinks.query_streams import stream_batches
 from sinks.sql_text import quote_identifier
 from sinks.time_selection import TimeSelection
@@ -128,6 +128,13 @@ class _UnitView:
             names.update(reader.metadata.sql(_FLAGLESS_EVENT_NAMES).fetchall())
         return names
 
+    def _days_before_tests(self, wanted: Sequence[_Experiment]) -> list[str]:
+        """Return the dates on which a window may have begun that was still open at the start of a test."""
+        fact_window = max(contract.window_us for contract in self.versions)
+        starts = [since for experiment in wanted for since, _ in experiment.tests or ()]
+        days = {day for start in starts for day in range((start - fact_window) // DAY, start // DAY + 1)}
+        return [str(to_datetime(day * DAY).date()) for day in sorted(days)]
+
     def _query(self, wanted: Sequence[_Experiment], flagless_events: Collection[EventName]) -> str:
         sources = group_by_source(self._metrics, self.versions, flagless_events)
         by_title = {column.title: (column, source) for source in sources for column in source.columns}
@@ -137,6 +144,7 @@ class _UnitView:
             sources=sources,
             columns=[by_title[title] for title in self._metrics],
             experiments=[*_experiments(self.versions)],
+            days_before_tests=self._days_before_tests(wanted),
             wanted_versions=[version for experiment in wanted for version in experiment.versions],
         )
 

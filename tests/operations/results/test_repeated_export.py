@@ -101,6 +101,7 @@ def test_everything_is_written_after_a_failed_upload(scene, monkeypatch):
 def test_a_folder_has_the_calls_of_one_layout_and_keeps_other_files(scene):
     (scene.folder / "calls" / "notes.txt").touch()
     others = {"units.parquet", "metrics.parquet", "calls/notes.txt"}
-    for layout, calls in ((None, {scene.first_day, scene.second_day}), ("file", {"calls.parquet"}), ("none", set())):
+    daily = {scene.first_day, scene.second_day, "_calls.json"}
+    for layout, calls in ((None, daily), ("file", {"calls.parquet"}), ("none", set())):
         scene.new_export(layout).run(datetime.now(UTC))
         assert scene.files() == others | calls
