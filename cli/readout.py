@@ -42,9 +42,14 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     if save is not None:
         write_output_file(save, text_to_save(observed))
     if html is not None:
+        from readout.observe.step_readouts import read_release_readouts  # noqa: PLC0415
         from readout.show.web.page import page  # noqa: PLC0415
+        from sinks.storage import open_storage  # noqa: PLC0415
 
-        write_output_file(html, page(result, trace_url=trace_url))
+        kept = []
+        if result.release and not saved:
+            kept = read_release_readouts(open_storage(load().lake), result.release.releases)
+        write_output_file(html, page(result, trace_url=trace_url, kept_readouts=kept))
     if as_json:
         print_result(msgspec.json.encode(result).decode())
     else:

@@ -90,6 +90,7 @@ ReasonCode = Literal[
     "still_runs",
     "lead",
     "runner_up",
+    "deleted",
     Verdict,
 ]
 """The reason code of a next step."""

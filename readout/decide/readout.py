@@ -14,10 +14,11 @@ from contracts.comparison import tuned_to
 from contracts.exclusions import Exclusion, exclusions_line
 from contracts.flags import Contract, Metric, load_contract
 from contracts.times import to_microseconds
-from readout.decide.assessment import CandidateAssessment, assess
+from readout.decide.assessment import CandidateAssessment, assess, state_of
 from readout.decide.canary import CanarySize
 from readout.decide.checks import check_rows, grade_evidence
 from readout.decide.decision import PROPOSALS, advise, most_urgent, prove
+from readout.decide.explain.explanation import DELETED
 from readout.decide.gate.first_step import FirstStep, first_step
 from readout.decide.outline import (
     build_outline,
@@ -31,12 +32,14 @@ from readout.decide.winners import choose_winner
 from readout.format import to_second
 from readout.observed import ObservedRelease, metrics_by_role
 from readout.result import (
+    STOP_STEPS,
     BaseReadout,
     ExclusionAdvice,
     FullReadout,
     HarmRow,
     NextStep,
     ProofRow,
+    ReasonRow,
 )
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
 
@@ -44,6 +47,8 @@ from readout.thresholds import MIN_UNITS_FOR_ROUTE
 def readout(observed: ObservedRelease) -> BaseReadout:
     """Return the readout of a flag: `FullReadout`, unless there is nothing to compare yet."""
     result = _readout(observed)
+    if observed.lacks_deciding_data:
+        result = _after_deletion(result, observed)
     return with_release(result, observed.plan, observed.early_traffic) if observed.plan else result
 
 
@@ -60,6 +65,28 @@ def _readout(observed: ObservedRelease) -> BaseReadout:
         return outline
 
     return _with_comparisons(outline, assess(contract, observed, contract.control))
+
+
+def _after_deletion(result: BaseReadout, observed: ObservedRelease) -> BaseReadout:
+    """Withhold the verdict of an ended test whose data is partly deleted, since the rest may give another verdict.
+
+    A running test goes on with its remaining units, and harm in the current experiment still stops the candidate.
+    """
+    contract = _tested_contract(observed)
+    has_ended = state_of(contract, observed) in {"decision", "cleanup"} or result.next_step == "keep_control"
+    stops_harm = result.next_step in STOP_STEPS and not observed.is_superseded
+    if stops_harm or not has_ended:
+        return result
+
+    unknown = _with_steps(result, None, dict.fromkeys(result.next_steps))
+    if isinstance(unknown, FullReadout):
+        reasons = [ReasonRow(name, "deleted", None, DELETED) for name in result.next_steps]
+        proofs = [
+            msgspec.structs.replace(proof, status="not_shown", text="Unknown: data was deleted.")
+            for proof in unknown.proofs
+        ]
+        return msgspec.structs.replace(unknown, reasons=reasons, proofs=proofs)
+    return msgspec.structs.replace(unknown, why_no_comparison=DELETED)
 
 
 def _tested_contract(observed: ObservedRelease) -> Contract:

@@ -66,6 +66,7 @@ def add_comparison(
         observed,
         units={name: len(variation_units) for name, variation_units in units.items()},
         losses=losses,
+        lacks_deciding_data=records.lacks_deciding_data(population, entered),
         timeline=timeline.read_timeline(population, to_microseconds(observed.as_of)),
         provisional=() if metadata.imported else provisional,
     )

@@ -97,7 +97,7 @@ def observe_checkpoints(lake: str | Path, saved: SavedCheckpoints) -> ObservedRe
             history = ExperimentHistory.read(all_days, history.calendar, history.contract, ALL_TIME)
             observed, _ = _observe_experiment(all_days, history.as_of(saved.contract_version), metadata, saved.as_of)
         losses = RecordLosses(saved.refused, unaccounted=saved.unaccounted)
-        return replace(observed, epoch=saved.epoch, losses=losses, notes=(), deleted=())
+        return replace(observed, epoch=saved.epoch, losses=losses, notes=(), deleted=(), lacks_deciding_data=False)
 
     return read_experiment(lake, saved.flag_key, read, checkpoints=saved.checkpoints)
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from contracts.formatting import count_of, duration
 from readout.decide.explain.explanation import (
+    is_deleted,
     is_guessed,
 )
 from readout.decide.explain.undecided import (
@@ -39,6 +40,8 @@ def verdict(readout: FullReadout, row: EffectRow) -> str:
     """
     if is_guessed(readout):
         return ""
+    if is_deleted(readout):
+        return "unknown"
     if row.verdict != "worse" and _is_far_worse(readout, row):
         return "far worse so far"
     if readout.compared_state == "internal":

@@ -108,15 +108,15 @@ def describe_split(split: Split, candidate: str, article: str = "the") -> str:
     return f"{article} candidate for {split}" if candidate == "candidate" else f"{candidate} for {split}"
 
 
-def step_cells(step: Step) -> list[str]:
-    """Return a step's cells in the table of steps, in the order of `STEP_COLUMNS`."""
+def step_cells(step: Step, position: int) -> list[str]:
+    """Return a step's cells in the order of `STEP_COLUMNS`. `position` counts the steps of its release."""
     status = [
         f"{STATUSES[step.status].capitalize()}.",
         step.detail,
         f"Reason: {step.why.rstrip('.')}." if step.why else step.because,
     ]
     time = moment(step.since or step.approved_at)
-    return [f"{step.number}. {TITLES[step.kind]}", time, str(step.split), step.by, " ".join(filter(None, status))]
+    return [f"{position}. {TITLES[step.kind]}", time, str(step.split), step.by, " ".join(filter(None, status))]
 
 
 def describe_record(step: Step) -> str:

@@ -10,7 +10,7 @@ from rich.text import Text
 
 from contracts.text import safe_text, shorten
 from readout.decide.explain import explanation, gate_words, rollbacks, undecided
-from readout.format import day, format_value, label, moment, plain, trace_address
+from readout.format import day, format_value, label, moment, plain, shortlist, trace_address
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult
 from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
 from readout.show.terminal_tables import (
@@ -238,7 +238,7 @@ def _footer(readout: BaseReadout) -> Table:
     if readout.gates:
         rows["Offline gate"] = "; ".join(f"{gate.variation}: {gate.status}, {day(gate.at)}" for gate in readout.gates)
     if others := [experiment.key for experiment in readout.experiments if experiment.key != readout.experiment_key]:
-        rows["Other experiments"] = f"{', '.join(others)} (--experiment KEY)"
+        rows["Other experiments"] = f"{shortlist(others[::-1])} (--experiment KEY)"
     if isinstance(readout, FullReadout):
         rows["More"] = f"evidence readout {readout.flag_key} --html readout.html"
     table = Table.grid(padding=(0, 2))

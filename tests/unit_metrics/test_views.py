@@ -362,10 +362,10 @@ def test_the_contracts_view_counts_the_facts_of_each_version(lake: _Lake) -> Non
     ]
 
 
-def test_epochs_are_numbered_per_flag_in_order_of_their_first_fact(lake: _Lake) -> None:
+def test_epochs_are_numbered_per_flag_in_order_of_their_first_use(lake: _Lake) -> None:
     late, early = keep(lake, route_file("late")), keep(lake, route_file("early"))
     other = keep(lake, flag_file("g"))
-    for number, (version, start) in enumerate([(late, NOON + DAY), (early, NOON), (other, NOON)]):
+    for number, (version, start) in enumerate([(early, NOON), (late, NOON + DAY), (other, NOON)]):
         lake.publish("facts", {"contract_version": version, "window_start": start}, seq=number + 1)
     found = lake.ask("SELECT contract_version, epoch FROM facts")
     assert set(found) == {(late, 2), (early, 1), (other, 1)}

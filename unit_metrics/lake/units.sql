@@ -116,7 +116,12 @@ revised AS (
 windows AS (
     -- A row is a metric window.
     SELECT
-        epoch, unit_id, variation, window_start AS entered_at, window_end AS known_until, state, flags, fallbacks, failures,
+        epoch, unit_id, variation, window_start AS entered_at, state, flags, fallbacks, failures,
+        -- A metric may outlast its fact, because of `factWindow`.
+        greatest(window_end, least(
+            window_start + INTERVAL {{ longest_window }} MICROSECOND,
+            coalesce((SELECT watermark FROM manifests WHERE manifests.partition = closed.partition), (SELECT min(watermark) FROM manifests), window_end)
+        )) AS known_until,
         attributes, partition, checkpoint, has_events, contract_version, outcomes > 0 AS answered, {{ is_stale }} AS is_stale
         {% for column in events.columns %}
         , {{ metrics.fact_value(column) }} AS cached_{{ column.name }}
@@ -137,7 +142,7 @@ first_windows AS (
     -- been assigned are left out, which affects all variations alike. A flag without states is always in its test.
     FROM windows
     WHERE {{ is_in_test("entered_at", otherwise="coalesce(state, 'ab') = 'ab' AND NOT list_contains(flags, 'wrong_state')") }}
-        AND list_contains({{ wanted_versions | texts }}, contract_version)
+        AND NOT list_contains({{ skipped_versions | texts }}, contract_version)
         AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])
         {% for experiment in experiments if experiment.is_excluded %}
         AND (list_contains({{ experiment.versions | texts }}, contract_version) AND ({{ experiment.is_excluded }})) IS NOT TRUE

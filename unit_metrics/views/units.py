@@ -137,6 +137,7 @@ class _UnitView:
 
     def _query(self, wanted: Sequence[_Experiment], flagless_events: Collection[EventName]) -> str:
         sources = group_by_source(self._metrics, self.versions, flagless_events)
+        keys = {experiment.key for experiment in wanted}
         by_title = {column.title: (column, source) for source in sources for column in source.columns}
         return render(
             "lake/units.sql",
@@ -145,7 +146,10 @@ class _UnitView:
             columns=[by_title[title] for title in self._metrics],
             experiments=[*_experiments(self.versions)],
             days_before_tests=self._days_before_tests(wanted),
-            wanted_versions=[version for experiment in wanted for version in experiment.versions],
+            skipped_versions=[version.version for version in self.versions if version.experiment_key not in keys],
+            longest_window=max(
+                (source.longest_window for source in sources if source.columns and not source.table), default=0
+            ),
         )
 
 
