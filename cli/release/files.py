@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 import typer
 
 from cli.console import decode_argument, print_result
+from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk
 from contracts.durations import format_duration
 from contracts.errors import SettingsError
@@ -15,6 +16,7 @@ from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import routes_to_keep
+from readout.decide.release.retired import describe_removable
 from responder.release.approvals import (
     StepNotPossible,
 )
@@ -63,7 +65,8 @@ def next_release(  # noqa: PLR0913 - the options of the command
         print_result(after.file.text.rstrip("\n"))
         return
     save_flag_file(after.file, overwrite=True)
-    for line in [*_describe_next_release(after), *routes_to_keep(before).values()]:
+    kept = routes_to_keep(before)
+    for line in [*_describe_next_release(after), *kept.values(), *describe_removable(after, kept, session.now())]:
         print_result(safe_text(line))
 
 

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 def weekly_releases(root, weeks, seed):
     """Play releases with returning users, late edits, restarts, late and replayed records, and flagless events."""
-    draw = random.Random(seed)
+    draw = random.Random(seed)  # noqa: S311
     windows = [{"window": "1h"}, {"window": "28d", "minimumWindow": "1d"}, {"window": "3d"}][seed % 3]
     paid = metric("amount", "mean", "sum", "increase", "2d", event="paid")
     play = Play(root, metrics={"solved": SOLVED, "cost": COST | windows, "paid": paid}, factWindow="1d", key="week0")
@@ -57,7 +57,7 @@ def result_of(play, key):
 
 @pytest.fixture
 def opened(monkeypatch):
-    """The table files that tasks were given."""
+    """Collect the table files that tasks were given."""
     names = set()
     open_part = LakePart.open
 
