@@ -57,7 +57,7 @@ _COLUMNS: Final = {
     "failed": "failed IS TRUE",
     "cancelled": "cancelled IS TRUE",
     "trace_id": "trace_id",
-    "attributes": "map_from_entries(attributes)",
+    "attributes": "coalesce(map_from_entries(attributes), MAP {})",
     "outcomes": "coalesce(outcomes, 0)",
     "settings": "settings",
 }
