@@ -121,6 +121,8 @@ class Step(Struct, frozen=True, kw_only=True):
     experiment_key: str | None
     number: int
     """Counts the steps of the flag, from 1."""
+    earlier_steps: int = 0
+    """How many steps the flag's earlier releases have; 0 for the steps of versions up to 0.7.0."""
     kind: StepKind
     split: Split
     status: StepStatus = "approved"
@@ -153,6 +155,11 @@ class Step(Struct, frozen=True, kw_only=True):
     """A fingerprint of the flag's targeting rules that are not part of the split."""
     detail: str = ""
     """What was done, or why the step was not taken, or is not applied yet."""
+
+    @property
+    def position(self) -> int:
+        """The number that people see, which counts the steps of one release."""
+        return self.number - self.earlier_steps
 
     @property
     def is_pending(self) -> bool:

@@ -389,6 +389,8 @@ class ObservedRelease:
     """What a reader should know about the units that count, in sentences."""
     deleted: Sequence[str] = ()
     """Sentences about the data that retention has deleted."""
+    lacks_deciding_data: bool = False
+    """Whether retention has deleted compared units, or their values of the primary metric or a guardrail metric."""
     imported: ImportFindings | None = None
     """If the test was imported from files: what the import could not determine. Such a test gets no new units."""
     traces: Sequence[TraceRow] = ()

@@ -91,6 +91,7 @@ ReasonCode = Literal[
     "still_runs",
     "lead",
     "runner_up",
+    "deleted",
     Verdict,
 ]
 """The reason code of a next step."""

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 import typer
 
 from cli.console import decode_argument, print_result
+from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk
 from contracts.durations import DAY, format_duration
 from contracts.errors import SettingsError
@@ -16,6 +17,7 @@ from contracts.text import safe_text
 from operations.new_flag_file import save_flag_file
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import routes_to_keep
+from readout.decide.release.retired import describe_removable
 from readout.observe.release_checks import read_check
 from responder.release.approvals import (
     StepNotPossible,
@@ -68,7 +70,8 @@ def next_release(  # noqa: PLR0913 - the options of the command
         return
     save_flag_file(after.file, overwrite=True)
     audiences = read_check(desk.storage, flag).audiences
-    for line in [*_describe_next_release(after), *routes_to_keep(before, audiences).values()]:
+    kept = routes_to_keep(before, audiences)
+    for line in [*_describe_next_release(after), *kept.values(), *describe_removable(after, kept, session.now())]:
         print_result(safe_text(line))
 
 
@@ -84,7 +87,7 @@ def freeze(
         return
 
     if pending := planned.history.pending:
-        raise StepNotPossible(f"step {pending.number} is not applied yet; wait for it, or stop the release")
+        raise StepNotPossible(f"step {pending.position} is not applied yet; wait for it, or stop the release")
     local = local_file(flag)
     if local is None or local.version != planned.file.version:
         raise SettingsError(f"EVIDENCE_FLAGS lacks the file of {flag} that workers use; update it, or add --print")

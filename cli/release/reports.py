@@ -20,6 +20,9 @@ from contracts.release_steps import Step
 from contracts.text import safe_text
 from operations.readouts.compute import compute_readout
 from pipeline.runtime.settings import load
+from readout.observe.step_readouts import read_release_readouts
+from readout.result import FullReadout
+from readout.show import evidence_words
 from readout.show import release_words as words
 from responder.release.desk import ReleaseDesk
 from responder.release.waiting import WaitAnswer, answer_from_log, answer_from_readout
@@ -54,15 +57,19 @@ def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
 
 def history(flag: FlagArgument, as_json: JsonOption = False) -> None:
     """List all releases of the flag: their routes, results and steps, and who approved each step and why."""
-    releases = open_desk(flag).releases()
+    desk = open_desk(flag)
+    releases = desk.releases()
+    with_readouts = zip(releases, read_release_readouts(desk.storage, releases), strict=True)
     if as_json:
-        print_result(msgspec.json.encode(releases).decode())
+        entries = [msgspec.structs.asdict(release) | {"readout": readout} for release, readout in with_readouts]
+        print_result(msgspec.json.encode(entries).decode())
         return
     if not releases:
         print_result(safe_text(f"{flag} has taken no step yet."))
-    for release in releases:
+    for release, readout in with_readouts:
         print_result(safe_text(f"{release.experiment_key}  {words.describe_release(release)}"))
         print_table(_steps_table(release.steps))
+        _print_figures(readout)
         print_result("")
 
 
@@ -115,8 +122,20 @@ def _await_answer(desk: ReleaseDesk, expected: PlannedFlag | str, goal: Mileston
         sleep(_POLL_S)
 
 
+def _print_figures(readout: FullReadout | None) -> None:
+    if readout is None:
+        print_result(evidence_words.NO_READOUT)
+        return
+
+    print_result(evidence_words.describe_source(readout))
+    table = Table(*evidence_words.COLUMNS, box=None, pad_edge=False)
+    for row in readout.metrics:
+        table.add_row(*(Text(safe_text(cell)) for cell in evidence_words.metric_cells(readout, row)))
+    print_table(table)
+
+
 def _steps_table(steps: Sequence[Step]) -> Table:
     table = Table(*words.STEP_COLUMNS, box=None, pad_edge=False)
-    for step in steps:
-        table.add_row(*(Text(safe_text(cell)) for cell in words.step_cells(step)))
+    for position, step in enumerate(steps, 1):
+        table.add_row(*(Text(safe_text(cell)) for cell in words.step_cells(step, position)))
     return table

@@ -122,13 +122,13 @@ def stop(
     step = desk.stop(session.now(), _user(), _reason(why))
     if all(presence.mode != "rolls_back" for presence in read_presences(desk.storage)):  # people change this flag
         instruction = words.instruction(step, is_control_retired=desk.read_to_stop().history.is_control_retired)
-        print_result(safe_text(f"Approved step {step.number}. The flag is unchanged. {instruction}"))
+        print_result(safe_text(f"Approved step {step.position}. The flag is unchanged. {instruction}"))
         return
 
     is_running = any(responder.mode == "rolls_back" for responder in desk.responders(session.now()))
     step = desk.await_attempt(step, STOP_TIMEOUT_S if is_running else 0)
     if step.is_taken:
-        print_result(safe_text(f"Approved step {step.number}. {step.detail} The responder verifies that by traffic."))
+        print_result(safe_text(f"Approved step {step.position}. {step.detail} The responder verifies that by traffic."))
         return
     cause = (
         f"{step.detail} The responder keeps trying."
@@ -136,7 +136,7 @@ def stop(
         else "No responder has answered; check that it runs."
     )
     by_hand = words.by_hand(step, desk.read_to_stop())
-    print_result(safe_text(f"Approved step {step.number}, but it has not taken effect. {cause} {by_hand}"))
+    print_result(safe_text(f"Approved step {step.position}, but it has not taken effect. {cause} {by_hand}"))
     raise typer.Exit(ExitCode.PARTLY)
 
 
@@ -170,7 +170,7 @@ def adopt(
         print_result("That stage begins now, so earlier units do not count.")
     _confirm(yes=yes)
     desk.record(planned, step, readout)
-    print_result(f"Recorded step {step.number}. The responder verifies it by traffic.")
+    print_result(f"Recorded step {step.position}. The responder verifies it by traffic.")
 
 
 def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False) -> None:
@@ -195,7 +195,7 @@ def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step, readout:
     desk.record(planned, step, readout)
     finished = PlannedFlag(planned.file, (*planned.records, step))
     cleanup = describe_cleanup(finished, readout.release.audiences if readout.release else None)
-    print_result(safe_text(f"Recorded step {step.number}. {cleanup}"))
+    print_result(safe_text(f"Recorded step {step.position}. {cleanup}"))
 
 
 def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
@@ -206,7 +206,7 @@ def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
         following = "The responder applies it, and verifies it by traffic."
     else:
         following = words.instruction(step)
-    print_result(safe_text(f"Approved step {step.number}. {following}"))
+    print_result(safe_text(f"Approved step {step.position}. {following}"))
 
 
 def _split_to_adopt(flag: PlannedFlag, served: Split | None, share: str | None) -> Split:

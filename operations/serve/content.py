@@ -15,6 +15,7 @@ from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.live_result import ModelHealth
+from readout.observe.step_readouts import read_release_readouts
 from readout.observe.unit.path import read_unit_path
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
@@ -106,7 +107,8 @@ def render_readout(settings: Settings, flag_key: str, experiment: str | None) ->
     began = time.monotonic()
     result = compute_readout(settings, flag_key, experiment=experiment)
     row = summarize(result)
-    html = page(result, home="./", trace_url=settings.trace_url, compares=experiment is not None)
+    kept = read_release_readouts(open_storage(settings.lake), result.release.releases) if result.release else []
+    html = page(result, home="./", trace_url=settings.trace_url, kept_readouts=kept, compares=experiment is not None)
     health = result.model_health if row.health and experiment is None else None
     return RenderedReadout(html, msgspec.json.encode(result), row, [*result.units], time.monotonic() - began, health)
 

@@ -139,7 +139,7 @@ class ReadoutCache:
     def _threads_for(self, entry: CachedReadout) -> ThreadPoolExecutor:
         """Return the threads for slow or for quick readouts, depending on how long the flag's last readout took.
 
-        The current experiment counts for earlier experiments too, because they read the same files.
+        The current experiment counts for earlier experiments too, because they are of a similar size.
         """
         current = self.entry(entry.flag_key)
         is_slow = max(entry.duration_s, current.duration_s, current.refreshing_s) > SLOW_READOUT_S

@@ -10,7 +10,9 @@ from contracts.durations import DAY
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
 from readout.observed import RecordLosses
+from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.calendar import look_back
 from unit_metrics.history.traffic import ALL_TIME, TimeSpan
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
@@ -117,6 +119,8 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
     calls_by_place = Counter[str]()
     for time, calls in zip(traffic.first.tolist(), traffic.calls.tolist(), strict=True):
         calls_by_place[population.explain_no_entry(time)] += calls
+    if history.covered != ALL_TIME:  # only some of those calls were read
+        del calls_by_place["in another experiment"]
     if calls_by_place:
         places = join_names(f"{count:,} {place}" for place, count in calls_by_place.items())
         yield f"Exposures so far: {places}."
@@ -145,6 +149,20 @@ def describe_deleted(population: ExperimentPopulation, first_entry: int) -> Iter
         yield f"Units from before {deleted} have no {names}: the events were deleted (EVIDENCE_KEEP_EVENTS)."
 
 
+def lacks_deciding_data(population: ExperimentPopulation, entered: TimeSpan | None) -> bool:
+    """Return whether retention has deleted units of the compared phase, or their values of a deciding metric."""
+    horizon = population.horizon
+    history = population.history
+    contract = history.contract
+    declared = (since for state, since in contract.states if state == population.phase)
+    start = next(declared, history.calendar.starts.get(contract.experiment_key or "", 0))
+    if max([start, *population.candidates.values()]) < horizon.facts_since:
+        return True
+
+    deciding = [part for metric in contract.all_metrics if metric.role != "other" for part in metric.parts]
+    return entered is not None and any(horizon.known_since(metric, history) > entered.since for metric in deciding)
+
+
 def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> Iterator[str]:
     """Say until when a readout uses facts in place of events: those were deleted, or stored in an early lake format."""
     traffic = population.history.traffic
@@ -167,7 +185,7 @@ def _count_dead_letters(population: ExperimentPopulation) -> RecordLosses:
     refused = Counter[str]()
     without_variation = 0
     units_without_exposure = {}
-    for (variation, reason), letters in read_refused(population.reader, history.contract.flag_key, spans).items():
+    for (variation, reason), letters in _read_refused_of_phase(population, spans).items():
         if variation is None:
             without_variation += letters.records
         elif reason == "no_exposure":
@@ -175,6 +193,19 @@ def _count_dead_letters(population: ExperimentPopulation) -> RecordLosses:
         else:
             refused[variation] += letters.records
     return RecordLosses(dict(sorted(refused.items())), unassigned=without_variation, unexposed=units_without_exposure)
+
+
+def _read_refused_of_phase(
+    population: ExperimentPopulation, spans: Sequence[TimeSpan]
+) -> dict[tuple[str | None, str], RefusedCounts]:
+    """Like `read_refused`. If outcomes seem to lack their exposure, also search the weeks before the experiment."""
+    contract = population.history.contract
+    since, until = population.history.covered
+    counts = read_refused(population.reader, contract.flag_key, spans)
+    if since == ALL_TIME.since or all(reason != "no_exposure" for _, reason in counts):
+        return counts
+    with population.reader.reopen(TimeSelection([(since - look_back(contract), until)])) as reader:
+        return read_refused(reader, contract.flag_key, spans)
 
 
 def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:

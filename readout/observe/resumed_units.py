@@ -7,7 +7,9 @@ from contracts.durations import HOUR
 from contracts.planned_flags import PlannedFlag
 from readout.observe.early_traffic import PROPAGATION
 from sinks.sql_text import literal
-from unit_metrics.history.traffic import TrafficCounts
+from sinks.time_selection import TimeSelection
+from unit_metrics.history.calendar import look_back
+from unit_metrics.history.traffic import ALL_TIME, TrafficCounts
 from unit_metrics.kernel.eligibility import is_excluded_sql
 from unit_metrics.tasks.reader import SnapshotReader
 
@@ -51,7 +53,8 @@ def find_resumed(
     for name in sorted(flag.former_variations.difference(served)):
         if traffic.last[traffic.is_variation(name)].max(initial=0) <= since:
             continue
-        assigned_at = _read_assignments(reader, flag, name, since)
+        with reader.reopen(TimeSelection([(step.since_us - look_back(flag.file), ALL_TIME.until)])) as with_past:
+            assigned_at = _read_assignments(with_past, flag, name, since)
         if assigned_at and min(assigned_at) <= step.since_us and max(assigned_at) <= step.since_us + PROPAGATION:
             resumed.append(name)
     return resumed

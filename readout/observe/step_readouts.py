@@ -4,6 +4,7 @@ Each step has at most one file, with the JSON of `evidence readout --json`. It n
 """
 
 import re
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -11,10 +12,11 @@ from msgspec.structs import replace
 
 from contracts.errors import DamagedFile
 from contracts.release_steps import Step
+from contracts.release_summaries import ReleaseSummary
 from contracts.times import to_microseconds
 from readout.result import BaseReadout, FullReadout
 from sinks.committing.step_store import log_id
-from sinks.storage import DAMAGED_FILE_FIX, Storage
+from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
 
 _DIRECTORY: Final = "step-readouts"
 
@@ -46,6 +48,19 @@ def read_kept_readout(storage: Storage, step: Step) -> BaseReadout | None:
         return None
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
+
+
+def read_release_readouts(storage: Storage, releases: Sequence[ReleaseSummary]) -> list[FullReadout | None]:
+    """Return for each release the readout of its deciding step, or else of its last step that has figures."""
+    stored = {*storage.list(*{f"{_DIRECTORY}/{log_id(release.steps[0].flag_key)}" for release in releases})}
+
+    def read(release: ReleaseSummary) -> FullReadout | None:
+        for step in filter(None, [release.deciding_step, *reversed(release.steps)]):
+            if _file_name(step) in stored and isinstance(readout := read_kept_readout(storage, step), FullReadout):
+                return readout
+        return None
+
+    return parallel_map(read, releases)
 
 
 def _file_name(step: Step) -> str:

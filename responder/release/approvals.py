@@ -33,10 +33,12 @@ def new_step(  # noqa: PLR0913 - the parts of an approval
     """Return the approval of a release's next step. `readout` is the next step that the readout recommended."""
     file = flag.file
     number = flag.history.next_number
+    earlier = (step.number for step in flag.records if step.experiment_key != file.experiment_key)
     return Step(
         flag_key=file.flag_key,
         experiment_key=file.experiment_key,
         number=number,
+        earlier_steps=max(earlier, default=0),
         kind=kind,
         split=split,
         approved_at=now,
@@ -152,7 +154,7 @@ def split_without(flag: PlannedFlag, segments: Sequence[AttributeValue]) -> Spli
     if history.is_stopped or not history.split.serves_candidate:
         raise StepNotPossible("nobody has the candidate; add the segment to the flag file's exclusions instead")
     if history.pending and history.pending.status == "applying":
-        raise StepNotPossible(f"step {history.pending.number} is being applied; try again in a moment")
+        raise StepNotPossible(f"step {history.pending.position} is being applied; try again in a moment")
 
     split = _with_pending_exclusions(history).without([*segments, *flag.exclusions])
     if split == history.split:

@@ -76,14 +76,14 @@ def _take_back(situation: ReleaseSituation) -> Step | None:
     if last and last.terms and not last.is_legacy and last.split.serves_candidate and not history.covers(last):
         is_still_set = service is None or (situation.service_exceeds and not service.served.exceeds(last.split))
         if is_still_set and _runs_another_route(flag, last.terms):
-            why = f"Step {last.number} was approved for another route of {flag.candidate}"
+            why = f"Step {last.position} was approved for another route of {flag.candidate}"
             stop = new_stop(flag, situation.timestamp, by=BY_RESPONDER, why=why)
             return replace(stop, experiment_key=last.experiment_key, terms=last.terms)  # it ends that route's attempt
 
     # A write has reached the service after it was given up.
     for step in _unconfirmed_writes(history) if situation.has_excess else ():
         if service is None or service.serves(step.split) or service.serves(step.split.without(history.split.excluded)):
-            why = f"A change of step {step.number} has reached the flag too late"
+            why = f"A change of step {step.position} has reached the flag too late"
             return new_stop(flag, situation.timestamp, by=BY_RESPONDER, why=why)
     return None
 

@@ -147,7 +147,7 @@ def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
         return None
     if situation.now < since + (REDUCTION_DEADLINE if step.kind in REDUCTIONS else STAGE_DEADLINE):
         return None
-    text = f"Step {step.number}, {step.kind}, was approved on {moment(step.approved_at)} UTC, and is not applied yet."
+    text = f"Step {step.position}, {step.kind}, was approved on {moment(step.approved_at)} UTC, and is not applied yet."
     return ReleaseProblem("overdue", text, _explain_delay(situation, step))
 
 

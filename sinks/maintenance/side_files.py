@@ -18,6 +18,7 @@ _IMMUTABLE_FILES: Final = {
     "contracts": ("stored flag file", "facts"),
     "plans": ("stored flag file", "release steps"),
     "steps": ("release step", "later steps"),
+    "step-readouts": ("readout of a release step", "past decisions"),
 }
 """By directory: what its files are called, and what depends on them. They may name included or excluded users."""
 

@@ -15,8 +15,10 @@
         , {{ metrics.in_window(column) }} AND {{ column.name }} IS NOT NULL AND {{ column.name }}_unreadable AS {{ column.name }}_unreadable
         {% endif %}
         {% endfor %}
-    FROM ({{ metrics.readings(source, flag_key, since) }})
-    JOIN {{ entries }} USING (unit_id)
+    -- A window lies within two periods. Without them, each reading would meet its unit's entries of all experiments.
+    {% set period = source.longest_window + EARLINESS %}
+    FROM (SELECT *, (epoch_us(event_time) + {{ EARLINESS }}) // {{ period }} AS period FROM ({{ metrics.readings(source, flag_key, since) }}))
+    JOIN (SELECT *, epoch_us(entered_at) // {{ period }} + unnest([0, 1]) AS period FROM {{ entries }}) USING (unit_id, period)
     WHERE age >= -{{ EARLINESS }} AND age < {{ source.longest_window }}
     QUALIFY row_number() OVER (PARTITION BY hash(unit_id, variation, entered_at, copy) ORDER BY arrival, checksum) = 1
 ),
@@ -65,6 +67,15 @@ late AS MATERIALIZED (
     FROM source.unjoined_records
     WHERE flag_key = {{ flag_key | literal }} AND reason <> 'outside_window' AND event_time >= {{ since }}
 ),
+tests(version, since, until) AS (
+    -- A row is a version of the flag file with a span of its experiment's test, in µs.
+    VALUES (NULL::VARCHAR, 0::BIGINT, 0::BIGINT)
+    {% for experiment in experiments %}
+    {% for start, end in experiment.tests or () %}
+    {% for version in experiment.versions %}, ({{ version | literal }}, {{ start }}, {{ end }}){% endfor %}
+    {% endfor %}
+    {% endfor %}
+),
 entering_exposures AS (
     -- A row is a decided exposure in the test that belongs to none of these facts. It was late, or it falls into a window
     -- from before the test, as when a user of the canary or from before a restart returns.
@@ -74,16 +85,13 @@ entering_exposures AS (
         WHERE (closed.unit_id, closed.variation) = (late.unit_id, late.variation)
             AND late.event_time >= window_start AND late.event_time < window_end
     )
-    {% for experiment in experiments %}
-    {% for start, end in experiment.tests or () %}
     UNION ALL BY NAME
     SELECT * EXCLUDE ("values") REPLACE (map_entries(attributes) AS attributes)
     FROM events
-    WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND list_contains({{ experiment.versions | texts }}, contract_version)
-        AND window_start >= {{ since }} AND window_start < make_timestamptz({{ start }})
-        AND event_time >= make_timestamptz({{ start }}) AND event_time < make_timestamptz({{ end }})
-    {% endfor %}
-    {% endfor %}
+    SEMI JOIN tests AS test
+        ON test.version = contract_version AND epoch_us(window_start) < test.since AND epoch_us(event_time) BETWEEN test.since AND test.until - 1
+    WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND window_start >= {{ since }}
+        AND dt IN ({% for day in days_before_tests %}DATE '{{ day }}', {% endfor %}DATE 'epoch')
 ),
 open_exposures AS NOT MATERIALIZED (
     FROM source.open_events WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND {{ is_in_test("event_time") }}
@@ -134,6 +142,7 @@ first_windows AS (
     -- been assigned are left out, which affects all variations alike. A flag without states is always in its test.
     FROM windows
     WHERE {{ is_in_test("entered_at", otherwise="coalesce(state, 'ab') = 'ab' AND NOT list_contains(flags, 'wrong_state')") }}
+        AND NOT list_contains({{ skipped_versions | texts }}, contract_version)
         AND NOT list_has_any(flags, ['excluded_unit', 'assignment_unit_mismatch'])
         {% for experiment in experiments if experiment.is_excluded %}
         AND (list_contains({{ experiment.versions | texts }}, contract_version) AND ({{ experiment.is_excluded }})) IS NOT TRUE
@@ -223,5 +232,7 @@ SELECT
     attributes,
     partition,
     checkpoint,
-    known_until
+    known_until,
+    experiment_key
 FROM measured
+LEFT JOIN (SELECT contract_version, experiment_key FROM source.contracts) USING (contract_version)

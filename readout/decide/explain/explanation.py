@@ -46,6 +46,8 @@ _HEADLINES: Final[Mapping[NextStep, str]] = {
     "roll_back": "Roll back {}",
 }
 
+DELETED: Final = "The result is unknown, because retention has deleted data of this test."
+
 _CONTINUED: Final = {"internal": "with internal traffic", "canary": "the canary", "ab": "the test"}
 
 
@@ -76,7 +78,8 @@ def summary(readout: BaseReadout) -> str:
     if problem := unapproved_traffic(readout):
         return problem.text
     if decided := decided_release(readout):
-        return describe_decision(decided)
+        kept = " Data of this test was deleted since; see evidence release history." if is_deleted(readout) else ""
+        return describe_decision(decided) + kept
     if rollback := leading_rollback(readout):
         return explain_rollback(readout, rollback)
     if stop := manual_stop(readout):
@@ -84,7 +87,16 @@ def summary(readout: BaseReadout) -> str:
     return _explain_next_step(readout)
 
 
+def is_deleted(readout: BaseReadout) -> bool:
+    """Return whether a readout has no result because of retention."""
+    if isinstance(readout, FullReadout):
+        return any(reason.rule == "deleted" for reason in readout.reasons)
+    return readout.why_no_comparison == DELETED
+
+
 def _explain_next_step(readout: BaseReadout) -> str:
+    if is_deleted(readout):
+        return DELETED
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
@@ -163,6 +175,8 @@ def _offer_single_look(readout: BaseReadout) -> list[str]:
 
 def _describe_next_step(readout: BaseReadout) -> str:
     """Return the headline for the next step, such as "Expand candidate"."""
+    if is_deleted(readout):
+        return "Unknown: data was deleted"
     if not isinstance(readout, FullReadout):
         return _describe_step_without_comparison(readout)
     if readout.next_step is None:

@@ -1,6 +1,6 @@
 """The readout as a page: one HTML file that needs no network and no script."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cache, partial
 from importlib.resources import files
 from itertools import groupby
@@ -14,7 +14,7 @@ from readout import format as figures
 from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
-from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
+from readout.show import evidence_words, lineup, live_words, metric_words, release_words, undecided_words, words
 from readout.show.health_words import health_verdict, is_between_tests, is_stopped
 from readout.show.interval_bars import MarginScale
 from readout.show.web.axes import TimePlot, colors_of
@@ -26,10 +26,18 @@ from readout.show.web.right_now import right_now_section
 _TITLES: Final = dict(zip(ROUTE_DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
 
 
-def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = None, *, compares: bool = False) -> str:
+def page(
+    readout: BaseReadout,
+    home: str | None = None,
+    trace_url: str | None = None,
+    kept_readouts: Sequence[FullReadout | None] = (),
+    *,
+    compares: bool = False,
+) -> str:
     """Return the page of a readout. Between tests, it is about the model's health, unless `compares` is set.
 
     `home` is the address of the list of all flags, and `trace_url` the pattern for the address of a trace.
+    `kept_readouts` has the figures of each release of the flag's plan.
     """
     why, advice = words.advice(readout)
     plots = ReleasePlots(readout) if readout.timeline.days else None
@@ -37,6 +45,8 @@ def page(readout: BaseReadout, home: str | None = None, trace_url: str | None = 
         "readout": readout,
         "root": home,
         "trace_url": trace_url,
+        "kept_readouts": kept_readouts,
+        "evidence_words": evidence_words,
         "words": words,
         "explanation": explanation,
         "metric_words": metric_words,

@@ -1,5 +1,6 @@
 """The Dask engine on a real scheduler: where tasks run, what is released, and what each failure reports."""
 
+import logging
 import os
 import signal
 import threading
@@ -120,7 +121,8 @@ def test_workers_that_join_later_need_our_package_in_our_version(own_cluster):
 
 
 @pytest.mark.usefixtures("impatient")
-def test_nothing_waits_forever_for_workers_or_for_the_scheduler(own_cluster):
+def test_nothing_waits_forever_for_workers_or_for_the_scheduler(own_cluster, caplog, monkeypatch):
+    monkeypatch.setattr(logging.getLogger("distributed"), "propagate", True)
     address = own_cluster.address
     with DaskEngine(address) as frozen, DaskEngine(address) as killed:
         with pytest.raises(ClusterUnavailable, match=f"has had no worker .* dask worker {address}"):
@@ -137,6 +139,7 @@ def test_nothing_waits_forever_for_workers_or_for_the_scheduler(own_cluster):
             [*killed.keep(hold, [1])]
         with pytest.raises(ClusterUnavailable, match="lost the connection"):
             [*killed.run(abs, [1])]
+    assert not [record for record in caplog.records if record.exc_info]
 
     with pytest.raises(ClusterUnavailable, match="no Dask scheduler answers"):
         DaskEngine(address)

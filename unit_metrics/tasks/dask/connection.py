@@ -1,6 +1,8 @@
 """A connection to a Dask scheduler that never waits forever, as Dask does for a silent scheduler or missing workers."""
 
 import asyncio
+import logging
+import threading
 import time
 from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import CancelledError
@@ -23,6 +25,8 @@ CONNECT_TIMEOUT_S: Final = 10.0
 CHECK_INTERVAL_S: Final = 1.0
 """How often to check the cluster while waiting for a task."""
 
+_CLIENT_LOGGERS: Final = ("distributed.client", "distributed.batched", "distributed.core", "distributed.utils")
+
 _TLS_FIX: Final = "check Dask's TLS settings; see docs/large-flags.md"
 
 
@@ -39,6 +43,9 @@ class SchedulerConnection:
     def __init__(self, address: str, client: Client) -> None:
         self._address = address
         self._client = client
+        self._thread = threading.get_ident()
+        for name in _CLIENT_LOGGERS:
+            logging.getLogger(name).addFilter(self._is_of_other_client)
         self._patience_s = parse_timedelta(dask.config.get("distributed.comm.timeouts.connect"))
 
     @classmethod
@@ -59,6 +66,8 @@ class SchedulerConnection:
         """Disconnect. The scheduler then cancels our tasks, and releases their results."""
         with suppress(OSError):
             await self._client.close(CONNECT_TIMEOUT_S)
+        for name in _CLIENT_LOGGERS:
+            logging.getLogger(name).removeFilter(self._is_of_other_client)
 
     async def submit(self, tasks: Sequence[Task], workers: Sequence[str | None]) -> list[Future]:
         """Start each task on its worker, or on any worker if that is None."""
@@ -127,6 +136,10 @@ class SchedulerConnection:
             return await asyncio.wait_for(getattr(self._client.scheduler, handler)(**arguments), self._patience_s)
         except OSError:
             raise self._lost() from None
+
+    def _is_of_other_client(self, record: logging.LogRecord) -> bool:
+        """Filter out the tracebacks that Dask logs for a lost connection, which we report in one line."""
+        return record.thread != self._thread
 
     def _check_connected(self) -> None:
         if self._client.status != "running":
