@@ -3,7 +3,7 @@
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from contracts.flags import Contract
 from contracts.release_summaries import summarize_releases
@@ -34,6 +34,8 @@ from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_experiment
+
+_TESTING_STATES: Final = frozenset({"internal", "canary", "ab"})
 
 
 class Observation(NamedTuple):
@@ -148,6 +150,9 @@ def _add_present_state(
     activity = ActivityReader(storage, history.contract).read(to_microseconds(now))
     health = read_model_health(storage, history.contract, activity, metadata.reviews, to_microseconds(now), winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
+    is_testing = not history.contract.states or history.contract.state_at(to_microseconds(now)) in _TESTING_STATES
+    if health and (winner or not is_testing):
+        has_control = False
     return replace(
         observed,
         right_now=activity,

@@ -67,7 +67,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
 ) -> ProtectionStatus:
     """Return which rules can fire now, and what a responder would do.
 
-    `has_control` is whether control gets traffic, and `has_workers` whether workers keep the lake up to date.
+    `has_control` is whether users are split with control, and `has_workers` whether workers keep the lake up to date.
     `health` is that of the variation with nearly all users.
     """
     state = contract.state_at(to_microseconds(now)) if as_compared(contract).states else "ab"
@@ -79,9 +79,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
 
     # Between tests, the rule for gross harm needs a history instead of a control.
     learning = []
-    declared_state = contract.state_at(to_microseconds(now)) if contract.states else "ab"
-    is_testing = has_control and declared_state in {"internal", *RANDOMISED_STATES}
-    if has_workers and health and health.rule and not is_testing:
+    if has_workers and health and health.rule and not has_control:
         active = {health.rule: contract.rollback_rules[health.rule]} | active
         if not health.usual:
             del active[health.rule]
