@@ -16,7 +16,7 @@ from contracts.exclusions import AttributeValue
 from contracts.flag_files import State
 from contracts.flags import Contract, load_contract
 from contracts.release_history import ReleaseHistory, last_stage_step
-from contracts.release_plan import REDUCTIONS, SHARE_DIGITS, STAGES, ReleasePlan, Stage
+from contracts.release_plan import SHARE_DIGITS, STAGES, ReleasePlan, Stage
 from contracts.release_steps import ADOPTED, EVERYONE, RouteParts, Split, Step, StepTerms, route_changes
 from contracts.times import MIN_TIME, format_time, to_microseconds
 from contracts.yaml_edits import add_exclusions, add_retired, dump_yaml, inline
@@ -145,8 +145,7 @@ class PlannedFlag:
 
         A change that both variations of that approval have got, such as a shared prompt, keeps the approval.
         """
-        taken = self.history.taken
-        approvals = [step for step in taken if step.kind not in REDUCTIONS or step.detail == ADOPTED]
+        approvals = [*filter(_approves_routes, self.history.taken)]
         terms = approvals[-1].terms if approvals else None
         if terms is None or terms.is_inferred:
             return True
@@ -250,6 +249,12 @@ def describe_role(file: Contract, variation: str) -> str:
     if variation == role or variation not in file.variations:
         return variation
     return " ".join(filter(None, ["the", role, _route_text(file, variation), f"(variation {variation})"]))
+
+
+def _approves_routes(step: Step) -> bool:
+    """Return whether a step approves its routes. A reduction, or the finish after a stop, merely records them."""
+    is_final_win = step.kind == "finish" and step.split.serves_candidate
+    return step.stage is not None or is_final_win or step.detail == ADOPTED
 
 
 def _route_text(file: Contract, variation: str) -> str:
