@@ -180,6 +180,19 @@ class ReleaseHistory:
         """Whether no step was ever taken for this release, or for its candidate's route."""
         return not any(step.experiment_key == self.experiment_key or self.covers(step) for step in self.taken)
 
+    @property
+    def unconfirmed_writes(self) -> list[Step]:
+        """The recent writes that a responder has begun without success. They may still reach the flag service.
+
+        Once a later stage is taken, such a write gives the candidate to nobody new, unless that stage is stopped.
+        """
+        stages = [step.number for step in self.last_attempt if step.stage]
+        first = min(stages, default=0) if self.is_stopped else max(stages, default=0) + 1
+        confirmed = {step.begun_at for step in self.taken}
+        settled = {step.number for step in self.all_steps if step.is_taken or step.status == "dropped"}
+        writes = (step for step in self.records if step.status == "applying" and step.begun_at not in confirmed)
+        return [step for step in writes if step.number >= first and step.number in settled and not step.is_legacy]
+
     def covers(self, step: Step) -> bool:
         """Return whether a step was approved for the route that the candidate has now."""
         return step.is_for(self.terms, self.experiment_key)

@@ -129,18 +129,17 @@ class FeatBit(HttpService):
         comment = f"Release step {step.number}: {step.kind}, approved by {step.by}"
         change = {"revision": current.targeting.revision, "comment": comment, "targeting": targeting}
         path = self._flag_path(flag.file.flag_key)
-        try:
-            self._send_change("PUT", f"{path}/targeting", change)
-        except Forbidden:  # before version 5.3.3, FeatBit allows access tokens only to PATCH
-            patch: list[Json] = [{"op": "test", "path": "/revision", "value": current.targeting.revision}]
-            patch += [
-                {"op": "replace", "path": f"/{part}", "value": targeting[part]} for part in ("rules", "fallthrough")
-            ]
-            self._send_change("PATCH", path, patch)
+        parts = {part: targeting[part] for part in ("rules", "fallthrough")}
         if default := new_default(flag, step, current.targeting):
-            self._send_change(
-                "PATCH", path, [{"op": "replace", "path": "/disabledVariationId", "value": identifiers[default]}]
-            )
+            parts["disabledVariationId"] = identifiers[default]  # only a PATCH sets both at once
+        else:
+            with suppress(Forbidden):  # before version 5.3.3, FeatBit allows access tokens only to PATCH
+                self._send_change("PUT", f"{path}/targeting", change)
+                return
+
+        patch: list[Json] = [{"op": "test", "path": "/revision", "value": current.targeting.revision}]
+        patch += [{"op": "replace", "path": f"/{part}", "value": value} for part, value in parts.items()]
+        self._send_change("PATCH", path, patch)
 
     def _flag_path(self, key: str) -> str:
         return url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, key)

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 
 from contracts.durations import MINUTE
 from contracts.planned_flags import PlannedFlag
-from contracts.release_history import ReleaseHistory
 from contracts.release_plan import REDUCTIONS
 from contracts.release_steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step, StepTerms, route_changes
 from readout.decide.explain.release_steps import UNAPPROVED, WITHDRAWN
@@ -81,7 +80,7 @@ def _take_back(situation: ReleaseSituation) -> Step | None:
             return replace(stop, experiment_key=last.experiment_key, terms=last.terms)  # it ends that route's attempt
 
     # A write has reached the service after it was given up.
-    for step in _unconfirmed_writes(history) if situation.has_excess else ():
+    for step in history.unconfirmed_writes if situation.has_excess else ():
         if service is None or service.serves(step.split) or service.serves(step.split.without(history.split.excluded)):
             why = f"A change of step {step.position} has reached the flag too late"
             return new_stop(flag, situation.timestamp, by=BY_RESPONDER, why=why)
@@ -101,19 +100,6 @@ def _runs_another_route(flag: PlannedFlag, approved: StepTerms) -> bool:
     if "model_route" in conflicts and route.accepts_model(conflicts["model_route"]):
         del conflicts["model_route"]
     return bool(conflicts) or not approved.route  # without a route, the experiment key has changed
-
-
-def _unconfirmed_writes(history: ReleaseHistory) -> list[Step]:
-    """Return the recent writes that a responder has begun without success. They may still reach the flag service.
-
-    Once a later stage is taken, such a write gives the candidate to nobody new, unless that stage is stopped.
-    """
-    stages = [step.number for step in history.last_attempt if step.stage]
-    first = min(stages, default=0) if history.is_stopped else max(stages, default=0) + 1
-    confirmed = {step.begun_at for step in history.taken}
-    settled = {step.number for step in history.all_steps if step.is_taken or step.status == "dropped"}
-    writes = (step for step in history.records if step.status == "applying" and step.begun_at not in confirmed)
-    return [step for step in writes if step.number >= first and step.number in settled and not step.is_legacy]
 
 
 def _stop_unapproved(situation: ReleaseSituation) -> Step | None:
@@ -140,7 +126,8 @@ def _approve_automatically(situation: ReleaseSituation) -> Step | None:
     proposed = situation.ready_step
     if proposed is None or not proposed.is_automatic:
         return None
-    if proposed.kind not in REDUCTIONS and (situation.has_open_signal or find_problems(situation)):
+    has_doubt = situation.has_open_signal or situation.is_withdrawn or find_problems(situation)
+    if has_doubt and proposed.kind not in REDUCTIONS:
         return None
     return approve(situation.flag, proposed, situation.timestamp, by=BY_PLAN, readout=situation.recommendation)
 

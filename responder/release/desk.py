@@ -45,7 +45,8 @@ class ReleaseDesk:
         file = store.load(published.version)
         has_target = last.rollback_target in file.variations and last.rollback_target not in file.flag.retired
         is_frozen = last.history.current and last.contract().states[0] in file.states
-        return last if has_target and not is_frozen else self.read()
+        is_replaced = last.candidate in file.flag.retired and not last.history.split.serves_candidate
+        return last if has_target and not is_frozen and not is_replaced else self.read()
 
     def find(self) -> PlannedFlag | None:
         """Like `read`, but return None while the workers have no plan of this flag."""

@@ -82,12 +82,14 @@ def _file_of(store: ContractStore, step: Step) -> Contract | None:
 def _is_left_open(flag: PlannedFlag, present_file: Contract | None) -> bool:
     """Return whether to keep following a plan that an edit has removed.
 
-    That is so while it has a pending step, an unverified stop, or users for whom the present file has no state.
+    That is so while it has a pending step or an unverified stop, or may have users for whom the file has no state.
     """
     history = flag.history
     if history.pending:
         return True
-    if history.stop:
-        return history.state == "stopping" and not history.stop.is_legacy
+    if history.stop and history.state == "stopping":
+        return not history.stop.is_legacy
+
+    may_have_users = history.state == "running" or bool(history.unconfirmed_writes)
     is_run_by_hand = present_file and any(state != "offline" for state, _ in present_file.states)
-    return history.state == "running" and not is_run_by_hand
+    return may_have_users and not is_run_by_hand

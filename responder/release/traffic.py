@@ -22,7 +22,7 @@ class ReleaseTraffic:
     counts_from: Mapping[str, int]
     """After a reduction, exposures count only once services have had time to follow."""
     watched_since: int
-    allowed: Mapping[str, Split]
+    granted: Mapping[str, Split]
     served: Mapping[str, Split] = field(default_factory=dict)
     excess: Mapping[str, Sequence[GroupTraffic]] = field(default_factory=dict)
     """The groups of users in which a variation has far more than its allowed share."""
@@ -39,14 +39,15 @@ class ReleaseTraffic:
         for step in flag.history.taken:
             reduced = step.control if step.stage else step.candidate
             counts_from[reduced] = max(now, step.settled_us + grace)
-        return cls(counts_from, now, flag.allowed)
+        return cls(counts_from, now, _granted(flag))
 
     def updated(
         self, flag: PlannedFlag, served: Mapping[str, Split] | None, units: Sequence[UnitExposure], grace: int, now: int
     ) -> "ReleaseTraffic":
         """Return the state after a visit. `served` is what the flag service reports, if it can be read."""
         served = self.served if served is None else served
-        reduced = _reduced(self.allowed, flag.allowed) | _reduced(self.served, served)
+        granted = _granted(flag)
+        reduced = _reduced(self.granted, granted) | _reduced(self.served, served)
         counts_from = {**self.counts_from, **dict.fromkeys(reduced, now + grace)}
         stop = flag.history.stop
         if stop and flag.history.state == "stopping":  # its rollback watches that variation
@@ -69,13 +70,18 @@ class ReleaseTraffic:
         return ReleaseTraffic(
             counts_from=counts_from,
             watched_since=self.watched_since,
-            allowed=flag.allowed,
+            granted=granted,
             served=served,
             excess=excess,
             excess_since={name: self.excess_since.get(name, now) for name in excess},
             seen=seen,
             failing=_failing_since_stop(flag, units, now),
         )
+
+
+def _granted(flag: PlannedFlag) -> Mapping[str, Split]:
+    """Return what is allowed without a pending step. Dropping such a step moves no user, so it is no reduction."""
+    return PlannedFlag(flag.file, tuple(flag.history.taken)).allowed
 
 
 def _reduced(before: Mapping[str, Split], after: Mapping[str, Split]) -> set[str]:

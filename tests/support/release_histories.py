@@ -282,6 +282,8 @@ class World:
                 process.roll_back()
                 process.conductor.step(self.clock)
                 process.rollbacks.step(self.clock)
+                if self.planned().history.state == "stopping":  # a real conductor sees the new record within seconds
+                    process.conductor.step(self.clock)
             except Crash:
                 self.processes[number] = self.start()
         if self.share:
@@ -611,7 +613,7 @@ class History(World):
         self.expect(not self.track("stop", can_write and self.is_stopped and self.share, 1), "2: a stop has no effect")
 
         for last in self.store.steps.read("route")[-1:]:
-            deadline = to_microseconds(last.approved_at) + (15 if last.stage else 1) * MINUTE
+            deadline = to_microseconds(last.approved_at) + (1 if last.kind in {"stop", "exclude"} else 15) * MINUTE
             is_overdue = self.track("overdue", last.is_pending and self.now > deadline, 1)
             self.expect(not is_overdue or self.is_alarm_raised, "6: a step waits silently")
 

@@ -15,8 +15,8 @@ pytestmark = pytest.mark.slow
 
 ASK_SERVICE = witnesses.ask_service
 
-RARE_SEEDS = [1827, 1966, 2117, 2242, 4011]
-"""A retried write arrives after a stop, a restore loses a stop, or a rule fires again during a rollback."""
+RARE_SEEDS = [116, 161, 549, 1827, 1966, 2117, 2242, 2388, 2518, 4011, 4566]
+"""Histories that have found faults, such as a write that arrives after a stop, or a crash between two writes."""
 
 
 def stop_each_test(situation):
@@ -51,8 +51,10 @@ def test_users_get_no_more_than_was_approved():
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_histories_find_a_fault(fault, monkeypatch):
     statements, place, faulty = FAULTS[fault]
-    monkeypatch.setattr(*place, faulty)
-    assert any(violation[0] in statements for violation in filter(None, map(violations_of, range(300))))
+    with monkeypatch.context() as patch:
+        patch.setattr(*place, faulty)
+        seed = next(seed for seed in range(300) if (violations_of(seed) or "").startswith(tuple(statements)))
+    assert violations_of(seed) is None
 
 
 def test_histories_of_stops_and_edits_find_that_a_new_key_forgets_a_stop(monkeypatch):
