@@ -116,7 +116,7 @@ def test_other_json_is_refused_as_a_manifest(text: str) -> None:
 
 def test_a_later_schema_version_is_an_error() -> None:
     later = manifest(schema_version=SCHEMA_VERSION + 1).to_bytes()
-    with pytest.raises(LakeError, match=r"m\.json has schema version 7, this software reads up to 6; upgrade it"):
+    with pytest.raises(LakeError, match=r"m\.json has schema version 8, this software reads up to 7; upgrade it"):
         Manifest.from_bytes(later, "m.json")
 
 
