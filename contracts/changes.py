@@ -112,10 +112,15 @@ def is_shared_change(before: Contract, after: Contract, candidate: str) -> bool:
     return others == [first]
 
 
+def has_several_epochs(contracts: Iterable[Contract]) -> bool:
+    """Return whether any flag has several epochs. Only then do the numbers depend on the order of use."""
+    return any(len(by_epoch) > 1 for by_epoch in _group_by_flag_and_epoch(contracts).values())
+
+
 def epochs(contracts: Iterable[Contract], first_used: Mapping[str, int]) -> dict[str, int]:
     """Return the epoch number of each version. A flag's epochs are numbered from 1, in order of first use.
 
-    `first_used` orders the versions that were used; epochs without such a version come last.
+    `first_used` is when the first fact of a version begins (any unit of time); epochs without a fact come last.
     """
     numbers: dict[str, int] = {}
     for by_epoch in _group_by_flag_and_epoch(contracts).values():

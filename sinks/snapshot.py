@@ -2,19 +2,22 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import cached_property, partial, reduce
+from operator import or_
 from typing import Final, Self
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.changes import epochs, has_several_epochs
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
 from contracts.flags import Contract
 from contracts.partitioners import murmur2_partition
 from contracts.times import to_datetime
 from sinks.committing.archives import ARCHIVE_SCHEMAS, file_list
-from sinks.committing.contract_store import read_epochs, stored_contracts
+from sinks.committing.contract_store import stored_contracts
+from sinks.committing.first_windows import merge_first_windows, read_first_windows
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, PartitionLog, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag
@@ -144,8 +147,8 @@ def list_snapshot(storage: Storage, flag: str | None, longest_window: int = 0, s
         raise UnknownFlag(f"the lake has no flag {flag}; it has: {', '.join(known) or 'none'}")
 
     unaccounted = _count_unaccounted(manifests, listed)
-    epochs = read_epochs(storage, manifests, contracts)
-    return LakeSnapshot(flag, manifests, contracts, files, segments, (), unaccounted, epochs=epochs)
+    numbers = _read_epochs(storage, manifests, contracts)
+    return LakeSnapshot(flag, manifests, contracts, files, segments, (), unaccounted, epochs=numbers)
 
 
 def locate_files(storage: Storage, snapshot: LakeSnapshot) -> LakeSnapshot:
@@ -204,8 +207,8 @@ def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
     files, missing = _locate(storage, files, manifests, _list_existing(storage, files))
     segments = [(manifest, segment) for manifest in owners for segment in manifest.segments]
     contracts = stored_contracts(storage, manifests)
-    epochs = read_epochs(storage, manifests, contracts)
-    return LakeSnapshot(None, manifests, contracts, files, segments, missing, 0, epochs=epochs)
+    numbers = _read_epochs(storage, manifests, contracts)
+    return LakeSnapshot(None, manifests, contracts, files, segments, missing, 0, epochs=numbers)
 
 
 def select_tables(storage: Storage, selection: TableSelection) -> LakeSnapshot:
@@ -260,6 +263,26 @@ def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
                     f"{name} is missing, although manifest {manifest.seq} names it{others}; {damaged_file_fix(name)}"
                 )
     return FilesReplaced(f"{names[0]} was replaced; table files were merged while the query ran, run it again")
+
+
+def _read_epochs(storage: Storage, manifests: Sequence[Manifest], contracts: Sequence[Contract]) -> dict[str, int]:
+    """Return the epoch of each version. Reads facts only in partitions that no worker has upgraded to format 7."""
+    if not has_several_epochs(contracts):
+        return epochs(contracts, {})
+
+    outdated = [manifest for manifest in manifests if manifest.first_windows is None]
+    has_flag = reduce(or_, map(_may_have, {contract.flag_key for contract in contracts}))
+    facts = _as_files(_list_files(storage, outdated).filter(has_flag & (pc.field("table") == "facts")))
+    facts, missing = _locate(storage, facts, outdated, _list_existing(storage, facts) if facts else ())
+    if missing:
+        raise missing_error(storage, missing)
+    try:
+        in_files = read_first_windows(storage, facts)
+    except FileNotFoundError as error:  # replaced since the listing
+        raise missing_error(storage, [str(error.filename)]) from error
+
+    recorded = (manifest.first_windows or {} for manifest in manifests)
+    return epochs(contracts, merge_first_windows([in_files, *recorded]) or {})
 
 
 def _partitions_of(snapshot: LakeSnapshot) -> list[int]:

@@ -146,4 +146,5 @@ def first_manifest(
         writer="",
         committed_at=0,
         topics=dict(topics),
+        first_windows={},
     )

@@ -28,6 +28,7 @@ from pipeline.join.parts import PART_EVENTS
 from pipeline.write.gaps import with_compacted_records
 from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
+from sinks.committing.first_windows import first_windows_of, merge_first_windows
 from sinks.committing.manifest import (
     Close,
     ContractUse,
@@ -123,6 +124,7 @@ class StagedCheckpoint:
         self._contracts = contracts
         self._uses = dict(base.contracts)
         self._horizons = dict(base.horizons)
+        self._first_windows = base.first_windows
         for version, offsets in unsaved.versions.items():
             self._note_use(version, offsets)
 
@@ -212,6 +214,7 @@ class StagedCheckpoint:
             residue=tuple(self._residue),
             files=(*base.files_as_published(), *self._files),
             contracts=self._uses,
+            first_windows=self._first_windows,
             horizons=self._horizons,
             gaps=with_compacted_records(base, unsaved, now),
             totals={fate: number for fate, number in sorted(self._totals.items()) if number},
@@ -263,6 +266,7 @@ class StagedCheckpoint:
             windows = with_unit_hashes(rows.select(RESIDUE.names[:-1])).cast(RESIDUE)
             self._residue += self._write_file(write_residue, [windows])
             self.facts.append(rows.select(["flag_key", "flags"]))
+            self._first_windows = merge_first_windows([self._first_windows, first_windows_of(rows)])
 
     def _write_file(self, write: _WriteFile[_F], rows: Iterable[pa.Table]) -> list[_F]:
         """Write rows as a segment or as residue; return the file, or nothing if there are no rows."""

@@ -1,14 +1,13 @@
 """The contracts in the lake: the text of every flag file that events were read under, and which one is in use."""
 
 import hashlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache, partial
 from pathlib import PurePosixPath
 from typing import Final
 
 import msgspec
 
-from contracts.changes import epochs
 from contracts.errors import ContractError, DamagedFile, LakeError
 from contracts.flags import Contract, load_contract
 from contracts.planned_flags import PlannedFlag
@@ -142,18 +141,6 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
     )
 
 
-def read_epochs(storage: Storage, manifests: Sequence[Manifest], contracts: Sequence[Contract]) -> dict[str, int]:
-    """Return the epoch of each of these versions. Reads no table, so retention does not change the numbers."""
-    released = [PurePosixPath(entry).name.split("-", 2)[-1] for entry in _release_index(storage)]
-    first_release = {version: number for number, version in enumerate(dict.fromkeys(released))}
-
-    by_flag: dict[str, list[str]] = {}
-    for contract in sorted(contracts, key=lambda contract: first_release.get(contract.version, -1)):
-        by_flag.setdefault(contract.flag_key, []).append(contract.version)
-    used = [version for versions in by_flag.values() for version in _in_order_of_use(versions, manifests)]
-    return epochs(contracts, {version: number for number, version in enumerate(used)})
-
-
 def releases_of(storage: Storage, flag: str) -> list[ContractRelease]:
     """Return the history of published versions of one flag's file, oldest first."""
     entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage))
@@ -186,32 +173,6 @@ def stored_contract(name: str, text: bytes) -> Contract:
         if is_unchanged:
             raise LakeError(f"{error}; a later version of this software wrote it, upgrade this installation") from error
         raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
-
-
-def _in_order_of_use(released: Sequence[str], manifests: Sequence[Manifest]) -> Iterator[str]:
-    """Yield the versions of a flag under which exposures were read, in the order of their first exposure.
-
-    Offsets give that order within a partition. Where they do not, the order of `released` decides.
-    """
-    if any(manifest.generation > 1 for manifest in manifests):  # the offsets in earlier topics are not kept
-        yield from (version for version in released if any(version in manifest.contracts for manifest in manifests))
-        return
-
-    predecessors: dict[str, set[str]] = {}
-    for manifest in manifests:
-        topic = manifest.topics["exposure"].name
-        uses = {version: manifest.contracts[version] for version in released if version in manifest.contracts}
-        offsets = {version: use.offsets[topic] for version, use in uses.items() if topic in use.offsets}
-        previous: list[str] = []
-        for version in sorted(offsets, key=offsets.__getitem__):
-            predecessors.setdefault(version, set()).update(previous)
-            previous = [version]
-
-    waiting = [version for version in released if version in predecessors]
-    while waiting:
-        first = next((version for version in waiting if predecessors[version].isdisjoint(waiting)), waiting[0])
-        waiting.remove(first)
-        yield first
 
 
 def _plan_name(version: str) -> str:

@@ -273,6 +273,8 @@ class Manifest(_Part):
     retired: tuple[Retired, ...] = ()
     contracts: dict[str, ContractUse] = {}
     """The offsets that each contract version has validated, by version."""
+    first_windows: dict[str, int] | None = None
+    """When the first fact of each contract version began, even if it was deleted since. None before format 7."""
     horizons: dict[str, Horizon] = {}
     """How far each flag's events are decided, and how much retention has deleted, by flag key."""
     totals: dict[str, NonNegativeInt] = {}

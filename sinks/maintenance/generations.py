@@ -35,6 +35,7 @@ from sinks.committing.archives import (
     table_files,
 )
 from sinks.committing.commit import ManifestCommitter, detect_fencing, recover_partition
+from sinks.committing.first_windows import merge_first_windows
 from sinks.committing.lineage import generation_file, lineages, staged_manifest
 from sinks.committing.manifest import (
     ContractUse,
@@ -261,7 +262,8 @@ class GenerationChange:
             lists["earlier_logs"] += old.logs()
             lists["gaps"] += old.gaps
             lists["deleted_names"] += old.deleted_names
-        manifest = manifest.model_copy(update={**lists, "totals": dict(totals)})
+        first_windows = merge_first_windows(old.first_windows for old in predecessors)
+        manifest = manifest.model_copy(update={**lists, "totals": dict(totals), "first_windows": first_windows})
 
         for list_name in FATES_WITHOUT_ROWS:
             rows = pa.concat_tables(read_ranges(self.storage, old, list_name) for old in predecessors)

@@ -10,13 +10,14 @@ before. If the format was released, raise `SCHEMA_VERSION`, so that older worker
 tests/stored_lakes/test_formats.py says when.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from contracts.errors import Fenced
+from contracts.errors import DamagedFile, Fenced
 from sinks.committing.commit import recover_partition
-from sinks.committing.manifest import SCHEMA_VERSION, Manifest
+from sinks.committing.first_windows import read_first_windows
+from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest
 from sinks.formats import version_1
 from sinks.formats.parquet import FileOrigin
 from sinks.formats.segments import rewrite_state_files
@@ -43,17 +44,23 @@ def take_over(  # noqa: PLR0913 - what the worker provides, one argument each
         if newest is None:
             return None
         newest = newest.model_copy(update={"pipeline_version": version})
-        if newest.schema_version == SCHEMA_VERSION:
+        if newest.schema_version == SCHEMA_VERSION and newest.first_windows is not None:
             return newest
         with suppress(Fenced):  # retry from the other writer's manifest
             return rewriter.rewrite(newest, partial(_upgrade_files, storage, newest, rewriter.stage(newest)))
 
 
-def _upgrade_files(storage: Storage, base: Manifest, origin: FileOrigin, _files: object) -> NewFiles:
-    """Rewrite the segments and residue of format 1 in the current format."""
+def _upgrade_files(storage: Storage, base: Manifest, origin: FileOrigin, files: Sequence[FileRef]) -> NewFiles:
+    """Rewrite the segments and residue of format 1 in the current format, and add `first_windows` to the manifest."""
 
     def is_old(file: StoredFile) -> bool:
         return version_1.wrote(file.name)
 
     segments = rewrite_state_files(storage, base.segments, origin, is_old)
-    return NewFiles(origin, segments, rewrite_state_files(storage, base.residue, origin, is_old))
+    residue = rewrite_state_files(storage, base.residue, origin, is_old)
+
+    first_windows = base.first_windows
+    if first_windows is None:
+        with suppress(FileNotFoundError, DamagedFile):  # the worker does not need that file; the next owner tries again
+            first_windows = read_first_windows(storage, files)
+    return NewFiles(origin, segments, residue, fields={"first_windows": first_windows})

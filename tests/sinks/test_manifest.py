@@ -68,6 +68,7 @@ FULL = manifest(
     closes=(Close(seq=11, closed_through=NOON - 1, allowed_lateness=0, next_offsets={"exposures": 99}),),
     retired=(Retired(name="segments/p00003/old.parquet", at=NOON),),
     contracts={"0123456789abcdef": ContractUse(flag_key="flág", offsets={"exposures": (0, 99)})},
+    first_windows={"0123456789abcdef": 7},
     horizons={"flag": Horizon(longest_window=24)},
     totals={"joined": 7, "late": 1},
     deleted_names=(("outcome", "refund"),),

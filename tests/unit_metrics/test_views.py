@@ -16,7 +16,7 @@ from contracts.errors import DamagedFile, LakeError, StorageUnavailable
 from contracts.fates import MARKS
 from operations.live_facts import create_live_facts
 from sinks.committing.lineage import Lineage, open_lake
-from sinks.committing.manifest import ContractUse, FileRef
+from sinks.committing.manifest import FileRef
 from sinks.formats.tables import TABLES, stage_table
 from sinks.maintenance.rewriting import record_removal
 from sinks.snapshot import take_snapshot
@@ -38,16 +38,12 @@ class _Lake:
         self.root = root
         self.storage = LocalStorage(root)
         open_lake(self.storage, lambda: "lake")
-        self._uses: dict[str, ContractUse] = {}
         self._unlisted: dict[int, list[FileRef]] = {}
 
     def stage(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> tuple[FileRef, ...]:
         return stage_table(self.storage, name, table(name, *rows), stamp(seq, partition=partition))
 
     def publish(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> None:
-        for row in table(name, *rows).to_pylist() if name == "facts" else ():  # as the worker records it
-            offsets = {"exposures": (len(self._uses), len(self._uses))}
-            self._uses.setdefault(row["contract_version"], ContractUse(flag_key=row["flag_key"], offsets=offsets))
         for file in self.stage(name, *rows, seq=seq, partition=partition):
             self.storage.copy({file.name: str(file.staged)})
             self._unlisted.setdefault(partition, []).append(file.model_copy(update={"staged": None}))
@@ -58,7 +54,7 @@ class _Lake:
             partition, files = self._unlisted.popitem()
             lineage = Lineage(self.storage, partition)
             newest = lineage.newest() or manifest(0, partition=partition)
-            lineage.commit(newest.successor("a", NOON, (), files=(*newest.files, *files), contracts=self._uses))
+            lineage.commit(newest.successor("a", NOON, (), files=(*newest.files, *files)))
 
     def commit(self, seq: int = 1, **fields: Any) -> None:
         made = manifest(seq, **fields)
@@ -362,10 +358,10 @@ def test_the_contracts_view_counts_the_facts_of_each_version(lake: _Lake) -> Non
     ]
 
 
-def test_epochs_are_numbered_per_flag_in_order_of_their_first_use(lake: _Lake) -> None:
+def test_epochs_are_numbered_per_flag_in_order_of_their_first_fact(lake: _Lake) -> None:
     late, early = keep(lake, route_file("late")), keep(lake, route_file("early"))
     other = keep(lake, flag_file("g"))
-    for number, (version, start) in enumerate([(early, NOON), (late, NOON + DAY), (other, NOON)]):
+    for number, (version, start) in enumerate([(late, NOON + DAY), (early, NOON), (other, NOON)]):
         lake.publish("facts", {"contract_version": version, "window_start": start}, seq=number + 1)
     found = lake.ask("SELECT contract_version, epoch FROM facts")
     assert set(found) == {(late, 2), (early, 1), (other, 1)}

@@ -57,7 +57,7 @@ _COLUMNS: Final = {
     "failed": "failed IS TRUE",
     "cancelled": "cancelled IS TRUE",
     "trace_id": "trace_id",
-    "attributes": "coalesce(map_from_entries(attributes), MAP {})",
+    "attributes": "map_from_entries(attributes)",
     "outcomes": "coalesce(outcomes, 0)",
     "settings": "settings",
 }
@@ -197,10 +197,11 @@ def _read_part(contract: Contract, since: int, records: LakeRecords) -> PartCall
     selected = [*(f"{expression} AS {name}" for name, expression in _COLUMNS.items()), *map(_part_column, values)]
 
     # The hash is of the outcomes, since the last digit of their sum depends on the order in which they are added.
+    # Null attributes become empty when the window closes, and both have the same hash.
     connection.execute(f"""
         CREATE OR REPLACE TEMP TABLE calls AS
         SELECT {", ".join([*selected, *_REQUEST_COLUMNS])},
-            hash({", ".join([*_COLUMNS.values(), *_REQUEST_COLUMNS])}, outcomes_hash) AS call_hash
+            hash({", ".join([*_COLUMNS.values(), *_REQUEST_COLUMNS])}, attributes IS NULL, outcomes_hash) AS call_hash
         FROM flag_exposures
         LEFT JOIN (SELECT call, {", ".join(totals)} FROM call_outcomes GROUP BY call) ON call = flag_exposures.rowid
         LEFT JOIN requests ON last_attempt = flag_exposures.rowid

@@ -18,12 +18,13 @@ pytestmark = pytest.mark.slow
 class Scene:
     """A lake with calls on two days, and its daily export."""
 
-    def __init__(self, root):
+    def __init__(self, root, **fields):
         self.storage = LocalStorage(root / "lake")
         open_lake(self.storage, lambda: "lake")
         self.lab = Lab()
         self.folder = root / "my [results]" / "route"
-        self.add([exposure("ada", 12), exposure("bob", 36), exposure("cy", 37)], [outcome("ada", 12.1)])
+        calls = [exposure(unit, hour, **fields) for unit, hour in (("ada", 12), ("bob", 36), ("cy", 37))]
+        self.add(calls, [outcome("ada", 12.1)])
         self.export = self.new_export("daily")
         self.first_day, self.second_day = self.written_calls()
 
@@ -56,9 +57,10 @@ def scene(tmp_path):
     return Scene(tmp_path)
 
 
-def test_only_the_days_that_changed_are_written(scene):
+def test_only_the_days_that_changed_are_written(tmp_path):
+    scene = Scene(tmp_path, attributes={"plan": "free"})
     assert scene.written() == []
-    scene.add([exposure("dan", 38)])
+    scene.add([exposure("dan", 38, attributes={"plan": "free"})])
     assert scene.written() == ["units.parquet", scene.second_day, "metrics.parquet"]
     scene.add(outcomes=[outcome("ada", 12.2)])
     assert scene.written_calls() == [scene.first_day]
@@ -66,6 +68,13 @@ def test_only_the_days_that_changed_are_written(scene):
     assert scene.written_calls() == []
     assert scene.written(hours=1) == ["units.parquet", "metrics.parquet"]
     assert scene.callers() == ["ada", "bob", "cy", "dan"]
+
+
+def test_missing_attributes_are_null_until_the_window_closes(scene):
+    assert pq.read_table(scene.folder / "calls")["attributes"].to_pylist() == [None] * 3
+    scene.add(close=True, everything=True)
+    scene.written()
+    assert pq.read_table(scene.folder / "calls")["attributes"].to_pylist() == [[]] * 3
 
 
 def test_a_new_field_becomes_a_column_of_all_days(scene):

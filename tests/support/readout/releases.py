@@ -62,9 +62,9 @@ class Play:
         }
         self._store(-1, fields)
 
-    def edit(self, **fields):
+    def edit(self, *, close=True, **fields):
         """Read all events so far, then change the flag file; None removes a field."""
-        self.work()
+        self.work(close=close)
         self._store(self.now, fields)
 
     def contract(self, **changes):
