@@ -2,7 +2,8 @@
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
+from itertools import starmap
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -13,10 +14,11 @@ from contracts.flags import Contract, load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.stored_flags import load_validated_contract
 from sinks.committing.manifest import Manifest
-from sinks.committing.step_store import StepStore
+from sinks.committing.step_store import STEPS_DIRECTORY, StepStore
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.formats.file_index import flag_tag
-from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
+from sinks.storage import DAMAGED_FILE_FIX, Storage
+from sinks.storage.bundles import read_files, update_bundle
 from sinks.storage.directory_cache import DirectoryCache
 
 _TEXTS: Final = "contracts"
@@ -56,7 +58,7 @@ class ContractStore:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._contracts: dict[str, Contract] = {}
-        self._releases = DirectoryCache(storage, partial(_read_release, storage))
+        self._releases = DirectoryCache(storage, _parse_release)
         self.steps = StepStore(storage, self.load_plan)
         self.withdrawals = PlanWithdrawals(storage)
         self._indexed: set[str] = set()
@@ -93,11 +95,13 @@ class ContractStore:
         return [release for _, release in sorted(self._releases.files.items())]
 
     def index_releases(self) -> None:
-        """Create the missing index files for the flag file releases that this store has read."""
+        """Create the missing index files for the flag file releases that this store has read, and update bundles."""
         entries = {_index_entry(name, release) for name, release in self._releases.files.items()}
         if entries - self._indexed:
             for entry in entries.difference(self._storage.list(_INDEX)):
                 self._storage.create_once(entry, b"")
+            for directory in (_TEXTS, _RELEASES, STEPS_DIRECTORY):
+                update_bundle(self._storage, directory)
             self._indexed = entries
 
     def add_release(self, release: ContractRelease, number: int) -> None:
@@ -122,7 +126,7 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
     tags: dict[str, str] = {}
     release_numbers: dict[str, int] = {}
     last_offsets: dict[str, int] = {}
-    for number, entry in enumerate(_release_index(storage)):
+    for number, entry in enumerate(_release_index(storage, storage.list(_RELEASES))):
         _, tag, version = PurePosixPath(entry).name.split("-", 2)
         tags[version] = tag
         release_numbers[version] = number
@@ -131,10 +135,10 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
             tags[version] = flag_tag(use.flag_key)
             last_offsets[version] = max([last_offsets.get(version, 0), *(last for _, last in use.offsets.values())])
 
-    names = storage.list(_TEXTS)
+    files = dict(sorted(storage.versions(_TEXTS).items()))
     if flag is not None:
-        names = [name for name in names if tags.get(PurePosixPath(name).stem) in {None, flag_tag(flag)}]
-    contracts = map(stored_contract, names, parallel_map(storage.read, names))
+        files = {name: files[name] for name in files if tags.get(PurePosixPath(name).stem) in {None, flag_tag(flag)}}
+    contracts = starmap(stored_contract, read_files(storage, files).items())
     wanted = [contract for contract in contracts if flag in {None, contract.flag_key}]
     return sorted(
         wanted, key=lambda contract: (release_numbers.get(contract.version, -1), last_offsets.get(contract.version, -1))
@@ -143,9 +147,11 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
 
 def releases_of(storage: Storage, flag: str) -> list[ContractRelease]:
     """Return the history of published versions of one flag's file, oldest first."""
-    entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage))
+    listed = storage.versions(_RELEASES)
+    entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage, sorted(listed)))
     names = [f"{_RELEASES}/{number}.json" for number, tag, _ in entries if tag == flag_tag(flag)]
-    return [release for release in parallel_map(partial(_read_release, storage), names) if release.flag_key == flag]
+    contents = read_files(storage, {name: listed[name] for name in names})
+    return [release for release in starmap(_parse_release, contents.items()) if release.flag_key == flag]
 
 
 def planned_flag(storage: Storage, release: ContractRelease) -> PlannedFlag | None:
@@ -179,22 +185,22 @@ def _plan_name(version: str) -> str:
     return f"{_PLANS}/{version}.yaml"
 
 
-def _read_release(storage: Storage, name: str) -> ContractRelease:
+def _parse_release(name: str, content: bytes) -> ContractRelease:
     try:
-        return msgspec.json.decode(storage.read(name), type=ContractRelease)  # ignores fields that later versions add
+        return msgspec.json.decode(content, type=ContractRelease)  # ignores fields that later versions add
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
 
 
-def _release_index(storage: Storage) -> list[str]:
-    """Return the index file name of each flag file release, oldest first.
+def _release_index(storage: Storage, releases: Iterable[str]) -> list[str]:
+    """Return the index file name for the file of each flag file release.
 
     For a release that is not indexed yet, the name is computed from the release's own file.
     """
     indexed = {PurePosixPath(entry).name.partition("-")[0]: entry for entry in storage.list(_INDEX)}
     return [
-        indexed.get(PurePosixPath(name).stem) or _index_entry(name, _read_release(storage, name))
-        for name in storage.list(_RELEASES)
+        indexed.get(PurePosixPath(name).stem) or _index_entry(name, _parse_release(name, storage.read(name)))
+        for name in releases
     ]
 
 

@@ -15,7 +15,7 @@ from contracts.release_steps import Step
 from sinks.storage import DAMAGED_FILE_FIX, Storage
 from sinks.storage.directory_cache import DirectoryCache
 
-_STEPS: Final = "steps"
+STEPS_DIRECTORY: Final = "steps"
 
 
 class StepStore:
@@ -25,11 +25,11 @@ class StepStore:
         """`load_plan` returns the flag file with a version."""
         self._storage = storage
         self._load_plan = load_plan
-        self._cache = DirectoryCache(storage, self._read_record)
+        self._cache = DirectoryCache(storage, self._parse_record)
 
     def refresh(self, flag_key: str | None = None) -> None:
         """Read the log of a flag, or of all flags, with one listing. Raises DamagedFile."""
-        self._cache.refresh(_STEPS if flag_key is None else _directory(flag_key))
+        self._cache.refresh(STEPS_DIRECTORY if flag_key is None else _directory(flag_key))
 
     def flag_keys(self) -> set[str]:
         """Return the flags that have a known record."""
@@ -56,10 +56,10 @@ class StepStore:
         self.refresh(step.flag_key)
         return is_created
 
-    def _read_record(self, name: str) -> Step:
+    def _parse_record(self, name: str, content: bytes) -> Step:
         """Return a record. If it has no terms, they are taken from the flag file that was approved."""
         try:
-            step = msgspec.json.decode(self._storage.read(name), type=Step)
+            step = msgspec.json.decode(content, type=Step)
         except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
             raise DamagedFile(f"{name} was changed after it was written; {DAMAGED_FILE_FIX}") from error
         if step.terms is None:
@@ -75,7 +75,7 @@ def log_id(key: str) -> str:
 
 
 def _directory(flag_key: str) -> str:
-    return f"{_STEPS}/{log_id(flag_key)}"
+    return f"{STEPS_DIRECTORY}/{log_id(flag_key)}"
 
 
 def _file_name(flag_key: str, position: int) -> str:

@@ -4,7 +4,8 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Generic, TypeVar
 
-from sinks.storage.protocol import Storage, parallel_map
+from sinks.storage.bundles import read_files
+from sinks.storage.protocol import Storage
 
 _T = TypeVar("_T")
 
@@ -15,10 +16,10 @@ class DirectoryCache(Generic[_T]):
     A name alone does not identify a numbered file: after a restore, the next record gets the number of a lost record.
     """
 
-    def __init__(self, storage: Storage, read: Callable[[str], _T]) -> None:
-        """`read` returns the parsed content of the file with a name."""
+    def __init__(self, storage: Storage, parse: Callable[[str, bytes], _T]) -> None:
+        """`parse` takes the name and the content of a file."""
         self._storage = storage
-        self._read = read
+        self._parse = parse
         self._versions: dict[str, str] = {}
         self._lock = threading.Lock()
         self.files: Mapping[str, _T] = {}
@@ -29,7 +30,8 @@ class DirectoryCache(Generic[_T]):
         with self._lock:  # an older listing must not replace a newer listing
             versions = self._storage.versions(directory)
             changed = [name for name in versions if name not in self.files or versions[name] != self._versions[name]]
-            contents = dict(zip(changed, parallel_map(self._read, changed), strict=True))
+            read = read_files(self._storage, {name: versions[name] for name in changed})
+            contents = {name: self._parse(name, content) for name, content in read.items()}
 
             removed = {name for name in self.files if name.startswith(f"{directory}/")} - versions.keys()
             self.files = {name: content for name, content in self.files.items() if name not in removed} | contents

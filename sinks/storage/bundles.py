@@ -1,0 +1,57 @@
+"""Bundles: one compressed copy of all small files of a top-level directory, such as `steps/`.
+
+A year of weekly releases leaves about a thousand such files, and a bucket takes a request for each. A bundle is only a
+cache. The listing says which files exist, and a copy counts only if the listing shows the version that was copied. So a
+bundle may be outdated, damaged or missing.
+"""
+
+import zlib
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from sinks.storage.local import LocalStorage
+from sinks.storage.protocol import Storage, parallel_map
+
+_DIRECTORY: Final = "bundles"
+
+
+class _Copy(NamedTuple):
+    version: str
+    content: bytes
+
+
+def read_files(storage: Storage, versions: Mapping[str, str]) -> dict[str, bytes]:
+    """Return the contents of files below one top-level directory, given their entries in `Storage.versions`."""
+    bundle = _read_bundle(storage, next(iter(versions)).partition("/")[0]) if len(versions) > 1 else {}
+    return {name: copy.content for name, copy in _current_copies(storage, versions, bundle).items()}
+
+
+def update_bundle(storage: Storage, directory: str) -> None:
+    """Write the bundle of a top-level directory, unless it is up to date. Local files need no bundle."""
+    if isinstance(storage, LocalStorage):
+        return
+
+    bundle = _read_bundle(storage, directory)
+    current = _current_copies(storage, storage.versions(directory), bundle)
+    if current != bundle:
+        storage.replace(_bundle_name(directory), zlib.compress(msgspec.msgpack.encode(current)))
+
+
+def _current_copies(storage: Storage, versions: Mapping[str, str], bundle: Mapping[str, _Copy]) -> dict[str, _Copy]:
+    """Return a copy of each listed file, from the bundle or else from the file itself."""
+    changed = [name for name, version in versions.items() if name not in bundle or bundle[name].version != version]
+    contents = dict(zip(changed, parallel_map(storage.read, changed), strict=True))
+    return {name: _Copy(versions[name], contents[name]) if name in contents else bundle[name] for name in versions}
+
+
+def _read_bundle(storage: Storage, directory: str) -> dict[str, _Copy]:
+    try:
+        return msgspec.msgpack.decode(zlib.decompress(storage.read(_bundle_name(directory))), type=dict[str, _Copy])
+    except (FileNotFoundError, zlib.error, ValueError):
+        return {}
+
+
+def _bundle_name(directory: str) -> str:
+    return f"{_DIRECTORY}/{directory}.msgpack.zlib"
