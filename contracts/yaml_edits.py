@@ -68,6 +68,24 @@ def append_field(block: CommentedMap, name: str, value: object) -> None:
             block.ca.items[name] = [None, None, CommentToken(f"\n{following}", comment.start_mark), None]
 
 
+def unfold(parent: CommentedMap, name: str) -> None:
+    """Give each field of a one-line block its own line. Comment lines after the block stay after it."""
+    block = parent[name]
+    lines = {line for line, *_ in block.lc.data.values()}
+    if not block.fa.flow_style() or len(lines) > 1 or block.anchor.value:  # the author's own layout stays
+        return
+    block.fa.set_block_style()
+
+    _, _, comment, _ = parent.ca.items.pop(name, [None] * 4)
+    block.ca.comment = None
+    if comment:
+        same_line, _, following = comment.value.partition("\n")
+        if same_line:
+            parent.yaml_add_eol_comment(same_line, name, column=0)
+        if following:
+            block.ca.items[[*block][-1]] = [None, None, CommentToken(f"\n{following}", comment.start_mark), None]
+
+
 def remove_field(block: CommentedMap, name: str) -> None:
     """Remove a field, if the block has it. Comment lines after it stay, since they describe what follows."""
     if name not in block:

@@ -13,7 +13,7 @@ from cli.console import JsonOption, print_result, print_table
 from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk, read_release
 from contracts.durations import parse_duration
-from contracts.errors import SettingsError
+from contracts.errors import SettingsError, UnknownExperiment
 from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import Milestone
 from contracts.release_steps import Step
@@ -28,6 +28,7 @@ from responder.release.desk import ReleaseDesk
 from responder.release.waiting import WaitAnswer, answer_from_log, answer_from_readout
 
 _EXIT_CODES: Final = {"reached": 0, "stopped": 5, "needs_person": 6, "not_yet": 7}
+_RELEASES_IN_FULL: Final = 3
 _POLL_S: Final = 2
 _READOUT_PAUSE_FACTOR: Final = 10
 """While it waits, the command spends at most a tenth of the time on readouts."""
@@ -55,18 +56,31 @@ def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
     print_table(summary)
 
 
-def history(flag: FlagArgument, as_json: JsonOption = False) -> None:
-    """List all releases of the flag: their routes, results and steps, and who approved each step and why."""
+def history(
+    flag: FlagArgument,
+    *,
+    experiment: Annotated[str | None, typer.Option(metavar="KEY", help="Show only this release, in full.")] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List all releases of the flag with their results. The last three also show their steps, approvals and metrics."""
     desk = open_desk(flag)
-    releases = desk.releases()
-    with_readouts = zip(releases, read_release_readouts(desk.storage, releases), strict=True)
+    releases = [release for release in desk.releases() if experiment in {None, release.experiment_key}]
+    if experiment is not None and not releases:
+        raise UnknownExperiment(f"{flag} has no release {experiment}; to list its releases, leave out --experiment")
+
+    readouts = read_release_readouts(desk.storage, releases)
+    with_readouts = [*zip(releases, readouts, strict=True)]
     if as_json:
         entries = [msgspec.structs.asdict(release) | {"readout": readout} for release, readout in with_readouts]
         print_result(msgspec.json.encode(entries).decode())
         return
+
     if not releases:
         print_result(safe_text(f"{flag} has taken no step yet."))
-    for release, readout in with_readouts:
+    if len(releases) > _RELEASES_IN_FULL:
+        print_table(_overview_table(evidence_words.overview(releases, readouts)))
+        print_result("\nThe last three releases follow. For another release, add --experiment KEY.\n")
+    for release, readout in with_readouts[-_RELEASES_IN_FULL:]:
         print_result(safe_text(f"{release.experiment_key}  {words.describe_release(release)}"))
         print_table(_steps_table(release.steps))
         _print_figures(readout)
@@ -120,6 +134,21 @@ def _await_answer(desk: ReleaseDesk, expected: PlannedFlag | str, goal: Mileston
         if answer.status != "not_yet" or monotonic() >= deadline:
             return answer
         sleep(_POLL_S)
+
+
+def _overview_table(overview: evidence_words.ReleaseOverview) -> Table:
+    table = Table(box=None, pad_edge=False)
+    for title in (*evidence_words.OVERVIEW_COLUMNS, *overview.metrics):
+        table.add_column(Text(safe_text(title.lower())), overflow="fold")
+    for line in overview.lines:
+        cells = [str(line.release.experiment_key), line.date, line.candidate, line.release.result]
+        figures = [
+            f"{metric.change} ({metric.interval})" if metric.interval else metric.change for metric in line.changes
+        ]
+        if overview.metrics and not figures:
+            figures = [evidence_words.NO_FIGURES]
+        table.add_row(*(Text(safe_text(cell)) for cell in (*cells, *figures)))
+    return table
 
 
 def _print_figures(readout: FullReadout | None) -> None:

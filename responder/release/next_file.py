@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 from itertools import count
-from typing import Any
+from typing import Any, Final
 
 from ruamel.yaml.comments import CommentedMap
 
@@ -17,9 +17,12 @@ from contracts.durations import format_duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
 from contracts.planned_flags import PlannedFlag
-from contracts.yaml_edits import EditableYaml, add_exclusions, add_retired, append_field, inline, remove_field
+from contracts.yaml_edits import EditableYaml, add_exclusions, add_retired, append_field, inline, remove_field, unfold
 from operations.new_flag_file import AS_GOOD_MARGIN
 from responder.release.approvals import StepNotPossible
+
+_MAX_INLINE_VARIATIONS: Final = 5
+"""With more variations, each gets a line of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +142,8 @@ def _add_variation(flag_block: CommentedMap, name: str, winner: str, changes: Ma
     if route == base:
         raise SettingsError(f"{winner} already runs that route; name another model, or a new version with --prompt")
     append_field(variations, name, route)
+    if len(variations) > _MAX_INLINE_VARIATIONS:
+        unfold(flag_block, "variations")
 
 
 def _read_number(text: str) -> float:

@@ -20,7 +20,8 @@ def describe_removable(flag: PlannedFlag, still_served: Collection[str], now: da
         if step.approved_at < now - window:
             break
 
-    if removable := [name for name in flag.file.flag.retired if name not in in_use]:
+    unused = {*flag.file.flag.retired} - in_use
+    if removable := [name for name in flag.file.variations if name in unused]:
         yield (
             f"You can delete {join_names(removable)} from variations and retired, if the flag serves them to nobody. "
             "Past readouts stay as they are."

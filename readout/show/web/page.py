@@ -46,6 +46,7 @@ def page(
         "root": home,
         "trace_url": trace_url,
         "kept_readouts": kept_readouts,
+        "earlier": _earlier_releases(readout, kept_readouts),
         "evidence_words": evidence_words,
         "words": words,
         "explanation": explanation,
@@ -109,6 +110,13 @@ def _health_variables(readout: BaseReadout) -> dict[str, object]:
     if verdict and readout.model_health and readout.right_now:
         variables["right_now"] = health_section(readout.model_health, readout.right_now, readout.as_of)
     return variables
+
+
+def _earlier_releases(readout: BaseReadout, kept: Sequence[FullReadout | None]) -> evidence_words.ReleaseOverview:
+    releases = readout.release.releases if readout.release else ()
+    positions = [number for number, release in enumerate(releases) if release.experiment_key != readout.experiment_key]
+    readouts = [kept[number] if kept else None for number in positions]
+    return evidence_words.overview([releases[number] for number in positions], readouts)
 
 
 def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> dict[str, object]:

@@ -106,6 +106,16 @@ def test_the_next_release_can_have_another_goal_and_no_test():
         next_flag_file(ended(text=FILE + "  primaryMetric: solved\n"), request)
 
 
+@pytest.mark.parametrize(("count", "lines"), [(4, 0), (5, 6)])
+def test_more_than_five_variations_get_a_line_each(count, lines):
+    routes = ", ".join(f"v{number}: model-{number}" for number in range(1, count + 1))
+    text = FILE.replace('\n    v1: "gpt-4o"  # since May\n    v2: gpt-4.1', f" {{{routes}}}  # our models")
+    rewritten = next_flag_file(ended(text=text), MODEL).text
+    variations = rewritten.partition("  variations:")[2].partition("  # In an emergency\n  rollback")[0]
+    assert variations.count("\n    v") == lines
+    assert "# our models" in variations
+
+
 def test_variations_may_be_named_by_numbers():
     numbered = FILE.replace("v1", "1").replace("v2", "2")
     assert next_flag_file(ended(text=numbered), MODEL).allocation == {"2": 0.7, "3": 0.3}

@@ -7,13 +7,16 @@ import pytest
 from msgspec.structs import replace
 
 from cli.release import reports
+from contracts.errors import UnknownExperiment
 from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Split
+from contracts.release_summaries import summarize_releases
 from readout.decide.release.retired import describe_removable
 from readout.format import interval
 from readout.observe.step_readouts import keep_readout, read_kept_readout
 from readout.result import TraceRow
+from readout.show import evidence_words
 from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
 from tests.support.readout.releases import Play, at, row
@@ -34,6 +37,24 @@ def planned(number, records=()):
 
 def expansion(number, day):
     return replace(new_step(planned(number), "expand", Split(1), at(day), by="ada"), number=number, status="verified")
+
+
+def test_many_releases_get_a_line_each_and_one_can_be_shown_in_full(tmp_path, monkeypatch, capsys):
+    play = Play(tmp_path, key="test6")
+    log = ContractStore(play.storage).steps
+    for number in range(2, 7):
+        assert log.append(expansion(number, number), log.read("route"))
+    monkeypatch.setenv("EVIDENCE_LAKE", str(tmp_path))
+
+    reports.history("route")
+    lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+    assert lines[1] == "test2 2026-06-10 v2 (v2) released"
+    assert [line.split()[0] for line in lines if "against" in line] == ["test4", "test5", "test6"]
+
+    reports.history("route", experiment="test2")
+    assert capsys.readouterr().out.startswith("test2  v2 (v2) against v1 (v1): v2 was released.")
+    with pytest.raises(UnknownExperiment):
+        reports.history("route", experiment="test9")
 
 
 def test_a_retired_variation_can_go_when_nobody_gets_it_and_its_windows_have_ended():
@@ -63,3 +84,9 @@ def test_the_history_has_the_figures_of_a_release_but_no_ids(tmp_path, monkeypat
     without_readout, _, with_readout = capsys.readouterr().out.partition("test3")
     assert "No step of this release has kept a readout" in without_readout
     assert interval(row(result)) in with_readout
+
+    release = replace(summarize_releases([step], None)[0], candidate="candidate")
+    overview = evidence_words.overview([release, release], [None, result])
+    assert overview.metrics == ["Solved", "Cost"]
+    assert [len(line.changes) for line in overview.lines] == [0, 2]
+    assert overview.lines[1].changes[0].interval == interval(row(result))
