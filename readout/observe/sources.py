@@ -13,6 +13,7 @@ from readout.thresholds import MIN_UNITS_FOR_ABSENCE, PLACEHOLDER_SHARE
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import CohortMeasurement
 from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.attribute_names import read_attribute_names
 from unit_metrics.history.silences import MIN_EXPECTED_HITS
@@ -94,7 +95,7 @@ def coverage_of(
             delivered = _read_delivered(population, part, suspect_entries)
             coverage = _with_delivered_rows(coverage, part, delivered)
             if is_silent and isinstance(metric, Metric):
-                return replace(coverage, problem=_join_problem(metric, cohort, delivered))
+                return replace(coverage, problem=_join_problem(metric, cohort, measured, delivered))
     return coverage
 
 
@@ -129,7 +130,7 @@ def _read_delivered(population: ExperimentPopulation, metric: Metric, entered: T
     return _DeliveredRows(*counts)
 
 
-def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> str | None:
+def _join_problem(metric: Metric, cohort: Cohort, measured: CohortMeasurement, delivered: _DeliveredRows) -> str | None:
     """Say why no unit has a value although the source has rows; None if too few events arrived to tell."""
     unit_name = metric.unit or "unit"
     if metric.table and metric.table.traces_of:
@@ -143,6 +144,8 @@ def _join_problem(metric: Metric, cohort: Cohort, delivered: _DeliveredRows) -> 
         return f"{path} has no row in the metric's window of any {unit_name}{example}"
     if delivered.with_field <= MIN_EXPECTED_HITS:
         return None
+    if any(cohort.summarise(_count_with_rows, measured.values)):
+        return f"{metric.event} events join only provisional values so far, and no {unit_name} whose window has ended"
     return (
         f"none of {delivered.with_field:,} {metric.event} events joins a {unit_name} of {' or '.join(cohort.names)} "
         f"within the metric's window; one event has the ID {delivered.example!r}"
@@ -172,6 +175,10 @@ def _unit_problem(population: ExperimentPopulation, cohort: Cohort, metric: Metr
         f"{share(largest_share)} of the units have the {metric.unit} {members.largest_id!r}; "
         "omit the attribute if it is unknown"
     )
+
+
+def _count_with_rows(group: UnitGroup, read_values: ReadValues) -> int:
+    return int(read_values(group).has_rows.sum())
 
 
 def _count_members(group: UnitGroup) -> _Members | None:

@@ -4,7 +4,7 @@ import pytest
 
 from contracts.times import to_microseconds
 from signals.store import Acknowledgement, SignalStore
-from tests.support.readout.releases import MINUTE, Play, at, metric, row, said, status
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, said, status
 from tests.support.readout.scenarios import better, guarded
 from tests.support.signals.example import SIGNAL
 
@@ -166,6 +166,16 @@ def test_events_that_match_no_unit_prevent_a_win_only_if_there_are_many(tmp_path
     result = play.read()
     assert result.proposal == proposal
     assert ("none of 200 refund events joins" in said(result)) == (proposal == "continue")
+
+
+@pytest.mark.slow
+def test_events_of_units_with_open_windows_are_not_said_to_join_nobody(tmp_path):
+    play = Play(tmp_path, metrics={"solved": SOLVED | {"window": "2d"}, "cost": COST})
+    for day, unit, variation in play.units(0, 1, 150):
+        play.expose(day, unit, variation)
+    play.traffic(2, 3.5, 100)
+    problem = row(play.read()).problem
+    assert problem == "done events join only provisional values so far, and no unit whose window has ended"
 
 
 @pytest.mark.slow
