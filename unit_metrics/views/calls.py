@@ -4,7 +4,7 @@
 import glob
 import hashlib
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from datetime import date, timedelta
@@ -151,6 +151,32 @@ class CallFiles:
 
     def write(self, days: Iterable[date], file: Path) -> None:
         """Write the calls of some days as one Parquet file, oldest first. All such files have the same columns."""
+        if len(runs := [*self._group_days(days)]) == 1:
+            self._write_sorted(runs[0], file)
+            return
+
+        with translate_temporary_file_errors(), TemporaryDirectory(dir=process_directory()) as directory:
+            pieces = [Path(directory, f"{number}.parquet") for number in range(len(runs))]
+            for run, piece in zip(runs, pieces, strict=True):
+                self._write_sorted(run, piece)
+            with closing(open_database()) as connection:
+                connection.execute("SET threads = 1")  # further threads would buffer rows to keep their order
+                rows = connection.read_parquet([glob.escape(str(piece)) for piece in pieces], hive_partitioning=False)
+                rows.write_parquet(str(file), compression="zstd")
+
+    def _group_days(self, days: Iterable[date]) -> Iterator[list[date]]:
+        """Yield consecutive days whose calls can be sorted together in little memory; always at least one list."""
+        run: list[date] = []
+        rows = 0
+        for day in sorted(days):
+            if run and rows + self.days[day].rows > ROWS_PER_SQL_PART:
+                yield run
+                run, rows = [], 0
+            run.append(day)
+            rows += self.days[day].rows
+        yield run
+
+    def _write_sorted(self, days: Iterable[date], file: Path) -> None:
         files = [*self._schemas, *(name for day in days for name in self._files[day])]
         values = [f"{_part_column(value)} AS {quote_identifier(name)}" for value, name in self._columns.items()]
         field_names = {name.lower() for name in self._columns.values()}  # users' queries already rely on these
