@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -80,13 +80,13 @@ class Run:
         """Start a worker with instruments."""
         self.start("benchmarks.watched", str(self.readings(len(self.processes))), *options)
 
-    def wait(self) -> list[Usage]:
+    def wait(self, exit_codes: Collection[int] = (0,)) -> list[Usage]:
         """Wait until all programs have ended. Raises RuntimeError, with the end of its log, if one has failed."""
         usages = []
         for number, process in enumerate(self.processes):
             process.wait()
             usage = json.loads((self.home / f"usage-{number}").read_text(encoding="utf-8"))
-            if code := usage.pop("exit"):
+            if (code := usage.pop("exit")) not in exit_codes:
                 raise RuntimeError(f"a program exited with {code}: {self.log(number)[-2000:]}")
             loops = [each for each in readings(self.readings(number), "loop") if each["loop"] == "worker"]
             usages.append(Usage(**usage, blocked=(loops[0]["longest"], loops[0]["p999"]) if loops else None))

@@ -8,51 +8,82 @@ import pyarrow.parquet as pq
 import pytest
 
 from contracts.durations import DAY
+from contracts.partitioners import murmur2_partition
 from contracts.times import to_microseconds
 from operations.results.export import ExportDestination, FlagExport
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
-from readout.observe.lake import observe
+from readout.observe.lake import observe, observe_snapshot
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from tests.support.lake.released import Release
 from tests.support.readout.releases import COST, SOLVED, Play, at, metric, split
 from unit_metrics.history import selection
 from unit_metrics.tasks.reader import LakePart
+from unit_metrics.views import read_experiment
 
 pytestmark = pytest.mark.slow
 
+USERS = {
+    group: [user for user in (f"{group}{number}" for number in range(60)) if murmur2_partition([user], 2)[0] == 0]
+    for group in ("control", "candidate", "late")
+}
+"""Users of partition 0."""
 
-def weekly_releases(root, weeks, seed):
-    """Play releases with returning users, late edits, restarts, late and replayed records, and flagless events."""
-    draw = random.Random(seed)  # noqa: S311
-    windows = [{"window": "1h"}, {"window": "28d", "minimumWindow": "1d"}, {"window": "3d"}][seed % 3]
-    paid = metric("amount", "mean", "sum", "increase", "2d", event="paid")
-    play = Play(root, metrics={"solved": SOLVED, "cost": COST | windows, "paid": paid}, factWindow="1d", key="week0")
 
-    for start in range(0, 7 * weeks, 7):
-        states = [("ab", start - draw.choice([0, 2]))] if draw.random() < 0.7 else []
-        if start:
-            play.edit(key=f"week{start // 7}", states=states)
-        for since, until in ((start, start + 3), (start + 3, start + 7)):
-            for day, _, variation in play.units(since, until, 20):
-                user = f"{variation}{draw.randrange(25)}"
-                play.call(day, user, variation)
-                play.send("outcomes", day + 0.01, user, None, event="paid", amount=draw.randrange(9))
-            if since == start and draw.random() < 0.3:
-                play.edit(prompt=f"p{start}")
-
-        late = draw.uniform(0, start + 5)
-        for _ in range(2):
-            play.expose(late, f"late{start}", "control", eventId=f"late{start}")
-            play.work()
+def new_play(root, release, **fields):
+    """Start a lake, or continue partition 0 of a release's lake, whose experiment has ended by day 2."""
+    if release is None:
+        return Play(root, **fields)
+    manifest = Release(release, root).take_over(0)
+    play = Play(root, day=2, **fields)
+    play.lab.partitions = 2
+    play.lab.logs = {topic: [None] * offset for topic, offset in manifest.next_offsets.items()}
     return play
 
 
-def result_of(play, key):
-    """Return a readout's JSON, without the times of other experiments, which may come from their flag files."""
-    result = readout(observe(play.root, "route", at(play.now), experiment=key))
-    decoder = msgspec.json.Decoder(float_hook=lambda text: round(float(text), 6))
-    return decoder.decode(msgspec.json.encode(result)) | {"experiments": [row.key for row in result.experiments]}
+def weekly_releases(root, release, window, fact_window):
+    """Play releases with returning users, late edits, restarts, late and replayed records, and flagless events."""
+    draw = random.Random(1)  # noqa: S311
+    paid = metric("amount", "mean", "sum", "increase", "2d", event="paid")
+    metrics = {"solved": SOLVED, "cost": COST | window, "paid": paid}
+    play = new_play(root, release, metrics=metrics, factWindow=fact_window, key="week0", states=[("ab", 2)])
+
+    # The days from a week's first call to the time of its flag file, and to its state `ab` if it has states.
+    for week, (written, ab) in enumerate([(0, 0), (0, 2), (-5, None), (0, 0), (0, -2), (5, None)]):
+        start = 2 + 7 * week
+        if week:
+            play.edit(day=start + written, key=f"week{week}", states=[] if ab is None else [("ab", start + ab)])
+        for since, until in ((start, start + 3), (start + 3, start + 7)):
+            for day, _, variation in play.units(since, until, 20):
+                user = draw.choice(USERS[variation])
+                play.call(day, user, variation)
+                play.send("outcomes", day + 3.9, user, variation, event="done", cost=2)
+                play.send("outcomes", day + 0.01, user, None, event="paid", amount=draw.randrange(9))
+            if since == start and week == 3:  # a restart
+                play.edit(prompt=f"p{start}")
+
+        # A call of the week before last arrives now, and is then replayed.
+        for _ in range(2):
+            play.expose(max(start - 10, 2), USERS["late"][week], "control", eventId=f"late{start}")
+            play.work()
+
+    play.send("outcomes", play.now, USERS["late"][0], None, event="paid", amount=1)  # no source has stopped
+    play.work()
+    return play
+
+
+def read_results(play, keys):
+    """Return the JSON of each experiment's readout, and the number of files that it has selected."""
+
+    def read(reader, history):
+        result = readout(observe_snapshot(reader, history, at(play.now)).release)
+        decoder = msgspec.json.Decoder(float_hook=lambda text: round(float(text), 6))
+        # The times of other experiments may come from their flag files.
+        others = {"experiments": [row.key for row in result.experiments]}
+        return decoder.decode(msgspec.json.encode(result)) | others, len(reader.whole.snapshot.files)
+
+    return zip(*(read_experiment(play.root, "route", read, experiment=key) for key in keys), strict=True)
 
 
 @pytest.fixture
@@ -69,22 +100,27 @@ def opened(monkeypatch):
     return names
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_skipping_files_changes_no_result(tmp_path, monkeypatch, opened, seed):
-    play = weekly_releases(tmp_path, 6, seed)
-    past = result_of(play, "week2")
-    current = result_of(play, None)
-    selected = len(opened)
+@pytest.mark.parametrize(
+    ("release", "window", "fact_window", "past"),
+    [
+        (None, {"window": "28d", "minimumWindow": "4d"}, "3d", "week3"),
+        ("0.7.0", {"window": "1h"}, "1h", "week1"),
+        ("0.0.1", {"window": "3d"}, "1d", "route_test"),
+    ],
+)
+def test_skipping_files_changes_no_result(tmp_path, monkeypatch, release, window, fact_window, past):  # noqa: PLR0917
+    play = weekly_releases(tmp_path / "lake", release, window, fact_window)
+    results, selected = read_results(play, [past, None])
 
     monkeypatch.setattr(selection, "FIRST_MARGIN", 1_000 * DAY)
-    assert result_of(play, "week2") == past
-    assert result_of(play, None) == current
-    assert len(opened) > selected
+    expected, all_files = read_results(play, [past, None])
+    assert results == expected
+    assert max(selected) < min(all_files)
 
     units = "SELECT experiment_key, unit_id, window_start, round(cost, 9), paid FROM units_route {} ORDER BY ALL"
     units = units.replace("window_start", "epoch_us(window_start)")
-    of_week = [row for row in play.ask(units.format("")) if row[0] == "week2"]
-    assert play.ask(units.format("WHERE experiment_key = 'week2'")) == of_week != []
+    of_week = [row for row in play.ask(units.format("")) if row[0] == past]
+    assert play.ask(units.format(f"WHERE experiment_key = '{past}'")) == of_week != []
 
 
 @pytest.mark.parametrize("is_finished", [False, True])

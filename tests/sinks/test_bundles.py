@@ -9,6 +9,8 @@ from tests.support.pipeline.lab import FLAG, contract
 
 
 class CountingStorage(MemoryStorage):
+    """Counts the files that are read."""
+
     reads = 0
 
     def read(self, name):

@@ -8,6 +8,7 @@ from pathlib import Path
 import duckdb
 import pandas as pd
 import polars as pl
+import pyarrow.parquet as pq
 import pytest
 
 from operations.audit.audit import audit
@@ -15,6 +16,8 @@ from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import SCHEMA_VERSION
 from sinks.formats.tables import FACTS
 from sinks.maintenance.rewriting import rewrite_steps
+from sinks.snapshot import list_snapshot
+from sinks.time_selection import TimeSelection
 from tests.support.lake.released import RELEASES, Release
 from unit_metrics.views import connect
 
@@ -64,6 +67,16 @@ def test_all_views_read_the_lake(release: Release) -> None:
     assert known == rows["facts"]
     assert unaccounted == 0
     assert_sound(release)
+
+
+def test_a_selection_by_time_finds_every_row(release: Release) -> None:
+    snapshot = list_snapshot(release.storage, "route")
+    assert {file.table for file in snapshot.files} >= {"facts", "events", "unjoined", "refused"}
+    for file in snapshot.files:
+        rows = pq.ParquetFile(release.lake / file.name).read()
+        column = next(name for name in ("event_time", "window_start", "record_time") if name in rows.column_names)
+        for time in {*rows[column].drop_null().cast("int64").to_pylist()}:
+            assert TimeSelection([(time, time + 1)]).has_file(file, snapshot.fact_window), file.name
 
 
 def test_open_events_give_the_same_facts_after_a_crash_at_any_upgrade_step(release: Release) -> None:

@@ -43,7 +43,7 @@ def split(share):
 class Play:
     """The flag file and the services of one release."""
 
-    def __init__(self, root, **fields):
+    def __init__(self, root, day=-1, **fields):
         self.root, self.storage = root, LocalStorage(root)
         open_lake(self.storage, lambda: "lake")
         self.lab = Lab(lateness=0)
@@ -60,12 +60,12 @@ class Play:
             "prompt": "p1",
             "exclusions": [],
         }
-        self._store(-1, fields)
+        self._store(day, fields)
 
-    def edit(self, *, close=True, **fields):
-        """Read all events so far, then change the flag file; None removes a field."""
+    def edit(self, *, day=None, close=True, **fields):
+        """Read all events so far, then change the flag file, dated now or `day`; None removes a field."""
         self.work(close=close)
-        self._store(self.now, fields)
+        self._store(self.now if day is None else day, fields)
 
     def contract(self, **changes):
         fields = {name: value for name, value in (self.fields | changes).items() if value is not None}
