@@ -65,6 +65,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
     dates: Annotated[DateOrder | None, _data_option("The order of dates such as 06/07/2026.", None)] = None,
     model: Annotated[str | None, _data_option("The model that answered.")] = None,
     failed: Annotated[str | None, _data_option("Whether the call failed, or its status or error.")] = None,
+    request: Annotated[str | None, _data_option("The user's request, if a row is one of its steps or retries.")] = None,
     metric: Annotated[
         list[str] | None,
         _data_option(
@@ -97,6 +98,7 @@ def import_files(  # noqa: PLR0913 - the options of the command
         "time": time,
         "model": model,
         "failed": failed,
+        "request": request,
     }
     choices = ImportChoices(
         columns={role: title for role, title in column_options.items() if title is not None},

@@ -62,6 +62,7 @@ EVENT: Final = pa.schema(
         pa.field("origin_generation", pa.int32()),
         pa.field("origin_partition", pa.int32()),
         pa.field("settings", _DICTIONARY),  # exposures: a JSON object of texts
+        pa.field("user_request_id", pa.string()),  # exposures
     ]
 )
 

@@ -154,7 +154,7 @@ class _Event(BaseModel):
 
 
 class Exposure(_Event):
-    """One request of a unit, as the user saw it; the route is what really ran."""
+    """One request of a unit, or one attempt of a request; the route is what really ran."""
 
     model_config = ConfigDict(json_schema_extra={"anyOf": _WITH_FLAG})
 
@@ -170,6 +170,7 @@ class Exposure(_Event):
         None, description="Why the flag chose this variation."
     )
     settings: dict[Name, str] | None = Field(None, description="Other route settings, such as the reasoning effort.")
+    user_request_id: Name | None = Field(None, description="What the user asked for; its steps and retries share it.")
 
 
 class Outcome(_Event):

@@ -40,6 +40,7 @@ from contracts.flag_reader import read_flag_file
 from contracts.margins import Margin
 from contracts.model_names import model_name_pattern
 from contracts.release_plan import ReleasePlan
+from contracts.request_fields import COST_FIELD, StepRule, step_rule_of
 from contracts.route_settings import read_settings, step_models
 from contracts.times import MAX_TIME, to_microseconds
 from contracts.windows import MetricWindow
@@ -201,6 +202,8 @@ class Metric:
     """
     has_share_values: bool = dataclasses.field(default=False, repr=False, compare=False)
     """Whether a readout has found that the values of this mean are shares, and shows them as percentages."""
+    step_rule: StepRule | None = dataclasses.field(default=None, repr=False)
+    """How the steps of a request become one value, if the metric reads the call outcome."""
 
     @property
     def window(self) -> MetricWindow:
@@ -346,8 +349,7 @@ class Contract:
     @property
     def call_event(self) -> str:
         """The name of the outcome with each call's latency, cost and faults."""
-        of_rules = (rule.event for rule in self.rollback_rules.values() if isinstance(rule, GrossHarmRule))
-        return self.flag.call_event or next(of_rules, DEFAULT_CALL_EVENT)
+        return _call_event_of(self.flag, self.rollback_rules)
 
     @property
     def named_fields(self) -> frozenset[str]:
@@ -499,7 +501,7 @@ def contract_of(document: FlagFile, text: str, file: str) -> Contract:
     """Return the contract that a valid document stands for; `text` is what it was read from."""
     flag = document.flag
     experiment = document.experiment
-    all_metrics = _build_metrics(experiment, flag.key) if experiment else ()
+    all_metrics = _build_metrics(experiment, flag) if experiment else ()
     event_metrics = [metric for metric in all_metrics if isinstance(metric, Metric) and metric.table is None]
     if experiment and experiment.fact_window:
         event_metrics = [_within(metric, experiment.fact_window) for metric in event_metrics]
@@ -590,12 +592,18 @@ def margin_problem(metric: Metric | RatioMetric) -> str | None:
     return metric.margin.problem_for_share(metric.goal) if metric.margin and is_share(metric) else None
 
 
-def _build_metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | RatioMetric, ...]:
+def _call_event_of(flag: Flag, rules: Mapping[str, RollbackRule]) -> str:
+    of_rules = (rule.event for rule in rules.values() if isinstance(rule, GrossHarmRule))
+    return flag.call_event or next(of_rules, DEFAULT_CALL_EVENT)
+
+
+def _build_metrics(experiment: Experiment, flag: Flag) -> tuple[Metric | RatioMetric, ...]:
+    call_event = _call_event_of(flag, experiment.rollback_when)
     roles: dict[str | None, Role] = dict.fromkeys(experiment.guardrail_metrics, "guardrail")
     roles[experiment.primary_metric] = "primary"
     definitions = [(name, definition, roles.get(name, "other")) for name, definition in experiment.metrics.items()]
     metrics = {
-        name: _build_metric(name, definition, role, flag_key)
+        name: _build_metric(name, definition, role, flag.key, call_event)
         for name, definition, role in definitions
         if isinstance(definition, MetricDefinition)
     }
@@ -614,7 +622,7 @@ def _build_metrics(experiment: Experiment, flag_key: str) -> tuple[Metric | Rati
     )
 
 
-def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key: str) -> Metric:
+def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key: str, call_event: str) -> Metric:
     reads: MetricSource = "table" if definition.columns else "guardrail" if definition.guardrail else "outcome"
     fields = {
         "outcome": definition.field,
@@ -630,6 +638,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key:
     measured_in = definition.measured_in or (_unit_from_field_name(fields[reads]) if has_amounts else None)
     conditions = tuple(Condition.of(field, values) for field, values in sorted(definition.where.items()))
     missing = definition.missing if aggregate_traits(aggregate).reads_values else 0.0
+    reads_calls = definition.event == call_event and definition.unit is None
 
     return Metric(
         name=name,
@@ -651,12 +660,13 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key:
         where=conditions,
         after_us=definition.after or 0,
         measured_in=measured_in,
+        step_rule=step_rule_of(definition.field, aggregate) if reads_calls else None,
     )
 
 
 def _unit_from_field_name(field: str | None) -> str | None:
     """Return the unit of measurement with which the name of a field ends."""
-    if field == "estimatedCost":  # our client sets it, from list prices in US dollars
+    if field == COST_FIELD:  # our client sets it, from list prices in US dollars
         return "USD"
     last_word = re.split(r"[_.-]|(?<=[a-z])(?=[A-Z])", field or "")[-1]
     return _MEASURES.get(last_word.lower())

@@ -292,6 +292,7 @@ _SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
     "cancelled": _read_cancelled,
     "reason": _text_reader(_MAX_REASON_LENGTH, "reason"),
     "traceId": _text_reader(MAX_NAME_LENGTH, "traceId"),
+    "userRequestId": _text_reader(MAX_NAME_LENGTH, "userRequestId"),
 }
 FIELD_READERS: Final[Mapping[Kind, Mapping[str, FieldReader]]] = {
     kind: {

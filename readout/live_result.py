@@ -122,3 +122,6 @@ class ProtectionStatus(Struct, frozen=True):
     """The rules that wait for workers, or until units are assigned at random to control and a candidate."""
     learning_rules: Sequence[str] = []
     """Those inactive rules that only wait for some hours of history."""
+    unmeasured: Mapping[str, Sequence[str]] = {}
+    """For `latencyMs` and `estimatedCost`, the variations in which the rule for gross harm has had no such value in the
+    last hour, although requests were answered."""

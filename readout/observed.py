@@ -259,6 +259,8 @@ class RequestStats:
     """The share of the candidate's calls that do not say what ran."""
     retried: ControlAndCandidate[float] = ControlAndCandidate(0.0, 0.0)  # noqa: RUF009 - immutable
     """The share of attempts that failed and were retried."""
+    guessed_share: float = 0.0
+    """The share of both variations' requests that have no ID, and were told apart by the pauses in their traces."""
     difference: RouteDifference = RouteDifference()
     unusable: MetricStats = MetricStats(ControlAndCandidate(EMPTY_SAMPLE, EMPTY_SAMPLE))
     """The share of a unit's answers that were refused, filtered, truncated or empty. Each unit has the same weight."""

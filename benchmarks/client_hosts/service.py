@@ -52,11 +52,23 @@ def wsgi():
 
 
 def asgi():
+    import asyncio
+    from concurrent.futures import ThreadPoolExecutor
+    from contextlib import asynccontextmanager
+
     from fastapi import BackgroundTasks, FastAPI
     from fastapi.responses import StreamingResponse
 
     evidence = new_evidence()
-    app = FastAPI()
+
+    @asynccontextmanager
+    async def lifespan(_app):
+        """Give asyncio a larger thread pool, as services with slow calls do. It is closed before the client sends."""
+        with ThreadPoolExecutor(64) as pool:
+            asyncio.get_running_loop().set_default_executor(pool)
+            yield
+
+    app = FastAPI(lifespan=lifespan)
 
     @app.get("/stream")
     def respond_in_chunks(afterwards: BackgroundTasks):

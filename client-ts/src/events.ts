@@ -25,6 +25,7 @@ export interface Exposure extends Route {
   ending: "answered" | "failed" | "cancelled";
   settings: Record<string, string>;
   traceId?: string;
+  userRequestId?: string;
 }
 
 const FIELDS = /^(event|eventId|flagKey|experimentKey|unitId|variation|timestamp|attributes|segments)$/;
@@ -41,6 +42,7 @@ export function exposure(assignment: Assignment, ran: Exposure, options: EventOp
     settings: unlessEmpty(ran.settings),
     reason: assignment.reason ? text(assignment.reason, "reason", 1024) : undefined,
     traceId: ran.traceId ? text(ran.traceId, "traceId") : undefined,
+    userRequestId: ran.userRequestId ? text(ran.userRequestId, "userRequestId") : undefined,
   });
 }
 

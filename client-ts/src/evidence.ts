@@ -12,6 +12,7 @@ import { awaitHeaders, isApiPromise } from "./openai.ts";
 import { type Prices, Pricing } from "./prices.ts";
 import type { Counts, Message, Publisher } from "./publisher.ts";
 import { Request } from "./request.ts";
+import { RequestIds } from "./request-ids.ts";
 import { followReturned, type InRun } from "./returned-streams.ts";
 import { Run } from "./run.ts";
 import { checkOptions, warnOnce } from "./warnings.ts";
@@ -33,6 +34,8 @@ export interface EvidenceOptions {
 
 export interface RunOptions {
   traceId?: string;
+  /** Runs with the same ID are steps or retries of one request. By default, each run is a request. */
+  userRequestId?: string;
   /** Whether an empty answer is normal, as in code completion. By default, a request without output has failed. */
   allowEmpty?: boolean;
 }
@@ -49,6 +52,7 @@ export class Evidence {
   readonly #current = new AsyncLocalStorage<Request>();
   readonly #open = new Set<Request>();
   readonly #heartbeats = new HeartbeatSchedule();
+  readonly #requestIds = new RequestIds();
   #aiSdk?: AiSdk;
 
   constructor(publisher: Publisher, options: EvidenceOptions = {}) {
@@ -62,11 +66,11 @@ export class Evidence {
 
   /** Calls the handler of one request, and passes on its result or error. The run lasts until its streams end. */
   run<T>(assignment: Assignment | null | undefined, handler: (run: Run) => T, options?: RunOptions): T {
-    checkOptions("evidence.run()", options, ["traceId", "allowEmpty"]);
+    checkOptions("evidence.run()", options, ["traceId", "userRequestId", "allowEmpty"]);
     const request: Request = new Request({ ...assignment?.promised }, Boolean(options?.allowEmpty), () => {
       this.#open.delete(request);
       unfinished.requests.delete(request);
-      this.#record(assignment, request, options?.traceId);
+      this.#record(assignment, request, options ?? {});
     });
     this.#open.add(request);
     unfinished.requests.add(request);
@@ -174,7 +178,7 @@ export class Evidence {
     if (!isSent) this.#publisher.warnOfUnsent();
   }
 
-  #record(assignment: Assignment | null | undefined, request: Request, traceId?: string): void {
+  #record(assignment: Assignment | null | undefined, request: Request, options: RunOptions): void {
     if (!request.hasRun) {
       this.#publisher.skip("not_executed", "use evidence.middleware(), run.answered() or run.executed() in the run");
       return;
@@ -182,12 +186,20 @@ export class Evidence {
     this.#publish(assignment, (known) => {
       const eventId = randomUUID();
       this.#heartbeats.noteExposure(known.flagKey, Date.now());
+      const { traceId } = options;
+      const userRequestId = options.userRequestId || this.#requestId(known, request, eventId, traceId);
       return [
-        events.exposure(known, { ...request.exposure(), traceId }, { eventId, at: request.beganAt }),
+        events.exposure(known, { ...request.exposure(), traceId, userRequestId }, { eventId, at: request.beganAt }),
         events.outcome(known, "ai_model_call", request.measure(this.#pricing), { eventId: `${eventId}.call` }),
       ];
     });
     if (!assignment && request.ending === "answered") this.#publish(request, () => this.#dueHeartbeats(request));
+  }
+
+  #requestId({ flagKey, unitId, variation }: Assignment, request: Request, runId: string, traceId?: string): string {
+    if (!traceId) return runId;
+    const trace = JSON.stringify([traceId, flagKey, unitId, variation]);
+    return this.#requestIds.assign(runId, trace, request.beganAt, request.ending === "answered");
   }
 
   #dueHeartbeats(request: Request): Message[] {

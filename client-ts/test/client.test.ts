@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { assignmentOf, Evidence, kafkaPublisher, MemoryPublisher, type Producer } from "../src/index.ts";
+import { assignmentOf, Evidence, kafkaPublisher, MemoryPublisher, type Producer, type Run } from "../src/index.ts";
 
 const promised = { modelRoute: "gpt-4.1", promptVersion: "p1" };
 const assignment = { flagKey: "route", unitId: "u", variation: "candidate", assignmentUnit: "user", promised };
@@ -132,4 +132,30 @@ test("a rollout that assigns one side or none gives one warning", (context) => {
   assert.deepEqual(evaluate(99, "partial", "SPLIT", "candidate"), []);
   evaluate(2, "partial", "SPLIT", "candidate");
   assert.deepEqual(evaluate(2, "gate", "SPLIT"), ["partial assigns only one variation", "gate assigns nothing"]);
+});
+
+test("a run is a request, unless it retries the first run of its trace or names its request", (context) => {
+  context.mock.timers.enable({ apis: ["Date"], now: Date.now() });
+  const requestsOf = (script: (string | number)[], userRequestId?: string) => {
+    const { published, evidence } = recording();
+    for (const step of script) {
+      if (typeof step === "number") {
+        context.mock.timers.tick(step * 1000);
+        continue;
+      }
+      const answer = (run: Run) => {
+        run.executed(promised);
+        if (step === "failed") throw new Error("no answer");
+      };
+      const start = () => evidence.run(assignment, answer, { traceId: "connection", userRequestId });
+      if (step === "failed") assert.throws(start);
+      else start();
+    }
+    const ids = published.exposures.map((exposure) => exposure.userRequestId);
+    return ids.map((id) => [...new Set(ids)].indexOf(id));
+  };
+  assert.deepEqual(requestsOf(["answered", "failed", "answered"]), [0, 1, 2]);
+  assert.deepEqual(requestsOf(["failed", 1, "failed", 60, "answered", "answered"]), [0, 0, 0, 1]);
+  assert.deepEqual(requestsOf(["failed", 61, "answered"]), [0, 1]);
+  assert.deepEqual(requestsOf(["answered", 600, "answered"], "turn 1"), [0, 0]);
 });

@@ -26,6 +26,7 @@ class CallState:
     """Seconds since the epoch."""
     trace_id: str | None
     allows_empty: bool = False
+    user_request_id: str | None = None
     started: float = field(default_factory=time.perf_counter)
     memory: RequestMemory = field(default_factory=RequestMemory)
     reported: Route | None = None

@@ -83,9 +83,10 @@ def exposure(  # noqa: PLR0913  # the fields of an exposure
     return body
 
 
-def trace(trace_id: object) -> Body:
-    """Return the field that names the trace of an exposure, if there is one. Raises InvalidEvent."""
-    return {} if trace_id is None else {"traceId": _validate_text(trace_id, "traceId")}
+def request_ids(trace_id: object, user_request_id: object) -> Body:
+    """Return the fields that name the trace and the request of an exposure, unless None. Raises InvalidEvent."""
+    ids = {"traceId": trace_id, "userRequestId": user_request_id}
+    return {field: _validate_text(value, field) for field, value in ids.items() if value is not None}
 
 
 def settings(values: object) -> tuple[dict[str, str], list[str]]:

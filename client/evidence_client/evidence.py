@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any, Final, SupportsFloat
 
 from evidence_client import events, heartbeats
-from evidence_client.assignments import DAY_S, Assignment, Route
+from evidence_client.assignments import Assignment, Route
 from evidence_client.calls import CallState
 from evidence_client.events import InvalidEvent, Kind, Metrics, TooLarge
 from evidence_client.guard import never_raises
@@ -20,6 +20,7 @@ from evidence_client.loops import watch_loops
 from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
 from evidence_client.recent import ExpiringCache
+from evidence_client.request_ids import RequestIds
 from evidence_client.run import Run
 
 EXPOSURE: Final = "ai_model_route_exposure"
@@ -28,6 +29,7 @@ EXPOSURE: Final = "ai_model_route_exposure"
 CALL: Final = "ai_model_call"
 GUARDRAIL: Final = "ai_guardrail"
 NO_METRICS: Final[Metrics] = MappingProxyType({})
+_MAX_TRACES: Final = 10_000
 
 
 class Evidence:
@@ -61,7 +63,7 @@ class Evidence:
         self._publisher = publisher
         self._exposure_event = exposure_event
         self._recent_exposures: ExpiringCache[bytes, bool] = ExpiringCache(repeat_entries, repeat_s)
-        self._failed_traces: ExpiringCache[str, bool] = ExpiringCache(repeat_entries, DAY_S)
+        self._request_ids = RequestIds(_MAX_TRACES)
         self._heartbeats = heartbeats.HeartbeatSchedule()
         self._new_id = new_id
         self._call_event = call_event
@@ -77,6 +79,7 @@ class Evidence:
         trace_id: str | None = None,
         hedged: bool = False,
         allow_empty: bool = False,
+        user_request_id: str | None = None,
     ) -> Run:
         """Return a run for one request: `with evidence.run(assignment) as run:`, or `async with`.
 
@@ -84,10 +87,12 @@ class Evidence:
         `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A `hedged` call is one of several calls
         that race for the same answer. It records nothing if it is cancelled before its answer is complete.
 
+        Runs with the same `user_request_id` are steps or retries of one request.
+
         A request without text, media, a tool call or a refusal has failed. Pass `allow_empty` for a feature whose
         answers may be empty, such as code completion.
         """
-        return Run(self, assignment, trace_id, hedged=hedged, allow_empty=allow_empty)
+        return Run(self, assignment, trace_id, hedged=hedged, allow_empty=allow_empty, user_request_id=user_request_id)
 
     @never_raises
     def outcome(
@@ -152,7 +157,7 @@ class Evidence:
 
     # called by runs
 
-    def _record(self, assignment: Assignment | None, route: Route, call: CallState) -> None:
+    def _record(self, assignment: Assignment | None, route: Route, call: CallState, *, hedged: bool = False) -> None:
         """Record the exposure of a run that has ended, and its measurements. Raises InvalidEvent.
 
         The measurements' event ID contains the exposure's ID, because timestamps cannot pair a unit's concurrent calls.
@@ -169,6 +174,8 @@ class Evidence:
             may_repeat=call.is_measured,
             event_id=event_id,
             settings=call.settings(route),
+            user_request_id=call.user_request_id,
+            hedged=hedged,
         )
         if call.is_measured and assignment is not None:
             bill = call.bill(self._prices)
@@ -189,6 +196,8 @@ class Evidence:
         may_repeat: bool = False,
         event_id: str | None = None,
         settings: Mapping[str, str] | None = None,
+        user_request_id: str | None = None,
+        hedged: bool = False,
     ) -> None:
         """Record the exposure of a run, unless it repeats a recent exposure. Raises InvalidEvent."""
         if assignment is None:
@@ -206,14 +215,20 @@ class Evidence:
         if settings:
             body["settings"] = dict(settings)
         key = hashlib.blake2b(repr(body).encode(), digest_size=16).digest()
-        body |= events.trace(trace_id)
-        message = events.encode("exposure", body, event_id or self._new_id(), events.time_of(None, began_at))
-        if trace_id is not None:
-            if failed or cancelled:
-                self._failed_traces.put(trace_id, True)  # noqa: FBT003  # the cache is used as a set
-            # Always publish the retry of a failed attempt. If it were skipped as a repetition, the request would count
-            # as failed.
-            may_repeat |= bool(self._failed_traces.get(trace_id))
+        event_id = event_id or self._new_id()
+        body |= events.request_ids(trace_id, user_request_id)
+        is_answered = not (failed or cancelled)
+
+        request_id = user_request_id or event_id
+        if trace_id is not None and user_request_id is None:
+            trace = (trace_id, assignment.flag_key, assignment.experiment_key, assignment.unit_id, assignment.variation)
+            request_id = self._request_ids.assign(event_id, trace, began_at, self.now(), is_answered=is_answered)
+        if not hedged:  # hedged calls end in any order, so only their trace shows that they belong together
+            body["userRequestId"] = request_id
+        message = events.encode("exposure", body, event_id, events.time_of(None, began_at))
+
+        # Publish every attempt: if a retry were skipped as a repetition, the request would count as failed.
+        may_repeat |= request_id != event_id or (trace_id is not None and not is_answered)
         if not may_repeat and not self._recent_exposures.put_new(key, True):  # noqa: FBT003  # used as a set
             self.skip("repeated", "")
         elif not self._publisher.publish(message):

@@ -46,21 +46,38 @@ def _notify_senders(**_: object) -> None:
         sender.on_shutdown()
 
 
+async def _notify_senders_in_thread() -> None:
+    """Let the event loop run meanwhile, so that the requests that uvicorn has cancelled can end their runs.
+
+    The thread is not from the loop's default pool, which the service may have closed or filled.
+    """
+    import asyncio  # noqa: PLC0415 - slow to import, and other hosts do not need it
+
+    try:
+        from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415 - even the import fails during an exit
+
+        pool = ThreadPoolExecutor(1)
+        sending = pool.submit(_notify_senders)
+    except RuntimeError:  # the interpreter is exiting, or has no thread left
+        _notify_senders()
+    else:
+        pool.shutdown(wait=False)
+        await asyncio.wrap_future(sending)
+
+
 def _watch_celery(signals: Any) -> None:  # noqa: ANN401 - the module
     signals.worker_process_shutdown.connect(_notify_senders)
 
 
 def _watch_uvicorn(server: Any) -> None:  # noqa: ANN401 - the module
-    import asyncio  # noqa: PLC0415 - slow to import, and other hosts do not need it
-
     shutdown = server.Server.shutdown
 
     @functools.wraps(shutdown)
     async def shut_down_and_send(*args: object, **kwargs: object) -> None:
         try:
             await shutdown(*args, **kwargs)
-        finally:  # in a thread, so that the requests that uvicorn has cancelled can end their runs
-            await asyncio.to_thread(_notify_senders)
+        finally:
+            await _notify_senders_in_thread()
 
     server.Server.shutdown = shut_down_and_send
 

@@ -51,7 +51,7 @@ class Run:
     while it is open records nothing (`overlapping`).
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # the options of a run
         self,
         evidence: "Evidence",
         assignment: Assignment | None,
@@ -59,6 +59,7 @@ class Run:
         *,
         hedged: bool = False,
         allow_empty: bool = False,
+        user_request_id: str | None = None,
     ) -> None:
         """Without an assignment, the run records no exposure. `trace_id` defaults to the current trace."""
         self.assignment = assignment
@@ -66,6 +67,7 @@ class Run:
         self._given_trace = trace_id
         self._hedged = hedged
         self._allow_empty = allow_empty
+        self._user_request_id = user_request_id
         self._lock = threading.RLock()
         self._entered = 0  # blocks that are open now
         self._overlapping = False
@@ -214,7 +216,8 @@ class Run:
             if self._entered > 1:
                 self._overlapping = True
                 return
-            self._call = CallState(self._evidence.now(), self._given_trace or _current_trace(), self._allow_empty)
+            trace_id = self._given_trace or _current_trace()
+            self._call = CallState(self._evidence.now(), trace_id, self._allow_empty, self._user_request_id or None)
 
     def _measure(self, response: Response, cost: SupportsFloat | None, route: Route | None) -> Response:
         """Read a response, stream or coroutine; `route` is None for a helper call."""
@@ -269,7 +272,7 @@ class Run:
         elif call.cancelled and self._hedged:
             self._evidence.skip("hedged", "a hedged call was cancelled")
         else:
-            self._evidence._record(self.assignment, route, call)  # noqa: SLF001 - internal to this package
+            self._evidence._record(self.assignment, route, call, hedged=self._hedged)  # noqa: SLF001 - internal
 
     def _is_open(self) -> bool:
         if self._entered:

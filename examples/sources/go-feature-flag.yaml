@@ -6,7 +6,7 @@ events:
       kind: feature
       key: [support_answer_model_route]  # the flags that have a flag file
       default: {not: true}  # true if the evaluation failed, and the caller's default was served
-    set: {event: flag_evaluated, assignmentUnit: conversation}  # what your targeting key identifies
+    set: {event: flag_evaluated, assignmentUnit: user}  # what your targeting key identifies
     fields:
       unitId: userKey
       timestamp: creationDate

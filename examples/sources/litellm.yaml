@@ -1,11 +1,13 @@
 # LiteLLM's standard logging payload: one record per attempt of a call. Prompts and answers are not mapped.
 # Callers name the assignment in their request: metadata: {flagKey: …, variation: …, unitId: …}
+# An agent adds userRequestId, with the same value in all calls for one request of a user.
+# The names of the events and fields are those of the file from `evidence init`.
 topic: litellm.logs
 events:
   - kind: exposure
     where:
       metadata.requester_metadata.flagKey: {not: null}
-    set: {event: model_called, assignmentUnit: conversation}
+    set: {event: model_called, assignmentUnit: user}
     fields:
       eventId: id
       unitId: metadata.requester_metadata.unitId
@@ -14,20 +16,23 @@ events:
       variation: metadata.requester_metadata.variation
       modelRoute: model  # with `models` in the flag file, an answer of another model counts as a fallback
       failed: {from: status, map: {success: false, failure: true}}
-      traceId: trace_id
+      traceId: trace_id  # LiteLLM's own retries and fallbacks share it
+      userRequestId: metadata.requester_metadata.userRequestId
 
   - kind: outcome
     where:
       metadata.requester_metadata.flagKey: {not: null}
       status: success
-    set: {event: model_answered}
+    set: {event: ai_model_call}
     fields:
       eventId: id
       unitId: metadata.requester_metadata.unitId
       timestamp: endTime
       flagKey: metadata.requester_metadata.flagKey
       variation: metadata.requester_metadata.variation
-      cost: response_cost
+      estimatedCost: response_cost
       latencyMs: {from: response_time, times: 1000}  # of a stream: the time to its first token
       inputTokens: prompt_tokens
       outputTokens: completion_tokens
+      truncated: {from: response.choices.0.finish_reason, map: {length: true}, otherwise: false}
+      filtered: {from: response.choices.0.finish_reason, map: {content_filter: true}, otherwise: false}

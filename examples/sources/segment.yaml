@@ -31,9 +31,9 @@ events:
   # One entry per event that a metric reads. It names no flag, so it counts for every flag of its user.
   - kind: outcome
     where: {type: track, event: Ticket Closed}
-    set: {event: ticket_closed}
+    set: {event: task_done}  # the outcome in the file from `evidence init`
     fields:
       eventId: messageId
       unitId: [userId, anonymousId]
       timestamp: timestamp
-      resolved: properties.resolved
+      solved: properties.resolved

@@ -4,7 +4,7 @@ format: avro
 events:
   - kind: outcome
     where: {type: [closed, merged]}
-    set: {event: ticket_closed}
+    set: {event: task_done}  # the outcome in the file from `evidence init --unit conversation`
     fields:
       eventId: id
       unitId: [ticket.conversation_id, ticket.id]

@@ -11,8 +11,9 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from contracts.flags import Contract
+from operations.audit.events import AuditedEvent
 from operations.audit.packed_rows import PackedRows, RowList
-from operations.audit.rows import AuditedEvent, TableRow, fact_row, joined_row, unjoined_row
+from operations.audit.rows import TableRow, fact_row, joined_row, unjoined_row
 from sinks.committing import manifest
 
 _LONG_AGO: Final = -(2**62)

@@ -3,6 +3,7 @@
 If a stored value is what that version computed, the audit's expected value is changed to match it.
 """
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 from contracts.fates import MARKS
 from contracts.flags import Contract, Metric
 from operations.audit.packed_rows import RowList
-from operations.audit.rows import ROUNDING, TableRow, fact_key, position
+from operations.audit.rows import ROUNDING, TableRow, aggregate, fact_key, position
 
 
 def allow_drift(
@@ -112,6 +113,38 @@ def allow_shares(
                 continue
             legacy_value = min(max(sum(values) / len(values), 0), 1)
             if abs(stored_values[metric.name] - legacy_value) < ROUNDING:
+                fact["metrics"][metric.name] = stored_values[metric.name]
+
+
+def allow_ignored_request_ids(unit_rows: Mapping[str, Any]) -> None:
+    """Remove `userRequestId` from a unit's events if their stored rows lack it. Releases before 0.8.0 ignored it."""
+    with_id = {(event.topic, event.offset): event for event in unit_rows["records"] if event.user_request_id}
+    for row in chain(unit_rows["events"], unit_rows["unjoined"]) if with_id else ():
+        if row["user_request_id"] is None and (event := with_id.get(position(row))):
+            event.user_request_id = None
+
+
+def allow_steps(
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Change expected metrics of requests to the stored value, if a release before 0.8.0 computed that.
+
+    Those releases read each step of a request as it is. They cannot have written a fact whose events have request IDs.
+    """
+    stored_metrics = {fact_key(row): row["metrics"] for row in stored}
+    for fact in facts:
+        stored_values = stored_metrics.get(fact_key(fact)) or {}
+        if stored_values == fact["metrics"]:
+            continue
+        if any(row["user_request_id"] for row in events if row["window_start"] == fact["window_start"]):
+            continue
+        for metric in contracts[fact["contract_version"]].fact_metrics:
+            if not (metric.step_rule and metric.name in stored_values):
+                continue
+            steps = [row for row in _outcomes(metric, fact, events) if _is_counted(metric, row)]
+            steps.sort(key=lambda row: (row["event_time"], row["checksum"]))
+            values = [row["values"][metric.field] for row in steps]
+            if values and math.isclose(stored_values[metric.name], aggregate(metric, values), rel_tol=ROUNDING):
                 fact["metrics"][metric.name] = stored_values[metric.name]
 
 

@@ -10,8 +10,8 @@ import pyarrow as pa
 from contracts.columns import EVENT, plain_schema
 from contracts.dead_letters import ORIGIN_HEADER
 from contracts.records import Record
+from operations.audit.events import AuditedEvent
 from operations.audit.report import AuditReport
-from operations.audit.rows import AuditedEvent
 from operations.audit.scratch import ScratchTables
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.manifest import Manifest

@@ -1,15 +1,16 @@
-"""Events in plain Python, and the rows of the lake's tables that they become. Times are µs since the epoch."""
+"""The rows of the lake's tables that events become, in plain Python. Times are µs since the epoch."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
 from operator import attrgetter, itemgetter
 from sys import intern
 from typing import Any, Final, assert_never
 
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import Contract, Metric
-from contracts.records import Headers, strip_registry_framing
+from contracts.records import strip_registry_framing
 from contracts.route_settings import read_settings, step_models
+from operations.audit.events import AuditedEvent
+from operations.audit.steps import find_steps, values_by_request
 
 TableRow = dict[str, Any]
 """A row of a table of the lake, by column."""
@@ -24,45 +25,11 @@ def position(row: TableRow) -> tuple[str, int]:
     return intern(row["topic"]), row["offset"]
 
 
-@dataclass(slots=True)
-class AuditedEvent:
-    """One valid record, with columns of `contracts.columns.EVENT`."""
-
-    kind: str
-    topic: str
-    offset: int
-    event_time: int
-    flag_key: str
-    unit_id: str
-    variation: str
-    contract_version: str
-    value: bytes
-    event: str = "done"
-    event_id: str | None = None
-    attributes: Mapping[str, str] | None = None
-    segments: Sequence[str] | None = None
-    assignment_unit: str | None = None
-    model_route: str | None = None
-    prompt_version: str | None = None
-    retrieval_profile: str | None = None
-    fallback_used: bool | None = None
-    failed: bool | None = None
-    values: Mapping[str, float] = field(default_factory=dict)
-    guardrail: str | None = None
-    severity: str | None = None
-    confirmed: bool | None = None
-    trace_id: str | None = None
-    cancelled: bool | None = None
-    checksum: int | None = None
-    settings: str | None = None
-    headers: Headers = ()
-
-
 _COPIED_COLUMNS: Final = (
     *("flag_key", "unit_id", "kind", "topic", "offset", "event", "event_time", "variation"),
     *("model_route", "prompt_version", "retrieval_profile", "fallback_used", "failed"),
     *("guardrail", "severity", "confirmed", "contract_version"),
-    *("event_id", "checksum", "assignment_unit", "cancelled", "trace_id", "settings"),
+    *("event_id", "checksum", "assignment_unit", "cancelled", "trace_id", "settings", "user_request_id"),
 )
 _copied_cells: Final = attrgetter(*_COPIED_COLUMNS)
 
@@ -134,7 +101,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "retrieval_profile": opener.retrieval_profile or "",
         "outcomes": len(outcomes),
         "guardrails": len(counted) - len(exposures) - len(outcomes),
-        "metrics": _metrics([event for event in outcomes if event.variation == opener.variation], opener, contract),
+        "metrics": _metrics(exposures, [event for event in outcomes if event.variation == opener.variation], contract),
         "flags": [mark for mark, applies in marks.items() if applies],
         "clean": not any(marks.values()),
         "attributes": _kept_attributes(opener, contract),
@@ -207,15 +174,24 @@ def _is_excluded(exposure: AuditedEvent, contract: Contract) -> bool:
     return bool(segments) and contract.eligible_segment is not None and contract.eligible_segment not in segments
 
 
-def _metrics(outcomes: Sequence[AuditedEvent], opener: AuditedEvent, contract: Contract) -> dict[str, float]:
-    """Return the value of each metric that has outcomes in its window. All windows start at `opener`."""
+def _metrics(
+    exposures: Sequence[AuditedEvent], outcomes: Sequence[AuditedEvent], contract: Contract
+) -> dict[str, float]:
+    """Return the value of each metric that has outcomes in its window. All windows start at the first exposure."""
     # The checksum orders simultaneous outcomes, so that `first` and `last` do not depend on their arrival.
     outcomes = sorted(outcomes, key=lambda event: (event.event_time, event.checksum or 0))
+    steps = find_steps(exposures, [event for event in outcomes if event.event == contract.call_event])
+    start = exposures[0].event_time
+
     metrics = {}
     for metric in contract.fact_metrics:
-        events = [event for event in outcomes if _is_read_by(metric, event, age=event.event_time - opener.event_time)]
-        if events:
-            metrics[metric.name] = _aggregate(metric, events)
+        events = [event for event in outcomes if _is_read_by(metric, event, age=event.event_time - start)]
+        if metric.step_rule and steps:
+            numbers = values_by_request(metric, events, steps)
+        else:  # a metric without a field reads 1 from each event
+            numbers = [1.0 if metric.field is None else event.values[metric.field] for event in events]
+        if numbers:
+            metrics[metric.name] = aggregate(metric, numbers)
     return metrics
 
 
@@ -230,15 +206,13 @@ def _is_read_by(metric: Metric, outcome: AuditedEvent, age: int) -> bool:
     return all(condition.holds(outcome.attributes or {}, outcome.values) for condition in metric.where)
 
 
-def _aggregate(metric: Metric, events: Sequence[AuditedEvent]) -> float:  # noqa: C901 - a case for each aggregate
-    """Combine a metric's events, which are in time order, into one value. A proportion is limited to 0 to 1."""
-    # A metric without a field reads 1 from each event.
-    numbers = [1.0 if metric.field is None else event.values[metric.field] for event in events]
+def aggregate(metric: Metric, numbers: Sequence[float]) -> float:  # noqa: C901 - a case for each aggregate
+    """Combine a metric's readings, which are in time order, into one value. A proportion is limited to 0 to 1."""
     if metric.per_call and metric.kind == "proportion":
         numbers = [min(max(number, 0.0), 1.0) for number in numbers]
     match metric.aggregate:
         case "count":
-            value = float(len(events))
+            value = float(len(numbers))
         case "happened":
             value = 1.0
         case "first":

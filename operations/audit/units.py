@@ -15,10 +15,11 @@ import pyarrow as pa
 from contracts.flags import Contract
 from contracts.times import format_time
 from operations.audit import legacy_results
+from operations.audit.events import AuditedEvent
 from operations.audit.join import DecidedRows, FlagClose, InheritedProgress, closes_of, join
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
-from operations.audit.rows import ROUNDING, AuditedEvent, TableRow, fact_key, position
+from operations.audit.rows import ROUNDING, TableRow, fact_key, position
 from operations.audit.scratch import ScratchTables
 from sinks.committing.manifest import Close, Horizon, Manifest
 
@@ -117,6 +118,7 @@ def compare_units(
                 continue
 
             legacy_results.allow_numbers(unit_rows)
+            legacy_results.allow_ignored_request_ids(unit_rows)
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions), closes, history.contracts, partition
             )
@@ -153,6 +155,7 @@ def _allow_known_differences(
     legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_wrong_state(joined.facts, unit_rows["facts"], contracts)
     legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], contracts)
+    legacy_results.allow_steps(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], contracts)
 
 

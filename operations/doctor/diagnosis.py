@@ -19,7 +19,7 @@ from operations.doctor.records import (
     check_settings,
     check_topics,
 )
-from operations.doctor.requests import check_attempts
+from operations.doctor.requests import check_attempts, check_pauses
 from operations.doctor.rollback_rules import check_rules
 from operations.doctor.sample import FlagSample, SampleLimits, TopicsSample, take_sample
 from operations.doctor.stalls import check_canary_traffic
@@ -54,6 +54,7 @@ _FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[CheckResult]]]] = (
     check_canary_traffic,
     check_variations,
     check_attempts,
+    check_pauses,
     check_exposures,
     check_metrics,
     check_rules,

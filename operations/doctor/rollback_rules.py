@@ -21,6 +21,7 @@ from contracts.flag_files import (
 )
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
+from contracts.request_fields import COST_FIELD, LATENCY_FIELD
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample
 from signals.rules.comparison import WorseByDetector
@@ -182,6 +183,7 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
                     yield NotChecked(
                         f"{name}, which may miss unusable answers because no outcome is named {call_event}"
                     )
+                yield from _unmeasured_by_guard(name, flag)
             case GuardrailRule():
                 for event in sorted(only_without_flag.intersection(rule.guardrails)):
                     yield NotChecked(
@@ -189,3 +191,12 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
                     )
             case ComparisonRule() | FailureRule() | FallbackRule() | MetricRule() | SegmentRule() | TelemetryRule():
                 pass
+
+
+def _unmeasured_by_guard(rule_name: str, flag: FlagSample) -> Iterator[NotChecked]:
+    """Yield a result for latency and for cost, if a variation has answers but no outcome with that field."""
+    answered = {request.last_attempt.variation for request in flag.requests if request.is_answered}
+    for field, harm in ((LATENCY_FIELD, "slow"), (COST_FIELD, "expensive")):
+        measured = {outcome.variation for outcome in flag.outcomes if field in outcome.values}
+        if unmeasured := ", ".join(sorted(answered - measured)):
+            yield NotChecked(f"{rule_name}, which misses {harm} answers of {unmeasured} because no outcome has {field}")

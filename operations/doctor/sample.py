@@ -99,6 +99,9 @@ class SampledRequest(NamedTuple):
     last_attempt: SampledEvent
     is_answered: bool
     fallback: bool
+    is_guessed: bool
+    is_named: bool
+    """Whether a `userRequestId` other than its own event ID says what the request consists of."""
 
 
 @dataclass(slots=True)
@@ -213,7 +216,8 @@ class FlagSample:
         requests = CallEvents.of(self.contract, self.rows).requests(needs_outcomes=False)
         requests = requests.at(requests.start.argsort(kind="stable"))
         last_attempts = (by_row[row] for row in requests.last_attempt)
-        return [*map(SampledRequest, last_attempts, requests.is_answered.tolist(), requests.fallback.tolist())]
+        columns = (requests.is_answered, requests.fallback, requests.is_guessed, requests.has_parts)
+        return [*map(SampledRequest, last_attempts, *(column.tolist() for column in columns))]
 
     def ids_of(self, metric: Metric) -> set[str]:
         """Return the IDs that a metric's events can join: the exposed units, or the values of its `unit` attribute."""

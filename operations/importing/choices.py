@@ -10,7 +10,7 @@ from contracts.errors import SettingsError
 from contracts.flag_files import Goal
 from unit_metrics.files.cells import DateOrder
 
-ColumnRole = Literal["unit", "variation", "time", "model", "failed"]
+ColumnRole = Literal["unit", "variation", "time", "model", "failed", "request"]
 UnitAggregate = Literal["sum", "mean", "any", "all", "first", "last", "max", "min"]
 """How several values of one unit are aggregated."""
 

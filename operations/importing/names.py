@@ -26,6 +26,7 @@ CERTAIN_ROLES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {
     ),
     "model": ("model(_name|_route)?",),
     "failed": ("(is_)?failed|error(_code|_type|_message)?",),
+    "request": (),  # `request_id` is often a provider's ID of each call, so only the option names this column
 }
 """Patterns for column names in snake case, the most specific first."""
 

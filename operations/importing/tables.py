@@ -102,6 +102,8 @@ class TableImport:
         without_column = [metric.name for metric in self.contract.outcome_metrics if self._column_of(metric) is None]
         if without_column:
             yield f"  no column for the metrics: {', '.join(without_column)}"
+        if "request" in roles and not any(metric.step_rule for metric in self.contract.outcome_metrics):
+            yield "  metrics read each row; to get the cost and latency of whole requests, run evidence init first"
 
     def spool(self, spool: EventSpool, skip: Skip, lose_cell: BadRowHandler) -> None:
         """Add the events. A row is skipped if its unit, variation or time is bad; a bad number only loses its value."""
@@ -196,6 +198,7 @@ class TableImport:
             f"epoch_us({self._time_sql()}) AS time",
             f"nullif({layout.value('model')}::VARCHAR, {self.variation}) AS model",  # unless it is the variation
             f"{failed} AS failed",
+            f"{layout.value('request')}::VARCHAR AS request",
             *(f"{column.text} AS a{index}" for index, column in enumerate(self.attribute_columns.values())),
         ]
         content = ["unit", "named", "time"]
@@ -238,13 +241,15 @@ class TableImport:
     def _exposure_entry(self) -> EventEntry:
         """Return the mapping from rows to exposures.
 
-        It sets `modelRoute` and `failed` only if the table has such columns.
+        It sets `modelRoute`, `failed` and `userRequestId` only if the table has such columns.
         """
         fields = {f"{ATTRIBUTE_PREFIX}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
         if "model" in self.layout.roles:
             fields["modelRoute"] = "model"
         if "failed" in self.layout.roles:
             fields["failed"] = "failed"
+        if "request" in self.layout.roles:
+            fields["userRequestId"] = "request"
         unit = self.layout.roles.get("unit")
         kind_of_unit = self.contract.unit or (unit and unit_kind(unit.column.title)) or "row"
         return self._entry("exposure", _EXPOSURE, fields, assignmentUnit=kind_of_unit)
@@ -289,19 +294,23 @@ class TableImport:
             constants["flagKey"] = self.contract.flag_key
         return EventEntry.model_construct(kind=kind, set=constants, fields={**paths})
 
+    def _identity_sql(self, event: str) -> str:
+        """Return the SQL for an event's ID. One row may give several outcomes, so their IDs depend on their names."""
+        if event in {_EXPOSURE, IMPORTED_OUTCOME}:
+            return "row_id"
+        if "request" in self.layout.roles:  # in the relay's form, which pairs each outcome with its step
+            return f"row_id || {literal('#' + event)}"
+        return f"row_id || '-' || left(md5({literal(event)}), 8)"
+
     def _events_query(self, entry: EventEntry, condition: str) -> str:
         """Return the query that maps rows to the events that `entry` describes, with the columns of `SpooledEvent`."""
         event = str(entry.set["event"])
         flag_key = literal(self.contract.flag_key) if self.has_exposures else "NULL"
-        # One row may give several outcomes. Those that the flag file names get a hash of their name in their ID.
-        identity = (
-            "row_id" if event in {_EXPOSURE, IMPORTED_OUTCOME} else f"row_id || '-' || left(md5({literal(event)}), 8)"
-        )
         return f"""
             SELECT file, line, {literal(entry.kind)}, {flag_key}, {literal(event)}, unit_id, time, identity,
                 encode({_event_json(entry)})
             FROM (
-                SELECT *, {identity} AS identity, coalesce(unit, row_id) AS unit_id,
+                SELECT *, {self._identity_sql(event)} AS identity, coalesce(unit, row_id) AS unit_id,
                     replace(strftime(make_timestamp(time), '%Y-%m-%dT%H:%M:%S.%fZ'), '.000000', '') AS moment
                 FROM parsed WHERE {condition}
             )"""

@@ -191,6 +191,7 @@ def build_event_batch(
             columns["failed"] = pa.array([struct.failed for struct in structs], pa.bool_())
             columns["cancelled"] = pa.array([struct.cancelled for struct in structs], pa.bool_())
             columns["trace_id"] = pa.array([struct.trace_id for struct in structs], pa.string())
+            columns["user_request_id"] = pa.array([struct.user_request_id for struct in structs], pa.string())
             columns["settings"] = _json_column([struct.settings for struct in structs])
         case "outcome":
             columns["values"] = _metric_column(structs, reader)

@@ -15,6 +15,7 @@ from contracts.columns import TIMESTAMP
 from contracts.fates import MARKS, Mark
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract
 from pipeline.join.metrics import OUTCOME_COLUMNS, FactMetrics
+from pipeline.join.steps import STEP_COLUMNS
 from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,
@@ -28,16 +29,7 @@ from sinks.formats.tables import FACTS
 from unit_metrics.kernel.eligibility import find_excluded, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *ROUTE_COLUMNS)
-_EXPOSURE_COLUMNS: Final = [
-    "event_time",
-    "variation",
-    "segments",
-    "attributes",
-    "fallback_used",
-    "failed",
-    "cancelled",
-    *_ROUTE,
-]
+_EXPOSURE_COLUMNS: Final = sorted({"variation", "segments", "attributes", *_ROUTE, *STEP_COLUMNS})
 FACT_EVENT_COLUMNS: Final = sorted({"kind", *_EXPOSURE_COLUMNS, *OUTCOME_COLUMNS})
 """The event columns that are needed to compute facts."""
 OPENER_COLUMNS: Final = sorted({"flag_key", "unit_id", "variation", "contract_version", "attributes", *_ROUTE})
@@ -84,6 +76,7 @@ class FactBuilder:
 
         exposures = events.select(_EXPOSURE_COLUMNS).filter(pa.array(is_exposure))
         self._add_exposures(exposures, fact[is_exposure])
+        self._metrics.add_exposures(exposures, fact[is_exposure])
 
         # An outcome that names a different variation from its window may have been caused by that other variation. So
         # it adds to the fact's outcome count, but not to its metrics.

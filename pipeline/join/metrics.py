@@ -17,6 +17,7 @@ import pyarrow as pa
 from contracts.aggregates import aggregate_traits
 from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
+from pipeline.join.steps import FactSteps
 from sinks.formats.arrays import (
     DictionaryColumn,
     Integers,
@@ -27,8 +28,9 @@ from sinks.formats.arrays import (
     to_microseconds,
 )
 from unit_metrics.kernel.aggregating import Numbers, aggregate_groups
+from unit_metrics.kernel.steps import Steps
 
-OUTCOME_COLUMNS: Final = ["event", "event_time", "checksum", "values", "attributes"]
+OUTCOME_COLUMNS: Final = ["event", "event_id", "event_time", "checksum", "values", "attributes"]
 """The outcome columns that are needed to compute metrics."""
 
 
@@ -73,9 +75,18 @@ class FactMetrics:
         self._readings = [_Readings(np.empty(0, np.int64), np.empty(0))]
         self._outcomes = [np.empty(0, np.int64)]  # the number of the outcome behind each reading
         self._sort_keys = [np.empty((3, 0), np.int64)]  # rank, checksum and time of each outcome
+        self._steps = FactSteps(contract) if any(metric.step_rule for metric in self._cells.metrics) else None
+
+    def add_exposures(self, exposures: pa.Table, window: Integers) -> None:
+        """Add exposures, which say which outcomes are steps of one request."""
+        if self._steps:
+            self._steps.add_exposures(exposures, window)
 
     def add(self, outcomes: pa.Table, window: Integers, rank: Integers) -> None:
         """Add outcomes, given the window of each and its rank among all events by event time."""
+        if self._steps:
+            self._steps.add_outcomes(outcomes, window)
+
         fields = _fields_of(outcomes)
         if any(metric.field is None for metric in self._cells.metrics):
             fields = _with_counter(fields, len(outcomes))
@@ -132,17 +143,36 @@ class FactMetrics:
     def _take_readings(self) -> _Readings:
         """Return all readings, sorted by event time and then by checksum, and free the stored pieces.
 
+        The steps of a request give one reading.
+
         `first` and `last` need this order, and sums in another order would differ in their last digits between runs.
         """
         cell = np.concatenate([piece.cell for piece in self._readings])
         value = np.concatenate([piece.value for piece in self._readings])
-        place = _number_in_order(*np.concatenate(self._sort_keys, axis=1))[np.concatenate(self._outcomes)]
+        outcome = np.concatenate(self._outcomes)
+        place = _number_in_order(*np.concatenate(self._sort_keys, axis=1))[outcome]
+        steps = self._steps.find() if self._steps else None
+        self._steps = None
         self._readings.clear()
         self._outcomes.clear()
         self._sort_keys.clear()
 
         order = np.argsort(place, kind="stable")
-        return _Readings(cell[order], value[order])
+        readings = _Readings(cell[order], value[order])
+        return readings if steps is None else self._combine_steps(readings, steps.at(outcome[order]))
+
+    def _combine_steps(self, readings: _Readings, steps: Steps) -> _Readings:
+        """Return the readings with one reading for each request, given which readings are steps."""
+        step_rows = np.flatnonzero(steps.is_step)
+        cell = readings.cell[step_rows]
+        metric = self._cells.metric_of(cell, self._cells.window_of(cell))
+
+        value = readings.value.copy()
+        for code in np.unique(metric.codes):
+            rows = step_rows[metric.codes == code]
+            value[rows] = steps.at(rows).combine(metric.values[code], value[rows])
+        is_kept = ~np.isnan(value)
+        return _Readings(readings.cell[is_kept], value[is_kept])
 
 
 class _Cells:

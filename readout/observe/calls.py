@@ -46,10 +46,12 @@ _unusable_answers: Final = partial(requests_with, counted="unusable_answers", am
 
 
 class _CallCounts(NamedTuple):
-    """The attempts and the unusable answers of a variation's units."""
+    """The attempts, requests and unusable answers of a variation's units."""
 
     attempts: int
     retries: int
+    requests: int
+    guessed_requests: int
     answers_by_fault: dict[str, int]
 
 
@@ -101,6 +103,7 @@ def read_calls(
         quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
         unknown_route_share=_share_without_route(population, candidate),
         retried=ControlAndCandidate(*(side.retries / max(side.attempts, 1) for side in counts)),
+        guessed_share=sum(side.guessed_requests for side in counts) / max(sum(side.requests for side in counts), 1),
         difference=read_difference(population, candidate),
         unusable=MetricStats(MetricSampler(cohort, _unusable_answers).pair(), recent=recent_unusable),
         faults=_faults_by_frequency(counts),
@@ -169,7 +172,8 @@ def _reported_fallbacks(group: UnitGroup, read_fallbacks: ReadValues) -> GroupVa
 
 def _count_calls(group: UnitGroup) -> _CallCounts:
     answers_by_fault = {fault: int(group[f"{fault}_answers"].sum()) for fault in ANSWER_FAULTS}
-    return _CallCounts(int(group["attempts"].sum()), int(group["retries"].sum()), answers_by_fault)
+    totals = {name: int(group[name].sum()) for name in ("attempts", "retries", "requests", "guessed_requests")}
+    return _CallCounts(**totals, answers_by_fault=answers_by_fault)
 
 
 def _sum_route_shares(group: UnitGroup, control: str, window: MetricWindow, weights: UnitWeights) -> _RouteShares:

@@ -162,6 +162,7 @@ def _add_present_state(
             history.contract,
             presences,
             now,
+            activity=activity,
             has_control=has_control,
             health=health,
             has_workers=not observed.pipeline_problem,

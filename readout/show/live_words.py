@@ -5,6 +5,7 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from contracts.formatting import amount, duration, share
+from contracts.request_fields import LATENCY_FIELD
 from readout.decide.explain.release_steps import command
 from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
@@ -56,6 +57,9 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
         return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
 
     sentences = [f"Active rules: {shortlist(protection.rules)}.", *notes]
+    for field, variations in protection.unmeasured.items():
+        harm = "slow" if field == LATENCY_FIELD else "expensive"
+        sentences.append(f"No request of {join_names(variations)} has {field}, so {harm} answers would go unnoticed.")
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")
     if protection.responder:

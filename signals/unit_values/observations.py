@@ -1,7 +1,7 @@
 """The few numbers per event that a rollback rule keeps for a metric."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import numpy as np
@@ -9,6 +9,7 @@ import numpy.typing as npt
 
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.calls import Codes
 from unit_metrics.kernel.event_rows import EventRows
 
 EXPOSED: Final = np.nan
@@ -53,13 +54,24 @@ class EventArrays(EventRows):
     """The version of a relayed event. The highest version counts, whatever its rank."""
 
     def __post_init__(self) -> None:
-        for name in ("label", "key", "rank", "version"):
-            if not len(column := getattr(self, name)):
+        for name, column in vars(self).items():
+            if not len(column):
                 setattr(self, name, np.zeros(len(self.time), column.dtype))
 
     @property
     def is_exposure(self) -> Booleans:
         return np.isnan(self.value)
+
+
+@dataclass
+class StepArrays(EventArrays):
+    """The observations of a metric that counts requests. The added columns are as in `Attempts` and `TimedOutcomes`."""
+
+    call_id: Integers = field(default_factory=lambda: np.empty(0, np.int64))
+    request_key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
+    marks: Codes = field(default_factory=lambda: np.empty(0, np.uint8))
+    is_from_client: Booleans = field(default_factory=lambda: np.empty(0, bool))
+    latency: Floats = field(default_factory=lambda: np.empty(0))
 
 
 _EMPTY: Final = EventArrays(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
@@ -68,5 +80,7 @@ _Rows = TypeVar("_Rows", bound=EventRows)
 
 def concatenate(parts: Sequence[_Rows]) -> _Rows:
     """Return the events of all parts; empty `EventArrays` if there are no events."""
-    first, *others = [*filter(len, parts)] or [cast("_Rows", _EMPTY)]
+    filled = [*filter(len, parts)] or [cast("_Rows", _EMPTY)]
+    widest = max(map(type, filled), key=lambda kind: len(fields(kind)))  # one part of a ratio may have `StepArrays`
+    first, *others = (part if type(part) is widest else widest(**vars(part)) for part in filled)
     return first.followed_by(*others)

@@ -38,6 +38,7 @@ from signals.unit_values.observations import (
     EventArrays,
     concatenate,
 )
+from signals.unit_values.steps import observe_attempts, observe_steps
 from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,
@@ -48,6 +49,7 @@ from sinks.formats.arrays import (
     to_microseconds,
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts
+from unit_metrics.kernel.calls import ATTEMPT_COLUMNS
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
 
@@ -69,6 +71,8 @@ def required_columns(metric: Metric | RatioMetric) -> set[str]:
             columns |= {"guardrail", *GUARDRAIL_CONDITION_FIELDS}
         if part.table:
             columns.add("trace_id")
+        if part.step_rule:
+            columns |= ATTEMPT_COLUMNS
     return columns
 
 
@@ -161,6 +165,8 @@ def _observe_exposures(
         rows.unit = truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):
         rows.key = hash_texts(events["trace_id"])
+    if any(part.step_rule for part in metric.parts):
+        rows = observe_attempts(rows, events)
 
     state = states_at(contract, rows.time)
     has_other_unit = DictionaryColumn.encode(events["assignment_unit"]).where(
@@ -203,6 +209,8 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
 
     if has_flag:
         rows.rank = _integers(events["checksum"])
+        if part.step_rule:
+            rows = observe_steps(rows, events)
         return rows.at(rows.variation >= 0)
 
     rows.rank = _integers(events["generation"]) << _GENERATION_SHIFT | _integers(events["offset"])

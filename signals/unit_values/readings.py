@@ -9,7 +9,7 @@ import numpy as np
 import numpy.typing as npt
 
 from contracts.flags import Metric, RatioMetric
-from signals.unit_values.observations import IGNORED, UNREADABLE_VALUE, EventArrays
+from signals.unit_values.observations import UNREADABLE_VALUE, EventArrays
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, unit_time_keys
@@ -135,7 +135,7 @@ class MetricReadings:
 
 
 def deduplicate_readings(readings: EventArrays, within: int) -> EventArrays:
-    """Return the readings that count, without duplicates, in order of unit, time and checksum.
+    """Return the readings without duplicates, in order of unit, time and checksum.
 
     Among the copies of an event, the highest version counts. In a tie, the earliest copy counts, or the copy with the
     lowest rank if the event has no flag. A versioned event without a flag replaces its copies at any distance in time.
@@ -148,9 +148,9 @@ def deduplicate_readings(readings: EventArrays, within: int) -> EventArrays:
         return [-events.version[rows], events.time[rows] * has_flag[rows], events.rank[rows], -rows]
 
     max_distance = np.where((events.version > 0) & ~has_flag, NEVER, within)
-    is_counted = readings.value != IGNORED
-    is_counted[has_key] &= ~find_duplicates(events.key, events.time, order, max_distance)
-    return _break_ties(readings.at(is_counted).by_unit())
+    is_original = ~has_key
+    is_original[has_key] = ~find_duplicates(events.key, events.time, order, max_distance)
+    return _break_ties(readings.at(is_original).by_unit())
 
 
 def follows_within(events: EventArrays, length: int) -> Booleans:

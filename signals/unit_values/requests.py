@@ -12,10 +12,10 @@ from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
-from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, MAX_DURATION, outcome_preferences
+from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, outcome_preferences
 from unit_metrics.kernel.calls import routes_with_model
 from unit_metrics.kernel.eligibility import is_excluded, is_excluded_sql
-from unit_metrics.kernel.requests import MAX_PAUSE, MAX_UNMEASURED_PAUSE, Requests
+from unit_metrics.kernel.requests import Requests
 
 REQUEST_COLUMNS: Final = {*CALL_COLUMNS, "record_time", "segments"}
 
@@ -25,6 +25,9 @@ _BACKLOG_INTERVAL: Final = 20 * SECOND
 
 _RETRY_QUANTILE: Final = 0.9
 """An unusable request is left out for as long as this share of the retries takes."""
+
+_BACKOFF: Final = 30 * SECOND
+"""The least time for which a retry is awaited, if `userRequestId` shows that the service publishes single attempts."""
 
 
 @dataclass
@@ -50,17 +53,15 @@ def requests_under_way(events: CallEvents, since: int, *, needs_outcomes: bool =
 def _await_retries(requests: Requests) -> Requests:
     """End each unusable request only when a retry would have been published, and leave it out until then.
 
-    A gateway publishes a failed attempt while its retry is running. The flag's earlier retries show how long they take.
+    A gateway publishes a failed attempt before its backoff. The flag's earlier retries show how long they take.
     """
-    retried = requests.at(requests.was_retried & requests.is_usable)
-    if not len(retried.end):
-        return requests
-    # The first duration includes a delay in publishing, and the second includes the earlier attempts.
-    durations = np.fmin(retried.end - retried.start, retried.latency * 1_000).clip(min=0)
-    wait = int(np.quantile(durations, _RETRY_QUANTILE))
+    retry_times = requests.retry_time[requests.is_usable & (requests.retry_time > 0)]
+    usual_time = int(np.quantile(retry_times, _RETRY_QUANTILE)) if len(retry_times) else 0
     may_be_retried = ~requests.is_usable & ~requests.cancelled
-    end = requests.end + wait * may_be_retried
-    has_ended = end <= requests.end.max()
+    wait = np.maximum(usual_time, _BACKOFF * requests.has_parts) * may_be_retried
+
+    end = requests.end + wait
+    has_ended = end <= requests.end.max(initial=0)
     return replace(requests, end=end).at(has_ended)
 
 
@@ -86,9 +87,6 @@ def requests_sql(contract: Contract, events: str, call_event: str) -> str:
         declared=routes_with_model(contract),
         preferences=outcome_preferences(contract, call_event),
         faults=[*ANSWER_FAULTS],
-        max_duration=MAX_DURATION,
-        max_pause=MAX_PAUSE,
-        max_unmeasured_pause=MAX_UNMEASURED_PAUSE,
     ).strip()
 
 

@@ -141,9 +141,8 @@ def select_recent(metric: Metric, events: EventArrays, since: int) -> EventArray
     Sorting all events of the `LOOKBACK` would take five times as long.
     """
     is_recent = events.time >= since - ALLOWED_EARLINESS
-    is_context = (events.time >= since - LOOKBACK) & (
-        events.is_exposure | (aggregate_traits(metric.aggregate).reduction.picks == "first")
-    )
+    needs_earlier_readings = aggregate_traits(metric.aggregate).reduction.picks == "first" or bool(metric.step_rule)
+    is_context = (events.time >= since - LOOKBACK) & (events.is_exposure | needs_earlier_readings)
     has_readings = np.zeros(_FILTER_SIZE, bool)  # a hash collision only keeps a few extra events
     has_readings[events.unit[is_recent & ~events.is_exposure] & _FILTER_SIZE - 1] = True
     return events.at(is_recent | (is_context & has_readings.take(events.unit & _FILTER_SIZE - 1)))

@@ -11,9 +11,10 @@ from contracts.aggregates import aggregate_traits
 from contracts.durations import DAY
 from contracts.flag_files import Goal
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
-from signals.unit_values.observations import OFFLINE, EventArrays
+from signals.unit_values.observations import IGNORED, OFFLINE, EventArrays
 from signals.unit_values.observing import states_at
 from signals.unit_values.readings import MetricReadings, UnitValues, deduplicate_readings, follows_within
+from signals.unit_values.steps import combine_steps
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import unit_time_keys
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
@@ -44,10 +45,15 @@ class MetricTimeline:
 
     @cached_property
     def distinct_readings(self) -> Sequence[EventArrays]:
-        """The readings of each part of the metric, without duplicates."""
+        """The readings of each part of the metric, without duplicates. The steps of a request give one reading."""
         events = self.observations
-        parts = [events.at(~events.is_exposure & (events.label == number)) for number in range(len(self.metric.parts))]
-        return [deduplicate_readings(part, self.contract.window_us) for part in parts]
+        by_part = []
+        for number, part in enumerate(self.metric.parts):
+            readings = events.at(~events.is_exposure & (events.label == number))
+            readings = deduplicate_readings(readings, self.contract.window_us)
+            readings = combine_steps(part, self.exposures, readings)
+            by_part.append(readings.at(readings.value != IGNORED))
+        return by_part
 
     @cached_property
     def readings(self) -> Sequence[MetricReadings]:

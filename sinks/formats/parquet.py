@@ -37,7 +37,8 @@ BUFFER_BYTES: Final = 2**20
 """The size of the write buffer. Parquet pages are buffered, because each write takes the GIL from other threads."""
 
 HIGH_CARDINALITY_COLUMNS: Final = frozenset(
-    {"value", "trace_id", "event_id", "checksum", "values.key_value.value", "metrics.key_value.value"}
+    {"trace_id", "event_id", "user_request_id", "checksum"}
+    | {"value", "values.key_value.value", "metrics.key_value.value"}
 )
 """Leaf columns that a dictionary does not shrink."""
 

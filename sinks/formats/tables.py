@@ -75,7 +75,7 @@ EVENTS: Final = pa.schema(
         *_event_fields("contract_version", "trace_id"),
         *_event_fields("event_id", "checksum", "attributes", "segments", "assignment_unit", "cancelled"),
         _GENERATION,
-        *_event_fields("settings"),
+        *_event_fields("settings", "user_request_id"),
     ]
 )
 
@@ -92,6 +92,7 @@ UNJOINED: Final = pa.schema(
         _GENERATION,
         *_event_fields("trace_id", "settings"),
         pa.field("is_dead_letter", pa.bool_()),
+        *_event_fields("user_request_id"),
     ]
 )
 

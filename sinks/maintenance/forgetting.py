@@ -289,13 +289,12 @@ def _rename_row(units: Collection[str], rename: Callable[[str], str], row: dict[
     """Return a row with a pseudonym as its unit ID, and without other values that could identify the unit."""
     if row.get("attributes") is not None:
         row["attributes"] = [(name, rename(value) if value in units else value) for name, value in row["attributes"]]
-    # Deduplication compares event IDs and checksums, so equal values must stay equal.
-    if row.get("event_id") is not None:
-        row["event_id"] = rename(row["event_id"])
+    # Equal values must stay equal: deduplication compares them, and they link the attempts of a request.
+    for name in ("event_id", "trace_id", "user_request_id"):
+        if row.get(name) is not None:
+            row[name] = rename(row[name])
     if row.get("checksum") is not None:
         row["checksum"] = zlib.crc32(rename(str(row["checksum"])).encode()) - 2**31
-    if row.get("trace_id") is not None:  # equal trace IDs stay equal, so a request's attempts remain linked
-        row["trace_id"] = rename(row["trace_id"])
     if "value" in row:  # the text of an unjoined record
         row["value"] = ""
     return row | {"unit_id": rename(row["unit_id"])}

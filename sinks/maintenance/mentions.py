@@ -120,6 +120,7 @@ class MentionEraser:
             "values": self._erase_numbers,
             "event_id": self.erase,
             "trace_id": self.erase,
+            "user_request_id": self.erase,
             "settings": self._erase_json,
             "key": lambda key: _as_text(key, self.erase_value),
             "headers": lambda headers: [

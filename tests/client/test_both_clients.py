@@ -86,6 +86,7 @@ def assert_published(events, name):
     exposure, outcome = events
     Exposure.model_validate_json(json.dumps(exposure))
     Outcome.model_validate_json(json.dumps(outcome))
+    assert exposure.pop("userRequestId") == exposure["eventId"]
     assert outcome.pop("eventId") == exposure.pop("eventId") + ".call"
     assert exposure.pop("timestamp") <= outcome.pop("timestamp")
     assert ("timeToFirstTokenMs" in outcome) == (name.endswith("stream") and "modelCalls" in outcome)

@@ -121,6 +121,50 @@ def test_the_retry_of_a_failed_attempt_is_not_deduplicated(published):
     assert [exposure["traceId"] for exposure in published.exposures] == ["a", "b", "b", "d"]
 
 
+def request_numbers(published):
+    ids = [exposure["userRequestId"] for exposure in published.exposures]
+    return [[*dict.fromkeys(ids)].index(request_id) for request_id in ids]
+
+
+@pytest.mark.parametrize(
+    ("runs", "requests"),
+    [
+        ("answered 0 answered 0 answered", [0, 1, 2]),
+        ("answered 0 failed 0 answered", [0, 1, 2]),
+        ("failed 1 failed 60 answered 0 answered", [0, 0, 0, 1]),
+        ("failed 61 answered", [0, 1]),
+    ],
+)
+def test_a_run_in_a_shared_trace_is_a_request_unless_it_retries_the_first(published, runs, requests):
+    now = [1_800_000_000]
+    evidence = Evidence(published, clock=lambda: now[0])
+    for word in runs.split():
+        if word.isdigit():
+            now[0] += int(word)
+            continue
+        with suppress(ConnectionError), evidence.run(ASSIGNMENT, trace_id="connection") as run:
+            run.answered(reply())
+            now[0] += 100
+            if word == "failed":
+                raise ConnectionError
+    assert request_numbers(published) == requests
+
+
+def test_runs_with_a_request_id_are_all_published_under_it(published):
+    evidence = Evidence(published)
+    for request_id in ("a", "a", "b"):
+        with evidence.run(ASSIGNMENT, user_request_id=request_id) as run:
+            run.executed(model_route="gpt-4.1")
+    assert [exposure["userRequestId"] for exposure in published.exposures] == ["a", "a", "b"]
+
+
+def test_hedged_runs_are_grouped_by_their_trace_unless_they_name_a_request(published):
+    for request_id in (None, "a"):
+        with Evidence(published).run(ASSIGNMENT, trace_id="t", hedged=True, user_request_id=request_id) as run:
+            run.answered(reply())
+    assert [exposure.get("userRequestId") for exposure in published.exposures] == [None, "a"]
+
+
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_returned", [False, True], ids=["read in the block", "returned unread"])
 async def test_a_deadline_after_the_first_word_cancels_the_request(run, published, is_returned):

@@ -124,6 +124,7 @@ def test_an_exposure_has_the_assignment_the_route_and_the_start_time(published: 
         {
             "event": "ai_model_route_exposure",
             "eventId": "5a1c",
+            "userRequestId": "5a1c",
             "flagKey": "support_answer_model_route",
             "assignmentUnit": "conversation",
             "unitId": "conv_98271",

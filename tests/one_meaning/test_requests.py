@@ -16,6 +16,7 @@ import pytest
 from contracts.durations import HOUR, SECOND
 from contracts.records import Record
 from contracts.times import to_microseconds
+from operations.audit.audit import audit
 from readout.live_result import RequestSummary
 from readout.observe.lake import observe
 from signals.backtest import read_history
@@ -25,6 +26,7 @@ from signals.rules.kinds import detectors_of
 from sinks.committing.lineage import newest_manifests
 from tests.support.doctor_traffic import examined
 from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.lake.auditing import topics_of, wrong
 from tests.support.metrics.requests import FAULTS, RULES, DrawnRequests
 from tests.support.readout.releases import BEGIN, MINUTE, at
 from tests.support.signals.example import SIGNAL
@@ -134,6 +136,23 @@ def test_the_export(drawn, tmp_path, monkeypatch):
     )
 
 
+def test_metrics_in_facts_views_and_the_audit(drawn, tmp_path):
+    play = DrawnRequests(tmp_path, drawn.seed).play
+    play.expose(200 * MINUTE, "much later", "control")
+    play.work()
+    assert wrong(audit(play.storage, topics_of(play.lab))) == {}
+
+    facts, *views = (
+        dict(play.ask(f"FROM {view} SELECT unit_id, cost WHERE cost IS NOT NULL"))
+        for view in ("metrics_route", "units_route", "comparison_route")
+    )
+    assert views == [facts, facts]
+
+    # Steps are grouped by the call outcome alone. Without its latency, pauses may give other requests.
+    costs = {each.unit: each.cost for each in sorted(drawn.requests, key=lambda each: each.cost or 0) if each.cost}
+    assert facts == costs or (drawn.has_separate_latency and facts.keys() == costs.keys())
+
+
 def test_the_doctor(drawn):
     logs = {
         topic: {0: [Record(offset, START // 1_000, 0, None, value, ()) for offset, value in enumerate(values)]}
@@ -142,6 +161,6 @@ def test_the_doctor(drawn):
     [flag] = examined(MemoryReader(logs), [drawn.play.contract()], now=START + HOUR).sample.flags
     seen = [
         (last.unit, (last.time - START) / SECOND, not is_answered, fallback)
-        for last, is_answered, fallback in flag.requests
+        for last, is_answered, fallback, *_ in flag.requests
     ]
     assert sorted(seen) == rows(drawn.requests, "unit", "start", "unanswered", "fallback")

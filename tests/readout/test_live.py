@@ -160,3 +160,13 @@ def test_a_brief_rollback_is_not_a_sample_ratio_mismatch_but_scattered_losses_ar
     names = ControlAndCandidate("control", "candidate")
     periods = period_rows_of_times(times, names, [DeclaredSplit(split(0.5), ALL_TIME)])
     assert {period.is_declared for period in periods} == {is_declared}
+
+
+def test_a_guard_without_latency_or_cost_says_so(tmp_path):
+    play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})
+    for variation, values in (("control", {"estimatedCost": 0.01}), ("candidate", {})):
+        play.expose(1, variation, variation)
+        play.send("outcomes", 1, variation, variation, event="ai_model_call", latencyMs=900, **values)
+    protection = play.read(close=False).protection
+    assert protection.unmeasured == {"estimatedCost": ["candidate"]}
+    assert "No request of candidate has estimatedCost, so expensive" in describe_protection(protection, at(1))

@@ -18,24 +18,28 @@ from tests.support.steady_traffic import FLAG, harmed, steady
 from unit_metrics.kernel.requests import Ending
 
 RULES = ["{unusable: true}", "{failed: true, above: 0.1, window: 15m}"]
+RULES_ON_FAILURES = ["{unusable: true, latencyFactor: 100}", RULES[1]]  # a backoff also makes a request slow
 
 
-def first_signal(rule, duration, share, retry_ending, first_ending=Ending.FAILED):
+def first_signal(
+    rule, duration, share, retry_ending, first_ending=Ending.FAILED, *, backoff=1, key="trace_id", usual_share=0.05
+):
     """Return the second of the first signal, if a share of the candidate's first attempts fails from second 0.
 
-    In both variations, a twentieth of the first attempts always fails. Each rule sees only what is published by then.
+    In both variations, `usual_share` of the first attempts always fails.
+    Each rule sees only what is published by then.
     """
     usual = steady(apart=0.5, control_apart=0.5, until=400)
     usual = replace(usual, seconds=usual.seconds * duration)
     failure = {"ending": first_ending, "seconds": 1}
-    first = harmed(usual.changed(usual.luck < 0.05, **failure), share, **failure)
-    retries = harmed(usual, ending=retry_ending).at(first.is_harmed).shifted(2)
+    first = harmed(usual.changed(usual.luck < usual_share, **failure), share, **failure)
+    retries = harmed(usual, ending=retry_ending).at(first.is_harmed).shifted(1 + backoff)
     retries = replace(retries, luck=retries.luck + 1, seconds=np.where(retries.ending, 1, duration))
 
     text = FLAG.replace("{unusable: true, OPTIONS}", rule).replace("STATE", "canary")
     [detector] = detectors_of(load_contract(text, "answer.yaml"))
     tables = [*first.events(), *retries.events()]
-    tables = [table.drop(["trace_id"]).append_column("trace_id", table["unit_id"]) for table in tables]
+    tables = [table.drop([key]).append_column(key, table["unit_id"]) for table in tables]
     for second in range(20, 400, 20):
         now = ZERO + second * SECOND
         published = (table.filter(pc.field("record_time").cast(pa.int64()) < now) for table in tables)
@@ -56,6 +60,20 @@ def test_a_retry_that_is_still_running_is_no_failure(rule, duration, share):
 @pytest.mark.parametrize("duration", [2, 60])
 def test_failed_retries_are_stopped_once_another_retry_would_have_ended(rule, duration):
     assert first_signal(rule, duration, 1, Ending.FAILED) <= duration + 60
+
+
+@pytest.mark.parametrize("rule", RULES_ON_FAILURES)
+@pytest.mark.parametrize(("key", "backoff"), [("trace_id", 45), ("user_request_id", 90)])
+def test_a_retry_after_the_usual_backoff_is_no_failure(rule, key, backoff):
+    assert first_signal(rule, 2, 1, Ending.USABLE, backoff=backoff, key=key) is None
+
+
+@pytest.mark.parametrize("rule", RULES_ON_FAILURES)
+def test_with_request_ids_even_the_first_backoff_is_awaited(rule):
+    first_retries = {"key": "user_request_id", "usual_share": 0}
+    assert first_signal(rule, 2, 1, Ending.USABLE, backoff=45, **first_retries) is None
+    assert first_signal(rule, 2, 1, Ending.USABLE, backoff=120, **first_retries) is not None
+    assert first_signal(rule, 2, 1, Ending.FAILED, **first_retries) <= 80
 
 
 @pytest.mark.parametrize("ending", [Ending.REFUSED, Ending.EMPTY])

@@ -14,13 +14,16 @@ from sinks.formats.arrays import Booleans, is_run_start
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
     CallOutcomes,
+    Preference,
     has_any_fault,
     outcome_preferences,
 )
 from unit_metrics.kernel.calls import Attempts, CallMark
 from unit_metrics.kernel.first_exposures import FirstExposures
+from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents, first_rows
-from unit_metrics.kernel.requests import Requests, find_shared_traces
+from unit_metrics.kernel.requests import Requests
+from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT
 
 OUTCOME_COLUMNS: Final = {
@@ -37,7 +40,15 @@ class CallRoles:
 
     def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents) -> None:
         self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
-        requests = _assemble_requests(calls.without(~self.is_attempt), readings)
+        attempts = _as_attempts(calls.without(~self.is_attempt))
+        may_have_steps = len(find_shared_keys(attempts)) > 0
+        self.steps = _find_steps(attempts, readings) if may_have_steps else None
+        """For each reading; None if every request has one attempt."""
+
+        # Entries need the outcomes of requests only for faults, and to divide traces.
+        needs_outcomes = may_have_steps or readings["faults"].any()
+        outcomes = readings.without((readings["preference"] == Preference.NONE) | (not needs_outcomes))
+        requests = Requests.of(attempts, _as_outcomes(outcomes))
         last_attempts = np.flatnonzero(self.is_attempt)[requests.last_attempt]
 
         def by_call(by_request: npt.NDArray[Any]) -> npt.NDArray[Any]:
@@ -48,6 +59,7 @@ class CallRoles:
         self.is_last = by_call(requests.attempts > 0)
         self.is_answered = self.is_attempt & ~CallMark.UNANSWERED.is_in(calls["marks"])
         self.is_retried = self.is_attempt & ~self.is_answered & ~self.is_last
+        self.is_guessed = by_call(requests.is_guessed)
         self.fallback = by_call(requests.fallback)
         self.failed = by_call(requests.failed)
         self.cancelled = by_call(requests.cancelled)
@@ -83,6 +95,7 @@ def describe_calls(
         "all_answers": _count_all_answers(entering, roles),
         "return_days": _count_return_days(entering, grows_until),
         "requests": ranges.count(roles.is_last),
+        "guessed_requests": ranges.count(roles.is_guessed),
         "reported_answers": ranges.count(roles.faults > 0),
         "unusable_answers": ranges.count(has_any_fault(roles.faults)),
         **{f"{fault}_answers": ranges.count(roles.faults & bit > 0) for fault, bit in ANSWER_FAULTS.items()},
@@ -109,19 +122,20 @@ def describe_calls(
     return columns
 
 
-def _assemble_requests(calls: UnitEvents, readings: UnitEvents) -> Requests:
-    """Return the requests of some attempts. Entries need their outcomes only for faults, and to divide traces."""
-    columns = {name: calls[name] for name in ("time", "call_id", "trace", "marks")}
-    attempts = Attempts(
-        unit=calls.unit, variation=calls["variation"].astype(np.int64), arrival=calls["time"], **columns
-    )
+def _as_attempts(calls: UnitEvents) -> Attempts:
+    columns = {name: calls[name] for name in ("time", "call_id", "request_key", "marks")}
+    return Attempts(unit=calls.unit, variation=calls["variation"].astype(np.int64), arrival=calls["time"], **columns)
 
-    needs_outcomes = readings["faults"].any() or len(find_shared_traces(attempts)) > 0
-    outcomes = readings.without((readings["preference"] == 0) | (not needs_outcomes))
-    columns = {name: outcomes[name] for name in ("time", *OUTCOME_COLUMNS)}
-    return Requests.of(
-        attempts, CallOutcomes(unit=outcomes.unit, variation=outcomes["named"].astype(np.int64), **columns)
-    )
+
+def _as_outcomes(readings: UnitEvents) -> CallOutcomes:
+    columns = {name: readings[name] for name in ("time", *OUTCOME_COLUMNS)}
+    return CallOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
+
+
+def _find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
+    """Return for each reading which request it is a step of."""
+    is_call = np.equal(readings["preference"], Preference.CALL_EVENT)
+    return Steps.of(attempts, _as_outcomes(readings.without(~is_call))).spread(is_call)
 
 
 def _faults_with_metric(contract: Contract) -> int:

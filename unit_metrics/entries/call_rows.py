@@ -19,7 +19,7 @@ from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
 from unit_metrics.history.traffic import TimeSpan, is_during
 from unit_metrics.kernel.arrays import hash_rows, hash_texts
-from unit_metrics.kernel.calls import NO_TRACE, CallMark
+from unit_metrics.kernel.calls import NO_KEY, CallMark, request_keys
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded, is_other_unit
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import Hashes, hash_ids
@@ -72,8 +72,8 @@ class CallConverter:
                 "unit": pa.uint64(),  # the hash of the compared unit's ID
                 "time": pa.int64(),
                 "copy": pa.uint64(),  # a hash that all copies of an exposure share
-                "call_id": pa.int64(),  # this and `trace` are as in `Attempts`
-                "trace": pa.int64(),
+                "call_id": pa.int64(),  # this and `request_key` are as in `Attempts`
+                "request_key": pa.int64(),
                 "variation": pa.uint16(),
                 "marks": pa.uint16(),
                 "routes": pa.from_numpy_dtype(self.classifier.routes_type),
@@ -90,7 +90,8 @@ class CallConverter:
     def selection(self) -> RecordSelection:
         """The exposures to convert, besides those of `read_facts`."""
         query = self.query
-        columns = ["unit_id", "event_time", "copy", "event_id", "trace_id", "partition", "segments", *REPORT_COLUMNS]
+        columns = ["unit_id", "event_time", "copy", "partition", "segments", *REPORT_COLUMNS]
+        columns += ["event_id", "user_request_id", "trace_id"]
         if query.attributes or query.ids or query.unit or exclusion_columns(self.contract):
             columns.append("attributes")
         return RecordSelection(self.contract.flag_key, ["exposure"], columns, self.events_since)
@@ -143,7 +144,7 @@ class CallConverter:
             "time": time,
             "copy": hash_rows(units, exposures["copy"].to_numpy()).view(np.uint64),
             "call_id": hash_texts(exposures["event_id"]),
-            "trace": self._hash_traces(exposures),
+            "request_key": request_keys(*(self._hash_key(exposures, name) for name in ("user_request_id", "trace_id"))),
             "variation": variation,
             "marks": marks,
             "routes": routes,
@@ -159,11 +160,11 @@ class CallConverter:
             columns[f"id_{number}"] = hash_ids(map_lookup(exposures["attributes"], name))
         return pa.RecordBatch.from_pydict(columns, self.schema)
 
-    def _hash_traces(self, exposures: pa.RecordBatch) -> Integers:
-        traces = hash_ids(exposures["trace_id"]).view(np.int64)
-        if self.query.unit:  # two users of one customer make separate requests, even in the same trace
-            return np.where(traces != NO_TRACE, hash_rows(hash_ids(exposures["unit_id"]), traces), NO_TRACE)
-        return traces
+    def _hash_key(self, exposures: pa.RecordBatch, column: str) -> Integers:
+        keys = hash_ids(exposures[column]).view(np.int64)
+        if self.query.unit:  # two users of one customer make separate requests, even with the same key
+            return np.where(keys != NO_KEY, hash_rows(hash_ids(exposures["unit_id"]), keys), NO_KEY)
+        return keys
 
     def _is_excluded(self, exposures: pa.RecordBatch) -> Booleans:
         """Return which exposures the flag file leaves out, or which name another assignment unit."""

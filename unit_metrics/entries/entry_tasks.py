@@ -21,7 +21,7 @@ from unit_metrics.entries.call_rows import CallConverter
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks, drop_duplicates
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
-from unit_metrics.entries.measuring import measure
+from unit_metrics.entries.measuring import combine_steps, measure
 from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
@@ -102,6 +102,8 @@ class EntryTask:
         roles = CallRoles(self.calls.contract, calls, readings)
         columns = describe_calls(entering, roles, self.windows, self.counted_routes, query.grows_until)
         sources = self.readings.sources
+        if roles.steps is not None:
+            readings = combine_steps(readings, roles.steps, sources[0])
         columns |= measure(
             entering, readings, sources, longest_window, grows_until=query.grows_until, with_calls=query.with_ids
         )

@@ -1,6 +1,7 @@
 """Computes the metrics of entries from the readings in their metric windows."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import numpy as np
@@ -13,6 +14,7 @@ from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ra
 from unit_metrics.kernel.arrays import list_ranges
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, min_by_group
+from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
 
 ONLY_UNREADABLE: Final = -np.inf
@@ -20,6 +22,22 @@ ONLY_UNREADABLE: Final = -np.inf
 
 UNNAMED: Final = -1
 """The variation of a reading without a flag."""
+
+_BY_REQUEST: Final = "_by_request"
+
+
+def combine_steps(readings: UnitEvents, steps: Steps, source: MetricGroup) -> UnitEvents:
+    """Add a column with one reading per request for each metric that counts requests.
+
+    The readings of single steps stay, because they show whether events or fields are missing.
+    """
+    table = readings.table
+    for column in source.columns:
+        if column.metric.step_rule:
+            by_request = np.full(len(table), np.nan)
+            by_request[readings.rows] = steps.combine(column.metric, readings[column.name])
+            table = table.append_column(column.name + _BY_REQUEST, pa.array(by_request))
+    return replace(readings, table=table)
 
 
 def measure(  # noqa: PLR0913 - options of the query
@@ -107,9 +125,11 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
     in_window = windows.ranges(metric.window, metric.min_event_age)
     read_counts = in_window.count(readings.has_value(column.name))
 
-    is_known = ~np.isnan(readings[column.name])
+    has_steps = column.name + _BY_REQUEST in readings.table.column_names
+    counted = readings[column.name + _BY_REQUEST if has_steps else column.name]
+    is_known = ~np.isnan(counted)
     known = in_window.among(is_known)
-    values = filter_array(readings[column.name], is_known)
+    values = filter_array(counted, is_known)
 
     if metric.per_call:
         values = as_counted(metric, values)
@@ -130,6 +150,7 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
         yield "", total
 
     if needs_every_value(metric):
-        yield "_lacking", np.divide(read_counts - known.sizes, np.maximum(read_counts, 1), dtype=np.float32)
+        with_field = in_window.count(~np.isnan(readings[column.name])) if has_steps else known.sizes
+        yield "_lacking", np.divide(read_counts - with_field, np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)

@@ -67,3 +67,10 @@ def unit_time_keys(unit: Integers, time: Integers | int) -> npt.NDArray[np.compl
 def list_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers]:
     """List all rows in the given ranges: return the index of each row's range, and the row."""
     return np.repeat(np.arange(len(start)), length), expand_ranges(start, length)
+
+
+def max_by_group(values: Floats, groups: Integers, count: int) -> Floats:
+    """Return the highest value of each of `count` groups; NaN for a group without values."""
+    maxima = np.full(count, np.nan)
+    np.fmax.at(maxima, groups, values)
+    return maxima

@@ -13,11 +13,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.columns import EVENT
-from contracts.flags import ALLOWED_EARLINESS, ROUTE_COLUMNS, Contract, Route
+from contracts.flags import ALLOWED_EARLINESS, Contract, Route
 from contracts.relay_markers import VERSION_MARKER
 from contracts.route_settings import STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
-from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
+from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set
 from unit_metrics.kernel.call_outcomes import (
     MAX_DURATION,
     CallOutcomes,
@@ -26,28 +26,26 @@ from unit_metrics.kernel.call_outcomes import (
     read_outcome_columns,
 )
 from unit_metrics.kernel.calls import (
+    ATTEMPT_COLUMNS,
     Attempts,
     CallMark,
     Codes,
     classify_model,
     find_evaluations,
     mark_other_models,
+    read_reported_marks,
+    read_request_keys,
     routes_with_model,
 )
 from unit_metrics.kernel.duplicates import find_duplicates
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows
+from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import min_by_group
-from unit_metrics.kernel.requests import Requests, find_shared_traces
+from unit_metrics.kernel.requests import Requests
 
-_REPORTED_MARKS: Final = {
-    "fallback_used": CallMark.FALLBACK_USED,
-    "failed": CallMark.FAILED,
-    "cancelled": CallMark.CANCELLED,
-}
-CALL_COLUMNS: Final = frozenset(
-    {"kind", "event", "unit_id", "variation", "event_time", "event_id", "checksum", "values"}
-    | {"trace_id", "contract_version", *_REPORTED_MARKS, *ROUTE_COLUMNS}
+CALL_COLUMNS: Final = ATTEMPT_COLUMNS.union(
+    ["kind", "event", "unit_id", "variation", "event_time", "checksum", "values", "contract_version"]
 )
 
 
@@ -80,7 +78,7 @@ class CallEvents(Attempts, CallOutcomes):
             **vars(rows),
             **columns,
             arrival=_arrival_times(events, rows.time),
-            trace=hash_texts(events["trace_id"]),
+            request_key=read_request_keys(events),
             marks=_read_marks(contract, events),
             is_exposure=is_exposure,
             model=np.array(models.values, object)[models.codes],
@@ -118,19 +116,29 @@ class CallEvents(Attempts, CallOutcomes):
         return rows, attempts
 
     def requests(self, since: int = 0, *, needs_outcomes: bool = True) -> Requests:
-        """Return the requests from a time on.
+        """Return the requests whose last attempt began at or after `since`.
 
         Without `needs_outcomes`, they may lack their faults, latency and cost, which saves most of the work.
         """
-        attempt_rows, attempts = self.attempts(since)
+        read_since = self._first_step_time(since)
+        attempt_rows, attempts = self.attempts(read_since)
         rows = np.empty(0, np.int64)
-        if needs_outcomes or len(find_shared_traces(attempts)):
-            rows = np.flatnonzero(~self.is_exposure & self.is_needed & (self.time >= since))
+        if needs_outcomes or len(find_shared_keys(attempts)):
+            rows = np.flatnonzero(~self.is_exposure & self.is_needed & (self.time >= read_since))
             rows = self._without_duplicates(
-                rows[self.time[rows] - durations(self.latency[rows]) >= since - ALLOWED_EARLINESS]
+                rows[self.time[rows] - durations(self.latency[rows]) >= read_since - ALLOWED_EARLINESS]
             )
         requests = Requests.of(attempts, CallOutcomes.select(self, rows))
-        return replace(requests, last_attempt=attempt_rows[requests.last_attempt])
+        return replace(requests, last_attempt=attempt_rows[requests.last_attempt]).at(requests.start >= since)
+
+    def _first_step_time(self, since: int) -> int:
+        """Return when the first request began that is known by its ID to have an attempt at or after `since`."""
+        continued = self.request_key[self.is_part_of_request & (self.time >= since)]
+        if not len(continued):
+            return since
+        earlier = np.flatnonzero(self.has_request_id & (self.time < since))
+        is_continued = is_set(pc.is_in(self.request_key[earlier], pa.array(continued)))
+        return int(self.time[earlier[is_continued]].min(initial=since))
 
     def _without_duplicates(self, rows: Integers) -> Integers:
         """Return one row for each event among rows of one kind: its highest version, or else its earliest copy."""
@@ -153,15 +161,11 @@ def _read_marks(contract: Contract, events: pa.Table) -> Codes:
         declared = routes_with_model(contract) if version == contract.version else []
         return classify_model(model, settings, [contract.variations.get(variation, Route())], declared)
 
-    reported = np.zeros(len(events), np.uint8)
-    for column, mark in _REPORTED_MARKS.items():
-        reported[is_set(events[column])] |= mark.value
-
     names = ("variation", "model_route", "contract_version", "settings")
     variation, *others, settings = (DictionaryColumn.encode(events[name]) for name in names)
     with_models = settings.map_to_values(lambda text: text if STEP_MODELS in (text or "") else None)
     models = variation.zip_with(*others, with_models).map_to_integers(classify, np.uint8)
 
-    names_route = np.logical_or.reduce([is_set(events[column].is_valid()) for column in ROUTE_COLUMNS])
-    marks = np.where(reported > 0, reported, models)  # a call with an incident does not show its variation's model
-    return np.where(names_route, marks | CallMark.NAMES_ROUTE.value, marks)
+    reported = read_reported_marks(events)
+    # A call with an incident does not show its variation's model.
+    return np.where(CallMark.INCIDENT.is_in(reported), reported, reported | models)

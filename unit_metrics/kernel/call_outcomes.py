@@ -17,18 +17,16 @@ import pyarrow.compute as pc
 from contracts.durations import HOUR
 from contracts.flag_files import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array
+from contracts.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, equals_neighbour
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts, is_set, order_by_unit, unit_time_keys
 from unit_metrics.kernel.calls import Attempts, Codes
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT, EventRows
 
-LATENCY_FIELD: Final = "latencyMs"
-COST_FIELD: Final = "estimatedCost"
-
-ANSWER_FAULTS: Final = {"refused": 1, "filtered": 2, "truncated": 4, "empty": 8}
+ANSWER_FAULTS: Final = {fault: 1 << position for position, fault in enumerate(FAULT_FIELDS)}
 """The boolean fields that make an answer unusable, each with its bit in a column `faults`."""
-REPORTS_FAULTS: Final = 16
+REPORTS_FAULTS: Final = 1 << len(FAULT_FIELDS)
 """The bit in `faults` of an outcome that has any of these fields, even if it is false."""
 
 MAX_DURATION: Final = HOUR
@@ -50,27 +48,14 @@ class Preference(IntEnum):
 
 
 @dataclass
-class CallOutcomes(EventRows):
-    """Outcomes that may describe calls."""
+class TimedOutcomes(EventRows):
+    """Outcomes, with the columns that pair them with attempts."""
 
     call_id: Integers
     is_from_client: Booleans
     """Whether the ID has the clients' suffix, so that the outcome belongs to no attempt with another ID."""
-    preference: Codes
-    faults: Codes
     latency: Floats
-    """In milliseconds; NaN if unknown, as for `cost`."""
-    cost: Floats
-    is_cached: Booleans
-    """Whether the outcome says that no model was called."""
-
-    def is_preferred(self, has_field: Booleans) -> Booleans:
-        """Return which outcomes are the source of a field, given which outcomes have that field."""
-        return np.asarray(self.preference == (self.preference * has_field).max(initial=0))
-
-    def preferred(self, values: Floats) -> Floats:
-        """Return a column, with NaN where it does not come from its field's source."""
-        return np.where(self.is_preferred(~np.isnan(values)), values, np.nan)
+    """In milliseconds; NaN if unknown."""
 
     def find_attempts(self, attempts: Attempts) -> Integers:
         """Return the row of each outcome's attempt, by its ID or else by time; -1 if it has none."""
@@ -83,6 +68,26 @@ class CallOutcomes(EventRows):
         if (is_unnamed := (rows < 0) & ~self.is_from_client).any():
             rows[is_unnamed] = _find_nearest(self.at(is_unnamed), attempts)
         return rows
+
+
+@dataclass
+class CallOutcomes(TimedOutcomes):
+    """Outcomes that may describe calls."""
+
+    preference: Codes
+    faults: Codes
+    cost: Floats
+    """NaN if unknown."""
+    is_cached: Booleans
+    """Whether the outcome says that no model was called."""
+
+    def is_preferred(self, has_field: Booleans) -> Booleans:
+        """Return which outcomes are the source of a field, given which outcomes have that field."""
+        return np.asarray(self.preference == (self.preference * has_field).max(initial=0))
+
+    def preferred(self, values: Floats) -> Floats:
+        """Return a column, with NaN where it does not come from its field's source."""
+        return np.where(self.is_preferred(~np.isnan(values)), values, np.nan)
 
 
 def has_any_fault(faults: Codes) -> Booleans:
@@ -112,12 +117,12 @@ def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, Preferen
 
     latency = events.numbers(LATENCY_FIELD)
     cost = events.numbers(COST_FIELD)
-    has_field = (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
+    describes_call = (preference == Preference.CALL_EVENT) | (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
     call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome)
     return {
         "call_id": call_id,
         "is_from_client": is_from_client,
-        "preference": preference * (events.is_outcome & has_field),
+        "preference": preference * (events.is_outcome & describes_call),
         "faults": faults,
         "latency": latency,
         "cost": cost,
@@ -150,12 +155,17 @@ def durations(latency: Floats) -> Integers:
     return (np.fmin(np.fmax(latency, 0), MAX_DURATION / 1_000) * 1_000).astype(np.int64)
 
 
-def _find_nearest(outcomes: CallOutcomes, attempts: Attempts) -> Integers:
+def _find_nearest(outcomes: TimedOutcomes, attempts: Attempts) -> Integers:
     """Return for each outcome the attempt of the preceding hour that began closest to its time minus its latency."""
     owner = _owners(outcomes)
     start = outcomes.time - durations(outcomes.latency)
     attempt_owner = _owners(attempts)
     order = order_by_unit(attempt_owner, attempts.time)
+
+    # Simultaneous attempts keep their order, so that facts do not depend on the sorting algorithm.
+    ties = np.flatnonzero(equals_neighbour(attempt_owner[order], attempts.time[order]))
+    tied = order[ties]
+    order[ties] = tied[np.lexsort((tied, attempts.time[tied], attempt_owner[tied]))]
 
     sought = np.argsort(owner)  # lookups in order are three times as fast
     later = np.empty(len(outcomes), np.int64)

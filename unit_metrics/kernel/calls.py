@@ -1,4 +1,4 @@
-"""What exposures say about their calls: whether a call is an attempt, was answered, and used a fallback."""
+"""What exposures say about their calls: which request a call belongs to, and whether it was answered or fell back."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -7,16 +7,22 @@ from typing import Final
 
 import numpy as np
 import numpy.typing as npt
+import pyarrow as pa
 
-from contracts.flags import Contract, Route
+from contracts.flags import ROUTE_COLUMNS, Contract, Route
 from contracts.route_settings import step_models
 from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.kernel.arrays import hash_texts, is_set
 from unit_metrics.kernel.event_rows import EventRows
 
 Codes = npt.NDArray[np.integer]
 """Numbers or hashes that stand for texts."""
 
-NO_TRACE: Final = 0
+NO_KEY: Final = 0
+"""The request key of an exposure that names neither its request nor its trace."""
+
+IS_REQUEST_ID: Final = 1
+"""The bit of a request key that tells the hash of a `userRequestId` from the hash of a `traceId`."""
 
 
 class CallMark(IntFlag):
@@ -27,6 +33,7 @@ class CallMark(IntFlag):
     UNANSWERED = FAILED | CANCELLED
     FALLBACK_USED = 4
     """The service reports a fallback."""
+    INCIDENT = UNANSWERED | FALLBACK_USED
     NAMES_ROUTE = 8
 
     # The results of `classify_model`.
@@ -53,9 +60,49 @@ class Attempts(EventRows):
     """When the event was published; `time` if that is unknown."""
     call_id: Integers
     """A hash that an attempt shares with the outcomes that name it; see `hash_call_ids`."""
-    trace: Integers
-    """A hash of the trace ID, or `NO_TRACE`."""
+    request_key: Integers
+    """Only attempts with the same key can be one request; see `request_keys`."""
     marks: Codes
+
+    @property
+    def has_request_id(self) -> Booleans:
+        return self.request_key & IS_REQUEST_ID > 0
+
+    @property
+    def is_part_of_request(self) -> Booleans:
+        """Which attempts name a request other than themselves. The clients give a run its own ID as `userRequestId`."""
+        return self.has_request_id & np.not_equal(self.request_key, self.call_id | IS_REQUEST_ID)
+
+
+_REPORTED_MARKS: Final = {
+    "fallback_used": CallMark.FALLBACK_USED,
+    "failed": CallMark.FAILED,
+    "cancelled": CallMark.CANCELLED,
+}
+ATTEMPT_COLUMNS: Final = frozenset({"event_id", "user_request_id", "trace_id", *_REPORTED_MARKS, *ROUTE_COLUMNS})
+"""The columns of exposures that `Attempts` are made from, besides their time, unit and variation."""
+
+
+def request_keys(request_ids: Integers, traces: Integers) -> Integers:
+    """Return each exposure's request key, given the hashes of its `userRequestId` and `traceId`; 0 if it has none."""
+    return np.where(request_ids != NO_KEY, request_ids | IS_REQUEST_ID, traces & ~IS_REQUEST_ID)
+
+
+def read_request_keys(events: pa.Table) -> Integers:
+    """Return the request key of each event."""
+    needs_traces = events["user_request_id"].null_count > 0
+    traces = hash_texts(events["trace_id"]) if needs_traces else np.full(len(events), NO_KEY)
+    return request_keys(hash_texts(events["user_request_id"]), traces)
+
+
+def read_reported_marks(events: pa.Table) -> Codes:
+    """Return the marks that need no flag file: how each call ended, and whether it fell back and names its route."""
+    marks = np.zeros(len(events), np.uint8)
+    for column, mark in _REPORTED_MARKS.items():
+        marks[is_set(events[column])] |= mark.value
+    for column in ROUTE_COLUMNS:
+        marks[is_set(events[column].is_valid())] |= CallMark.NAMES_ROUTE.value
+    return marks
 
 
 def find_evaluations(

@@ -85,6 +85,11 @@ class MetricGroup:
     columns: Sequence[MetricColumn]
 
     @property
+    def step_events(self) -> list[str]:
+        """The names of the outcomes whose steps any of these metrics combines."""
+        return sorted({column.metric.event for column in self.columns if column.metric.step_rule})
+
+    @property
     def longest_window(self) -> int:
         return max((column.metric.window_us for column in self.columns), default=DEFAULT_WINDOW)
 

@@ -2,6 +2,7 @@
 Which rows count for a metric, for the views units_… and for readouts: `is_read` selects events, `in_window` says when
 they count, and `readings` lists them with their values. metrics.py defines `source` and `column`.
 #}
+{% from "lake/steps.sql" import combined %}
 
 {# Whether a metric reads an event. #}
 {% macro is_read(column) -%}
@@ -43,12 +44,25 @@ if({{ is_read(column) }}, 1, NULL) *
 {% endif %}
 {%- endmacro %}
 
+{# The columns of `readings`, for an event with a flag. #}
+{% macro record_columns(source) -%}
+unit_id, variation, kind = 'outcome', event_time, copy,
+    least(try_cast(-source.value_of("values", 'evidence.version') AS BIGINT), epoch_us(event_time)), coalesce(checksum, (copy >> 33)::INTEGER) AS checksum
+    {% for column in source.columns %}
+    , {{ event_reading(column, has_maps=false) }} AS {{ column.name }}
+    {% if column.unreadable_mark %}
+    , {{ is_read(column) }} AND source.value_of("values", {{ column.unreadable_mark | literal }}) IS NOT NULL
+    {% endif %}
+    {% endfor %}
+{%- endmacro %}
+
 {#
 A query in which a row is an event, or a row of a table. It has a `reading` for each metric of the source.
 
 `named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event, and the row with the
 lowest `arrival` counts. `checksum` orders events of the same time. Events before `since` were deleted.
 `with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py.
+If the source has `step_events`, the query needs the relation `steps` of steps.sql.
 #}
 {% macro readings(source, flag_key, since, with_records=true) %}
 {% if source.table %}
@@ -74,18 +88,17 @@ SELECT
 {% if not source.table and not source.unit %}
 {% if with_records %}
 UNION ALL
-SELECT unit_id, variation, kind = 'outcome', event_time, copy,
-    least(try_cast(-source.value_of("values", 'evidence.version') AS BIGINT), epoch_us(event_time)), coalesce(checksum, (copy >> 33)::INTEGER)
-    {% for column in source.columns %}
-    , {{ event_reading(column, has_maps=false) }}
-    {% if column.unreadable_mark %}
-    , {{ is_read(column) }} AND source.value_of("values", {{ column.unreadable_mark | literal }}) IS NOT NULL
-    {% endif %}
+SELECT {{ record_columns(source) }}
+FROM source.records {{ "ANTI JOIN steps USING (unit_id, copy)" if source.step_events }}
+WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' {{ "AND dated_at >= " ~ since if since }}
+{% if source.step_events %}
+UNION ALL
+SELECT * EXCLUDE (request, delay) REPLACE (
+    {% for column in source.columns if column.metric.step_rule %}
+    {{ combined(column) }} AS {{ column.name }}{{ "," if not loop.last }}
     {% endfor %}
-FROM source.records
-WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure'
-{% if since %}
-    AND dated_at >= {{ since }}
+)
+FROM (SELECT {{ record_columns(source) }}, request, delay FROM steps {{ "WHERE dated_at >= " ~ since if since }})
 {% endif %}
 {% endif %}
 {% if since %}

@@ -1,13 +1,8 @@
 {# The SQL form of kernel/requests.py, for the queries of signals. It defines `requests`. #}
-{% macro field(name) %}source.value_of("values", '{{ name }}'){% endmacro %}
+{% from "lake/grouping.sql" import call_id, distinct_events, duration, field, grouped, paired %}
 {% macro preferred(has_field) %}preference = max(preference) FILTER ({{ has_field }}) OVER (){% endmacro %}
 {% macro accepted(routes) %}[regexp_full_match(trim(model), {{ routes | map(attribute="model_pattern") | join("|") | literal }}) FOR model IN models]{% endmacro %}
-WITH events AS (  -- without duplicates
-  SELECT *, epoch_us(event_time) AS time
-  FROM source.records
-  WHERE {{ events }}
-  QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy ORDER BY {{ field("evidence.version") }} DESC NULLS LAST, event_time)
-), attempts AS (  -- without flag evaluations, which do not say what ran while other exposures do
+WITH {{ distinct_events(events) }}, attempts AS (  -- without flag evaluations, which do not say what ran while other exposures do
   SELECT *, hash(unit_id, copy) AS attempt, (failed OR cancelled) IS NOT TRUE AS is_answered,
     coalesce(model_route, prompt_version, retrieval_profile, settings) IS NOT NULL AS names_route,
     if(is_answered AND fallback_used IS NOT TRUE, string_split(model_route || coalesce(',' || nullif(settings ->> 'stepModels', ''), ''), ','), NULL) AS models,
@@ -25,47 +20,27 @@ WITH events AS (  -- without duplicates
   WHERE kind = 'exposure' AND NOT {{ is_excluded }}
   QUALIFY names_route OR NOT bool_or(names_route AND NOT fallback_used) OVER (PARTITION BY variation)
     OR bool_or(fallback_used OR NOT is_answered) OVER (PARTITION BY variation, event, names_route)
-), outcomes AS (  -- those with a latency, cost or fault
-  SELECT unit_id, variation, time, event_id, regexp_replace(replace(event_id, '#' || event, ''), '\.call$', '') AS call_id,
+), outcomes AS (  -- the call outcomes, and others with a latency, cost or fault
+  SELECT unit_id, variation, time, event_id, {{ call_id() }} AS call_id,
     CASE event {% for name, preference in preferences.items() %}WHEN {{ name | literal }} THEN {{ preference.value }} {% endfor %}ELSE 1 END AS preference,
     {{ field("latencyMs") }} AS latency, {{ field("estimatedCost") }} AS cost,
     {{ field("modelCalls") }} IS NOT DISTINCT FROM 0 AS is_cached,
     list_bool_or([entry.value <> 0 FOR entry IN "values" IF preference > 1 AND entry.key IN {{ faults | texts }}]) AS has_fault,
-    time - least(greatest(latency, 0) * 1000, {{ max_duration }})::BIGINT AS began
+    time - {{ duration("latency") }} AS began
   FROM events
-  WHERE kind = 'outcome' AND coalesce(latency, cost, has_fault::DOUBLE) IS NOT NULL
-), paired AS (  -- each outcome with its attempt: by ID, or else the nearest
-  SELECT outcomes.*, CASE
-      WHEN named.attempt IS NOT NULL OR outcomes.event_id LIKE '%.call' THEN named.attempt
-      WHEN later.time <= outcomes.time + {{ EARLINESS }}
-        AND (began - earlier.time <= later.time - began AND earlier.time >= outcomes.time - {{ max_duration }}) IS NOT TRUE THEN later.attempt
-      WHEN earlier.time >= outcomes.time - {{ max_duration }} THEN earlier.attempt
-    END AS attempt
-  FROM outcomes
-  LEFT JOIN attempts AS named ON named.unit_id = outcomes.unit_id AND named.variation = outcomes.variation AND named.event_id = call_id
-  ASOF LEFT JOIN attempts AS earlier ON earlier.unit_id = outcomes.unit_id AND earlier.variation = outcomes.variation AND earlier.time <= began
-  ASOF LEFT JOIN attempts AS later ON later.unit_id = outcomes.unit_id AND later.variation = outcomes.variation AND later.time > began
-), measured AS (  -- each field comes from the most preferred outcomes that have it
+  WHERE kind = 'outcome' AND (preference = {{ preferences.values() | max | int }} OR coalesce(latency, cost, has_fault::DOUBLE) IS NOT NULL)
+), {{ paired() }}, measured AS (  -- each field comes from the most preferred outcomes that have it
   SELECT attempt, time AS reported_at, is_cached,
     if({{ preferred("latency IS NOT NULL") }}, latency, NULL) AS latency,
     if({{ preferred("cost IS NOT NULL") }}, cost, NULL) AS cost,
     if({{ preferred("has_fault IS NOT NULL") }}, has_fault IS TRUE, NULL) AS has_fault
   FROM paired WHERE attempt IS NOT NULL
-), paused AS (  -- each attempt with the pause until the next attempt of its trace
-  SELECT *, hash(unit_id, variation, coalesce(trace_id, attempt::VARCHAR)) AS trace, row_number() OVER in_trace AS step,
-    lead(time) OVER in_trace - max(time + least(greatest(longest, 0) * 1000, {{ max_duration }})::BIGINT) OVER in_trace AS pause,
+), {{ grouped("measured") }}, steps AS (  -- each attempt with each of its outcomes
+  SELECT *, (time - min(time) OVER same_request) / 1000 + latency AS waited,
+    step = max(step) OVER same_request OR time + latency * 1000 > max(time) OVER same_request AS tells_ending,
     fallback_used OR NOT is_planned AND (is_other_variation OR time >= min(time) FILTER (is_planned) OVER (PARTITION BY variation)) AS fell_back
-  FROM attempts LEFT JOIN (SELECT attempt, max(latency) AS longest FROM measured GROUP BY attempt) USING (attempt)
-  WINDOW in_trace AS (PARTITION BY trace ORDER BY time, failed IS NOT TRUE, cancelled IS NOT TRUE, attempt)
-), turns AS (  -- if an answer is followed by a pause, every pause in that trace begins a new request
-  SELECT *, if(bool_or(is_answered AND pause > if(longest IS NULL, {{ max_unmeasured_pause }}, {{ max_pause }})) OVER (PARTITION BY trace),
-    count(*) FILTER (pause > {{ max_pause }}) OVER (PARTITION BY trace ORDER BY step DESC), 0) AS turn
-  FROM paused
-), steps AS (  -- each attempt with each of its outcomes
-  SELECT *, (time - min(time) OVER request) / 1000 + latency AS waited,
-    step = max(step) OVER request OR time + latency * 1000 > max(time) OVER request AS tells_ending
-  FROM turns LEFT JOIN measured USING (attempt)
-  WINDOW request AS (PARTITION BY trace, turn)
+  FROM grouped LEFT JOIN measured USING (attempt)
+  WINDOW same_request AS (PARTITION BY request)
 ), requests AS (
   SELECT variation, unit_id, max(event_time) AS event_time, bool_or(fell_back) IS TRUE AS fallback,
     arg_max(failed IS TRUE, step) AS failed, arg_max(cancelled IS TRUE, step) AS cancelled,
@@ -73,5 +48,5 @@ WITH events AS (  -- without duplicates
     max(waited) FILTER (tells_ending) AS latency, sum(cost) AS cost,
     bool_and(is_cached) FILTER (is_cached OR cost IS NOT NULL) IS TRUE AS is_cached
   FROM steps
-  GROUP BY variation, unit_id, trace, turn
+  GROUP BY variation, unit_id, request
 )

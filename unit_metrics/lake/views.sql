@@ -72,7 +72,7 @@ WITH recorded AS (
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, fallback_used, failed, "values", guardrail, severity, confirmed,
     topic, partition, "offset", contract_version, trace_id, model_route, cancelled, generation, checksum, attributes,
-    prompt_version, retrieval_profile, settings
+    prompt_version, retrieval_profile, settings, user_request_id
 FROM recorded;
 
 -- A row is a valid event that belongs to no fact and is not a duplicate. Formats 1 and 2 did not decode these events.
@@ -146,7 +146,7 @@ every_record AS (
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, severity, confirmed, attributes, segments,
-    assignment_unit, trace_id, event_id, settings,
+    assignment_unit, trace_id, user_request_id, event_id, settings,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
     window_start, dated_at,
     CASE
@@ -160,7 +160,8 @@ FROM every_record;
 CREATE VIEW exposures_open WITH (defer_binding) AS
 SELECT
     flag_key, unit_id, variation, event_time, topic, partition, "offset", event, event_id, assignment_unit, model_route,
-    prompt_version, retrieval_profile, fallback_used, failed, attributes, segments, contract_version, trace_id, generation
+    prompt_version, retrieval_profile, fallback_used, failed, attributes, segments, contract_version, trace_id, generation,
+    user_request_id
 FROM open_events
 WHERE kind = 'exposure';
 

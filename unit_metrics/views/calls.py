@@ -68,6 +68,8 @@ _REQUEST_COLUMNS: Final = (
     "request_latency_ms",
     "request_cost",
 )
+_LAST_COLUMNS: Final = (*_REQUEST_COLUMNS, "user_request_id")
+"""The columns after those of the outcomes' fields."""
 
 _EVENTS_OF_SLICE: Final = f"""
     SELECT call, copy, {", ".join(map(quote_identifier, CALL_COLUMNS - {"checksum"}))},
@@ -154,7 +156,7 @@ class CallFiles:
         files = [*self._schemas, *(name for day in days for name in self._files[day])]
         values = [f"{_part_column(value)} AS {quote_identifier(name)}" for value, name in self._columns.items()]
         field_names = {name.lower() for name in self._columns.values()}  # users' queries already rely on these
-        requests = [f"{name} AS evidence_{name}" if name in field_names else name for name in _REQUEST_COLUMNS]
+        requests = [f"{name} AS evidence_{name}" if name in field_names else name for name in _LAST_COLUMNS]
         with closing(open_database()) as connection:
             limit_memory(connection, _SORT_MB)
             rows = connection.read_parquet([*map(glob.escape, files)], union_by_name=True, hive_partitioning=False)
@@ -199,8 +201,8 @@ def _read_part(contract: Contract, since: int, records: LakeRecords) -> PartCall
     # The hash is of the outcomes, since the last digit of their sum depends on the order in which they are added.
     connection.execute(f"""
         CREATE OR REPLACE TEMP TABLE calls AS
-        SELECT {", ".join([*selected, *_REQUEST_COLUMNS])},
-            hash({", ".join([*_COLUMNS.values(), *_REQUEST_COLUMNS])}, outcomes_hash) AS call_hash
+        SELECT {", ".join([*selected, *_LAST_COLUMNS])},
+            hash({", ".join([*_COLUMNS.values(), *_LAST_COLUMNS])}, outcomes_hash) AS call_hash
         FROM flag_exposures
         LEFT JOIN (SELECT call, {", ".join(totals)} FROM call_outcomes GROUP BY call) ON call = flag_exposures.rowid
         LEFT JOIN requests ON last_attempt = flag_exposures.rowid

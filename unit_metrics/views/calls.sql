@@ -1,6 +1,6 @@
 -- Lists and texts make sorts and joins slow, so these queries work on row numbers and times.
 {% for kind, columns in (
-    ("exposure", "attributes, model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, trace_id, settings, contract_version"),
+    ("exposure", "attributes, model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, trace_id, user_request_id, settings, contract_version"),
     ("outcome", '"values"'),
 ) %}
 -- A row is an {{ kind }} of the flag, however late it came.

@@ -39,7 +39,8 @@ def prove_model_calls(assessment: CandidateAssessment) -> Proof:
         *_route_objections(assessment),
     ]
     objections = objections or [*_dilution_objections(assessment)]
-    return Proof("execution", _summarise(assessment), objections, is_complete=_reports_calls(assessment))
+    is_complete = _reports_calls(assessment)
+    return Proof("execution", _summarise(assessment), objections, is_complete, _guessed_requests(assessment))
 
 
 def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
@@ -85,6 +86,17 @@ def _summarise(assessment: CandidateAssessment) -> str:
         control_rate, candidate_rate = (amount(rate, "proportion") for rate in calls.retried)
         text += f". Failed attempts that were retried: {candidate_rate} against {control_rate}"
     return f"{text}.{summarise_answers(assessment)}"
+
+
+def _guessed_requests(assessment: CandidateAssessment) -> str:
+    """Say if the figures per request rest on pauses, which slow steps and quick users both mislead."""
+    guessed_share = assessment.stats.calls.guessed_share
+    if not guessed_share:
+        return ""
+    return (
+        f"{share(guessed_share)} of the requests were told apart by pauses in their traces, so failures, latency and "
+        "cost per request may be wrong: publish userRequestId."
+    )
 
 
 def _reports_calls(assessment: CandidateAssessment) -> bool:

@@ -22,6 +22,8 @@ class Proof:
 
     The proof is then not shown, but only objections hold a release back.
     """
+    remark: str = ""
+    """A sentence that is shown with objections too."""
 
     @property
     def status(self) -> ProofStatus:
@@ -31,10 +33,11 @@ class Proof:
 
     @property
     def text(self) -> str:
-        """The two most serious objections, or the summary if there is no objection."""
+        """The two most serious objections, or the summary if there is no objection; then the remark."""
         worst_first = sorted(self.objections, key=lambda objection: not objection.stops_rollout)
         distinct_sentences = [*dict.fromkeys(map(str, worst_first))]
-        return " ".join(distinct_sentences[:2]) or self.summary
+        sentences = distinct_sentences[:2] or [self.summary]
+        return " ".join([*sentences, self.remark]).strip()
 
 
 def share_metric(name: str, margin: Margin | None = None) -> Metric:

@@ -1,5 +1,6 @@
 """Finds the rollbacks that are still in effect, and what would happen if a candidate failed now."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, get_args
@@ -17,8 +18,9 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flags import Contract
+from contracts.request_fields import COST_FIELD, LATENCY_FIELD
 from contracts.times import to_microseconds
-from readout.live_result import ModelHealth, ProtectionStatus
+from readout.live_result import ModelHealth, ProtectionStatus, RecentActivity
 from readout.observed import ObservedSignal
 from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
@@ -61,6 +63,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
     presences: Sequence[ResponderPresence],
     now: datetime,
     *,
+    activity: RecentActivity | None = None,
     has_control: bool = True,
     has_workers: bool = True,
     health: ModelHealth | None = None,
@@ -88,6 +91,8 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
     modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]
     if modes and contract.rollback_target in contract.candidates:  # control is retired, so a rollback has no route
         modes = ["notifies"]
+
+    has_guard = any(isinstance(rule, GrossHarmRule) for rule in active.values())
     return ProtectionStatus(
         responder=min(modes, key=get_args(ResponderMode).index, default=None),  # the mode that does the most
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
@@ -95,7 +100,18 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
         inactive_rules=[name for name in contract.rollback_rules if name not in active],
         learning_rules=learning,
         watches_failures=any(map(_watches_failures, active.values())),
+        unmeasured=_find_unmeasured(activity) if has_guard and activity else {},
     )
+
+
+def _find_unmeasured(activity: RecentActivity) -> dict[str, list[str]]:
+    """Return for latency and cost the variations that have answered requests, but no value."""
+    unmeasured = defaultdict[str, list[str]](list)
+    for variation, summary in activity.variations.items():
+        for field, value in ((LATENCY_FIELD, summary.latency_ms), (COST_FIELD, summary.cost)):
+            if value is None and summary.requests > summary.unanswered:
+                unmeasured[field].append(variation)
+    return dict(unmeasured)
 
 
 def _can_fire(rule: RollbackRule, state: State | None, *, has_control: bool) -> bool:

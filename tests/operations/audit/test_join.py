@@ -2,8 +2,8 @@
 
 import pytest
 
+from operations.audit.events import AuditedEvent
 from operations.audit.join import closes_of, join
-from operations.audit.rows import AuditedEvent
 from sinks.committing.manifest import Close
 from tests.support.pipeline.lab import contract
 

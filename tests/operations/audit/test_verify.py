@@ -556,3 +556,39 @@ def test_a_count_of_one_is_singular_in_text_only():
     check.counts.update({"manifests": 1, "units left out": 1, "table files": 2})
     assert next(check.lines()).endswith("1 manifest, 1 unit left out, 2 table files")
     assert check.as_json()["counts"]["manifests"] == 1
+
+
+def lab_with_steps(**ids: str) -> Lab:
+    """Return a lake with one request of two steps, which cost 1 and 3, and a metric on the mean cost of requests."""
+    metric = "{event: ai_model_call, field: estimatedCost, kind: mean, aggregate: mean, window: 1h, goal: decrease}"
+    lab = Lab(
+        contracts=(load_contract(FLAG.replace("  metrics:\n", f"  metrics:\n    price: {metric}\n"), "route.yaml"),)
+    )
+    open_lake(lab.storage, lambda: "lake")
+    writer = lab.writer()
+    for step, cost in (("a", 1), ("b", 3)):
+        lab.publish("exposures", exposure("u1", 1, eventId=step, **ids))
+        call = outcome("u1", 1, eventId=f"{step}.call", estimatedCost=cost)
+        lab.publish("outcomes", call.replace(b'"done"', b'"ai_model_call"'))
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=True, everything=True)
+    return lab
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("field", "is_id_stored", "price", "is_right"),
+    [
+        ("userRequestId", True, 4, True),
+        ("userRequestId", True, 2, False),
+        ("userRequestId", False, 2, True),
+        ("traceId", False, 2, True),
+        ("traceId", False, 3, False),
+    ],
+)
+def test_only_a_fact_of_an_earlier_release_may_average_steps(field, is_id_stored, price, is_right) -> None:
+    lab = lab_with_steps(**{field: "r1"})
+    rewrite(lab, "facts", lambda rows: [row | {"metrics": [("price", price)]} for row in rows])
+    if not is_id_stored:
+        rewrite(lab, "events", lambda rows: [row | {"user_request_id": None} for row in rows])
+    assert wrong(audited(lab)) == ({} if is_right else {"facts": {"different": 1}})

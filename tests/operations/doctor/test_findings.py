@@ -355,7 +355,7 @@ def test_events_with_customer_ids_produce_no_finding_if_a_metric_joins_by_custom
 
 def test_every_kind_of_finding_has_a_test_case() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
-    elsewhere |= {"attempts_without_trace", "unmatched_model_names", "early_traffic"}  # in the next tests
+    elsewhere |= {"attempts_without_trace", "requests_from_pauses", "unmatched_model_names", "early_traffic"}  # below
     elsewhere |= {"stalled_canary", "topic_loses_events", "topic_may_lose_events"}  # in test_stalls_and_settings.py
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 
@@ -381,6 +381,22 @@ def test_attempts_without_a_shared_trace_are_reported(failed, traces, is_found) 
 
     findings = found(attempt for sent in healthy() for attempt in with_attempts(sent))
     assert ("attempts_without_trace" in findings) == is_found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("field", "failed", "expected"),
+    [("traceId", False, {"requests_from_pauses"}), ("traceId", True, set()), ("userRequestId", False, set())],
+)
+def test_steps_that_only_pauses_tell_apart_are_reported(field, failed, expected) -> None:
+    def with_step(sent: Sent) -> list[Sent]:
+        if sent.kind != "exposure":
+            return [sent]
+        named = sent.with_body(**{field: f"request {sent.at}"})
+        return [late(-MINUTE // 60)(named.with_body(eventId=..., failed=failed)), named]
+
+    findings = found(attempt for sent in healthy() for attempt in with_step(sent))
+    assert {"requests_from_pauses", "attempts_without_trace"}.intersection(findings) == expected
 
 
 @pytest.mark.parametrize(

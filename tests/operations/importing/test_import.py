@@ -3,6 +3,7 @@
 import json
 import random
 from collections import Counter
+from datetime import UTC, datetime
 
 import pyarrow.csv
 import pyarrow.parquet as pq
@@ -10,8 +11,9 @@ import pytest
 
 from contracts.errors import SettingsError, UnreadableTable, WrongLake
 from contracts.flags import load_contract
+from operations.dev.starter import StarterFlag
 from tests.support.commands import environment, run
-from tests.support.importing_user import tickets
+from tests.support.importing_user import at, tickets
 from tests.support.pipeline.lab import exposure, outcome, unit_event
 
 HEADER = "user_id,created_at,variant,cost"
@@ -254,3 +256,14 @@ def test_a_file_that_is_published_twice_counts_once(user, apache, settings_for):
     assert dict(user.query("SELECT unit_id, cost FROM units_calls")) == costs
     with pytest.raises(WrongLake, match="written from Kafka"):
         user.imports("calls.csv")
+
+
+@pytest.mark.slow
+def test_rows_with_one_request_id_are_steps_of_one_request(user):
+    StarterFlag("agent", "gpt-4o", "gpt-4.1").save(user.settings.flags, datetime(2026, 6, 1, tzinfo=UTC))
+    rows = [
+        {"user": "ada", "variation": "candidate", "time": at(minute), "turn": turn, "cost": 0.5, "latency": 50_000}
+        for minute, turn in ((0, 1), (1, 1), (2, 1), (3, 2))
+    ]
+    user.imports("steps.csv", *rows, flag="agent", columns={"request": "turn"})
+    assert user.query("SELECT metrics['cost'], metrics['latency'] FROM facts") == [(1.0, (170_000 + 50_000) / 2)]

@@ -33,7 +33,7 @@ from tests.support.relay.registry_server import registry_server
 from tests.support.relay.sources import AT, events, source
 
 SOLVED = {
-    "event": "ticket_closed",
+    "event": "task_done",
     "eventId": "00000000-0000-0000-0000-000000000001",
     "unitId": "conv_1",
     "timestamp": AT,
@@ -76,7 +76,7 @@ def test_the_segment_example_maps_its_records():
     [viewed] = valid_events("segment", track("Experiment Viewed", "m1", experiment_name=FLAG, variation_name="control"))
     [closed] = valid_events("segment", track("Ticket Closed", "m2", user=None, resolved=True))
     assert (viewed.event_id, viewed.unit_id, viewed.flag_key, viewed.variation) == ("m1", "user_77", FLAG, "control")
-    assert (closed.unit_id, closed.flag_key, closed.metrics) == ("anonymous_1", None, {"resolved": True})
+    assert (closed.unit_id, closed.flag_key, closed.metrics) == ("anonymous_1", None, {"solved": True})
     assert valid_events("segment", track("Page Viewed", "m3")) == []
 
 
@@ -91,7 +91,9 @@ def test_the_go_feature_flag_example_maps_its_records():
 def test_the_litellm_example_maps_its_records():
     exposure, outcome = valid_events("litellm", call_log())
     assert (exposure.model_route, exposure.failed, exposure.trace_id) == ("support_model_b", False, "trace-1")
-    assert outcome.metrics == {"cost": 0.0141, "latencyMs": 840, "inputTokens": 912, "outputTokens": 188}
+    assert outcome.metrics == {"estimatedCost": 0.0141, "latencyMs": 840, "inputTokens": 912, "outputTokens": 188}
+    _, cut = valid_events("litellm", call_log(response={"choices": [{"finish_reason": "length"}]}))
+    assert (cut.metrics["truncated"], cut.metrics["filtered"]) == (True, False)
     [failure] = valid_events("litellm", call_log(status="failure", response_cost=0))
     assert failure.failed
     assert source("litellm").read(message(call_log(metadata={"requester_metadata": None}))) == ([], None, ())
@@ -114,7 +116,7 @@ def test_nonstandard_json_is_decoded(prefix):
     value = json.dumps(call_log(response_cost=float("nan"), messages="\ud83d")).encode()
     _, outcome = events(source("litellm"), prefix + value)
     assert outcome["latencyMs"] == 840
-    assert "cost" not in outcome
+    assert "estimatedCost" not in outcome
 
 
 @pytest.mark.parametrize("is_nested", [False, True])

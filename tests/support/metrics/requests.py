@@ -7,7 +7,7 @@ import random
 from dataclasses import dataclass
 from itertools import count
 
-from tests.support.readout.releases import MINUTE, MODELS, Play
+from tests.support.readout.releases import MINUTE, MODELS, SOLVED, Play, metric
 
 SECOND = MINUTE / 60
 FAULTS = ("refused", "filtered", "truncated", "empty")
@@ -47,10 +47,13 @@ class DrawnRequests:
     """Under an hour of traffic. Events come in random order, and some come twice."""
 
     def __init__(self, root, seed):
+        self.seed = seed
         self.rng = rng = random.Random(seed)  # noqa: S311
         self.call_event = "ai_model_call" if seed % 2 else "llm_call"
         self.has_separate_latency = seed % 3 == 1
-        self.play = Play(root, rollbackWhen=RULES | {"gross": {"unusable": True, "event": self.call_event}})
+        rules = RULES | {"gross": {"unusable": True, "event": self.call_event}}
+        metrics = {"solved": SOLVED, "cost": metric("estimatedCost", "mean", "max", "decrease", event=self.call_event)}
+        self.play = Play(root, metrics=metrics, rollbackWhen=rules)
         self.requests, self._events, self._ids = [], [], count()
 
         for variation in ("control", "candidate"):
@@ -58,6 +61,10 @@ class DrawnRequests:
             self.requests.append(Request(variation, variation, attempts=1))
             for number in range(60):
                 self._visit(f"{variation}{number}", variation)
+
+        # A rule counts a failure only once it has seen later traffic, by when a retry would have come.
+        self._events.append(("exposures", 3_300, "last", "control", {}))
+        self.requests.append(Request("last", "control", start=3_300, attempts=1))
 
         events = self._events + rng.sample(self._events, len(self._events) // 10)
         rng.shuffle(events)
@@ -75,7 +82,7 @@ class DrawnRequests:
 
     def _visit(self, unit, variation):
         rng = self.rng
-        tracing = rng.choice(["none", "request", "request", "conversation"])
+        tracing = rng.choice(["none", "request", "conversation", "named"])
         self._suffix = rng.choice([None, ".call", f"#{self.call_event}", "-unrelated"])
         now = rng.randrange(10, 900)
         if rng.random() < 0.3:
@@ -87,14 +94,16 @@ class DrawnRequests:
             endings = rng.choices(["usable"] * 5 + ["failed", "cancelled", *FAULTS], k=attempts)
             if tracing == "conversation" and not turn:
                 endings[-1] = "usable"  # without any answer, its turns would be retries
-            trace = {"none": None, "request": f"turn {turn}", "conversation": "shared"}[tracing]
-            now = self._ask(Request(unit, variation), now, endings, trace) + rng.choice([6, 30, 100])
+            trace = {"none": None, "request": f"turn {turn}", "conversation": "shared", "named": "any"}[tracing]
+            request_id = f"turn {turn}" if tracing == "named" else None
+            now = self._ask(Request(unit, variation), now, endings, trace, request_id)
+            now += rng.choice([1, 30] if request_id else [6, 30, 100])
         if not self.has_separate_latency:
             self._events.append(
                 ("outcomes", now, unit, variation, {"event": "done", "latencyMs": 15_000, "empty": True})
             )
 
-    def _ask(self, request, now, endings, trace):
+    def _ask(self, request, now, endings, trace, request_id):
         """Publish the attempts of a request, and return when it ended."""
         rng, began = self.rng, now
         may_back_off = trace != "shared"
@@ -107,11 +116,11 @@ class DrawnRequests:
             request.reports_faults = is_measured and ending not in {"failed", "cancelled"}
 
             call = self._suffix and str(next(self._ids))
-            self._expose(request, {"traceId": trace, "eventId": call})
+            self._expose(request, {"traceId": trace, "userRequestId": request_id, "eventId": call})
             if is_measured:
                 self._measure(request, seconds, call and call + self._suffix)
             end = now + seconds
-            now = end + rng.choice([0, 1, 40 if request.unanswered and may_back_off else 4])
+            now = end + rng.choice([0, 1, 20 if request_id else 40 if request.unanswered and may_back_off else 4])
         self.requests.append(request)
         return end
 

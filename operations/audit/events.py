@@ -1,0 +1,41 @@
+"""An event in plain Python. Times are µs since the epoch."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from contracts.records import Headers
+
+
+@dataclass(slots=True, eq=False)
+class AuditedEvent:
+    """One valid record, with columns of `contracts.columns.EVENT`."""
+
+    kind: str
+    topic: str
+    offset: int
+    event_time: int
+    flag_key: str
+    unit_id: str
+    variation: str
+    contract_version: str
+    value: bytes
+    event: str = "done"
+    event_id: str | None = None
+    attributes: Mapping[str, str] | None = None
+    segments: Sequence[str] | None = None
+    assignment_unit: str | None = None
+    model_route: str | None = None
+    prompt_version: str | None = None
+    retrieval_profile: str | None = None
+    fallback_used: bool | None = None
+    failed: bool | None = None
+    values: Mapping[str, float] = field(default_factory=dict)
+    guardrail: str | None = None
+    severity: str | None = None
+    confirmed: bool | None = None
+    trace_id: str | None = None
+    cancelled: bool | None = None
+    checksum: int | None = None
+    settings: str | None = None
+    user_request_id: str | None = None
+    headers: Headers = ()

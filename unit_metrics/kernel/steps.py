@@ -1,0 +1,114 @@
+"""Combines the call outcomes of a request's steps, so that a metric has one value per request.
+
+Facts, readouts and rollback rules all use this module. `lake/steps.sql` is its SQL form. For example:
+
+    step   begins   latencyMs   estimatedCost
+    1      0 s      2,000       0.01
+    2      8 s      3,000       0.02
+    ───────────────────────────────────────────
+    the request     11,000      0.03             at the time of the last step's outcome
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final, Self, assert_never
+
+import numpy as np
+
+from contracts.flags import Metric
+from sinks.formats.arrays import Booleans, Integers, is_run_start
+from unit_metrics.kernel.arrays import Floats, hash_rows, max_by_group
+from unit_metrics.kernel.call_outcomes import TimedOutcomes
+from unit_metrics.kernel.calls import Attempts, CallMark
+from unit_metrics.kernel.grouping import AttemptGroups, find_shared_keys
+
+NO_STEP: Final = -1
+"""The request of an outcome that needs no combining, because its request has one attempt."""
+
+
+@dataclass(frozen=True)
+class Steps:
+    """Says which call outcomes are steps of one request. Columns have an element for each outcome."""
+
+    request: Integers
+    """A number for each request with several attempts, or `NO_STEP`."""
+    delay: Floats
+    """The milliseconds from the start of the request to the start of the step."""
+
+    @classmethod
+    def none(cls, count: int) -> Self:
+        """Return the columns for outcomes of which none is a step."""
+        return cls(np.full(count, NO_STEP), np.zeros(count))
+
+    @classmethod
+    def of(cls, exposures: Attempts, outcomes: TimedOutcomes) -> Self:
+        """Find the steps, given exposures and call outcomes without duplicates."""
+        steps = cls.none(len(outcomes))
+        units = exposures.unit[find_shared_keys(exposures)]
+        if not len(units):
+            return steps
+
+        attempts = _without_evaluations(exposures.at(np.isin(exposures.unit, units)))
+        rows = np.flatnonzero(np.isin(outcomes.unit, units))
+        attempt = outcomes.at(rows).find_attempts(attempts)
+        rows = rows[attempt >= 0]
+        attempt = attempt[attempt >= 0]
+
+        groups = AttemptGroups.of(attempts, max_by_group(outcomes.latency[rows], attempt, len(attempts)))
+        first = groups.first[attempt]
+        steps.request[rows] = np.where(first == groups.last[attempt], NO_STEP, first)
+        steps.delay[rows] = (attempts.time[attempt] - attempts.time[first]) / 1_000
+        return steps
+
+    @property
+    def is_step(self) -> Booleans:
+        return np.not_equal(self.request, NO_STEP)
+
+    def at(self, rows: Integers | Booleans) -> Self:
+        return replace(self, request=self.request[rows], delay=self.delay[rows])
+
+    def spread(self, is_call: Booleans) -> Self:
+        """Return the columns for a table of events, given which of its rows are these outcomes."""
+        steps = self.none(len(is_call))
+        steps.request[is_call] = self.request
+        steps.delay[is_call] = self.delay
+        return steps
+
+    def combine(self, metric: Metric, readings: Floats) -> Floats:
+        """Return a metric's readings with each request's value on its last step, and NaN on its earlier steps.
+
+        The outcomes of a request must be in order of time. Readings that are not finite stay as they are.
+        """
+        rows = np.flatnonzero(self.is_step & np.isfinite(readings))
+        if metric.step_rule is None or not len(rows):
+            return readings
+        rows = rows[np.argsort(self.request[rows], kind="stable")]
+        is_first = is_run_start(self.request[rows])
+        firsts = np.flatnonzero(is_first)
+        last_rows = rows[np.roll(is_first, -1)]
+
+        match metric.step_rule:
+            case "add":
+                values = np.add.reduceat(readings[rows], firsts)
+            case "span":
+                values = np.maximum.reduceat(self.delay[rows] + readings[rows], firsts)
+                if metric.where:  # the time of the selected steps begins with the first of them
+                    values -= np.minimum.reduceat(self.delay[rows], firsts)
+            case "last":
+                values = readings[last_rows]
+            case _:
+                assert_never(metric.step_rule)
+
+        combined = readings.copy()
+        combined[rows] = np.nan
+        combined[last_rows] = values
+        return combined
+
+
+def _without_evaluations(exposures: Attempts) -> Attempts:
+    """Leave out flag evaluations: they report neither a route nor an incident, while their unit reports routes.
+
+    Unlike `find_evaluations`, this looks at one unit at a time, because a fact must not depend on other units.
+    """
+    owner = hash_rows(exposures.unit, exposures.variation)
+    reports_routes = np.isin(owner, owner[CallMark.NAMES_ROUTE.is_in(exposures.marks)])
+    return exposures.at((CallMark.NAMES_ROUTE | CallMark.INCIDENT).is_in(exposures.marks) | ~reports_routes)
