@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import filterfalse
 from typing import Final, NamedTuple, Self
 
 import numpy as np
@@ -90,9 +91,10 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
 
     @property
     def log_evidence_threshold(self) -> float:
-        """The log of the e-value at which the rule fires."""
+        """The log of the e-value at which the rule fires. Retired variations do not raise it."""
         rules = sum(isinstance(rule, ComparisonRule) for rule in self.contract.rollback_rules.values())
-        return math.log(rules * len(self.candidates) / _ALPHA)
+        in_use = {*self.candidates}.difference(self.contract.flag.retired)
+        return math.log(rules * max(len(in_use), 1) / _ALPHA)
 
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         times = time_range.window_ends(self.interval)
@@ -103,7 +105,8 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
         timeline = MetricTimeline(self.contract, self.metric, observations)
         entries = timeline.repeated_entries()
 
-        for name in self.candidates:
+        idle = self.idle_variations(observations, time_range)
+        for name in filterfalse(idle.__contains__, self.candidates):
             test = _SequentialTest(
                 self, timeline, entries, self.variation_number(name), time_range, time_range.state_of(self.scope(name))
             )

@@ -6,7 +6,7 @@ gives it the history of a lake.
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, ClassVar, Final, Generic, Literal, NamedTuple, Self, TypeVar
@@ -72,11 +72,14 @@ class TimeRange(NamedTuple):
     """From when on the events were read, if these are only the newest minutes."""
     histories: Mapping[str, RouteHistory] = MappingProxyType({})
     """The stored past of each variation."""
+    open_scopes: Collection[SignalScope] = ()
+    """The scopes that have an open signal."""
 
     @classmethod
     def before(cls, now: int, signals: Mapping[SignalScope, Signal]) -> Self:
         """Return the first sliding window that ends after `now`, given each scope's last signal."""
-        return cls(now, now + STEP, restarts_after(signals))
+        open_scopes = [scope for scope, signal in signals.items() if signal.ended is None]
+        return cls(now, now + STEP, restarts_after(signals), open_scopes=open_scopes)
 
     def factor(self, variation: int = 0) -> int:
         """Return the sampling factor of a variation."""
@@ -220,6 +223,14 @@ class Detector(ABC, Generic[Rule]):
     def variation_number(self, variation: str | None) -> int:
         """Return the index that stands for a variation in `EventArrays.variation`."""
         return sorted(self.contract.variations).index(str(variation))
+
+    def idle_variations(self, observations: Observations, time_range: TimeRange) -> set[str]:
+        """Return the retired variations without events and open signals. An old flag has too many to watch them all."""
+        retired = {*self.contract.flag.retired} - {scope.variation for scope in time_range.open_scopes}
+        if not retired or not len(observations):
+            return retired
+        with_events = {*np.unique(observations.variation).tolist()}
+        return retired - {name for number, name in enumerate(sorted(self.contract.variations)) if number in with_events}
 
     def shrink(self, observations: EventArrays, now: int) -> EventArrays:  # noqa: ARG002
         """Drop the least important observations. Called when there are too many to keep in memory."""

@@ -26,6 +26,7 @@ def find_signal_changes(
     """
     open_signals = {scope: signal for scope, signal in latest_signals.items() if signal.ended is None}
     restarts = restarts_after(latest_signals)
+    time_range = time_range._replace(open_scopes=[*open_signals])
     finished: set[SignalScope] = set()
     has_restarted = True
     while has_restarted:

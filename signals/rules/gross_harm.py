@@ -136,7 +136,8 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         answers = self.requests(observations, int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK)))
         control = self.variation_number(self.contract.control)
         harms = {harm: harm.measure(answers, self.rule, control) for harm in HARMS if harm.kind in self.harm_kinds}
-        candidates = [name for name in sorted(self.contract.variations) if name != self.contract.control]
+        left_out = {self.contract.control, *self.idle_variations(observations, time_range)}
+        candidates = [name for name in sorted(self.contract.variations) if name not in left_out]
         return [_Watch(self, answers, harms, name, time_range) for name in candidates]
 
 

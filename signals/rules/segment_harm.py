@@ -232,7 +232,8 @@ class _Test:
     def _significance(self, sample: ComparisonSample, margin: Margin, tests: int) -> float:
         """Return 1 or more if the loss is significantly above the margin, and -1 or less if significantly below."""
         contract = self.detector.contract
-        alpha = _ALPHA / tests / len(self.detector.rule.segments) / (len(contract.variations) - 1)
+        candidates = {*contract.variations} - {contract.control, *contract.flag.retired}
+        alpha = _ALPHA / tests / len(self.detector.rule.segments) / max(len(candidates), 1)
         with_values = sample.where(sample.values.is_known)
         return with_values.cohorts(margin).significance(
             sequential_boundary(len(with_values.time), tuned_to(contract), alpha)

@@ -251,7 +251,8 @@ class ThresholdWatch:
 def watch_variations(
     detector: ThresholdDetector[Any], observations: Observations, time_range: TimeRange
 ) -> list[ThresholdWatch]:
-    """Return a watch for each variation; none if no sliding window ends in the range."""
+    """Return a watch for each variation in use; none if no sliding window ends in the range."""
     windows = ThresholdWindows(detector, observations, time_range)
-    variations = range(len(detector.contract.variations)) if len(windows.ends) else ()
-    return [ThresholdWatch(windows, variation) for variation in variations]
+    names = sorted(detector.contract.variations) if len(windows.ends) else ()
+    idle = detector.idle_variations(observations, time_range)
+    return [ThresholdWatch(windows, number) for number, name in enumerate(names) if name not in idle]
