@@ -109,9 +109,10 @@ def measure_live(flag: AgingFlag, minutes: float) -> None:
     with _programs(flag.settings) as programs:
         for arguments in commands:
             programs.start("evidence_pipeline", *arguments)
+        began = time.monotonic()
         for second in range(round(60 * minutes)):
             flag.publish_requests(_REQUESTS_PER_S)
-            time.sleep(1)
+            time.sleep(max(began + second + 1 - time.monotonic(), 0))
             if second % 60 == 30:
                 urlopen(f"http://127.0.0.1:{port}/{FLAG}", timeout=120).close()
 

@@ -71,7 +71,8 @@ def next_release(  # noqa: PLR0913 - the options of the command
     save_flag_file(after.file, overwrite=True)
     audiences = read_check(desk.storage, flag).audiences
     kept = routes_to_keep(before, audiences)
-    for line in [*_describe_next_release(after), *kept.values(), *describe_removable(after, kept, session.now())]:
+    removable = describe_removable(PlannedFlag(after.file, planned.records), kept, session.now())
+    for line in [*_describe_next_release(after), *kept.values(), *removable]:
         print_result(safe_text(line))
 
 

@@ -135,7 +135,9 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     assert "No rollback goes to control any more" in run(release, "finish", "--yes")
     wait(0, "--to", "finish")
 
-    assert "Add the variation v3 (newer)" in run(release, "next", "--candidate", "newer")
+    said = run(release, "next", "--candidate", "newer")
+    assert "Add the variation v3 (newer)" in said
+    assert "You can delete" not in said  # outcomes of control may still arrive
     assert "do not use this flag file of test_2 yet" in wait(7)
     assert "deploy that file" in run(release, "next", "--candidate", "newest")
     release.files.read()

@@ -20,9 +20,13 @@ def describe_removable(flag: PlannedFlag, still_served: Collection[str], now: da
         if step.approved_at < now - window:
             break
 
-    unused = {*flag.file.flag.retired} - in_use
-    if removable := [name for name in flag.file.variations if name in unused]:
+    retired = [name for name in flag.file.variations if name in flag.file.flag.retired]
+    removable = [name for name in retired if name not in in_use]
+    staying = [name for name in retired if name in in_use]
+    if removable:
+        is_majority = 0 < len(staying) < len(removable)
+        names = f"all retired variations except {join_names(staying)}" if is_majority else join_names(removable)
         yield (
-            f"You can delete {join_names(removable)} from variations and retired, if the flag serves them to nobody. "
+            f"You can delete {names} from variations and retired, if the flag serves them to nobody. "
             "Past readouts stay as they are."
         )

@@ -63,6 +63,7 @@ def test_a_retired_variation_can_go_when_nobody_gets_it_and_its_windows_have_end
     assert "delete v1 from" in next(describe_removable(flag, [], at(200)))
     assert "delete v1 and v2 from" in next(describe_removable(flag, [], later))
     assert not [*describe_removable(flag, ["v1", "v2"], later)]
+    assert "delete all retired variations except v2 from" in next(describe_removable(planned(6), ["v2"], later))
 
 
 @pytest.mark.slow
