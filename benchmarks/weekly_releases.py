@@ -14,6 +14,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
+from uuid import uuid4
+
+from confluent_kafka.admin import AdminClient, ConfigResource
 
 from contracts.columns import KINDS
 from contracts.flags import load_contract
@@ -21,8 +24,11 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import StepKind
 from contracts.release_steps import Split
 from operations.publishing import SyntheticMessage, publish
+from pipeline.runtime.clock import Clock
 from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
+from sinks.committing.lineage import newest_manifests
+from sinks.maintenance.compaction import TableCompactor
 from sinks.storage import open_storage
 from tests.support.commands import run
 
@@ -51,6 +57,7 @@ class AgingFlag:
         self._run("init", FLAG, "--names", "v1,v2", "--control", "model-v1", "--candidate", "model-v2", "--canary=5%")
         self._file.write_text(re.sub(r"test: \w+", "test: 4d", self._file.read_text()))
         self._run("topics", "create", "--partitions", "12")
+        self.keep_old_records()
 
         now = time.time()
         for week in range(weeks):
@@ -63,6 +70,23 @@ class AgingFlag:
                 self._take_steps(start, now, wins=wins)
             self.publish(self._week(random.Random(weeks_ago), start, now, gain=0.12 if wins else -0.03))
             self.work()
+        self.compact()
+
+    def keep_old_records(self) -> None:
+        """Turn off the topics' retention, since records have the time of their event."""
+        admin = AdminClient({"bootstrap.servers": self.settings["EVIDENCE_BOOTSTRAP_SERVERS"]})
+        names = [self.settings[f"EVIDENCE_{kind.upper()}S_TOPIC"] for kind in KINDS]
+        topics = [ConfigResource("topic", name, set_config={"retention.ms": "-1"}) for name in names]
+        for change in admin.alter_configs(topics).values():
+            change.result()
+
+    def compact(self) -> None:
+        """Merge the files of past days, as a worker would have done that had run all the time."""
+        storage = open_storage(self.settings["EVIDENCE_LAKE"])
+        compactor = TableCompactor(storage, clock=Clock().now, new_id=lambda: uuid4().hex[:12])
+        for manifest in newest_manifests(storage):
+            while merged := compactor.compact(manifest):
+                manifest = merged  # noqa: PLW2901
 
     def publish_requests(self, count: int) -> None:
         """Publish requests that end now."""

@@ -75,7 +75,9 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         is_unused = np.array([self.contract.state_at(end) in _UNUSED_STATES for end in windows.tolist()], bool)
         is_unused &= ~np.array([*map(self.contract.serves_winner_at, windows.tolist())], bool)
 
-        for variation, name in [(None, None), *enumerate(names)]:
+        idle = self.idle_variations(observations, time_range)
+        in_use = [(number, name) for number, name in enumerate(names) if name not in idle]
+        for variation, name in [(None, None), *in_use]:
             silence = find_silence(events, units, span, variation)
             yield RuleSeries(
                 detector=self,
