@@ -58,7 +58,8 @@ def weekly_releases(root, release, window, fact_window):
             for day, _, variation in play.units(since, until, 20):
                 user = draw.choice(USERS[variation])
                 play.call(day, user, variation)
-                play.send("outcomes", day + 3.9, user, variation, event="done", cost=2)
+                if week < 5:
+                    play.send("outcomes", day + 3.9, user, variation, event="done", cost=2)
                 play.send("outcomes", day + 0.01, user, None, event="paid", amount=draw.randrange(9))
             if since == start and week == 3:  # a restart
                 play.edit(prompt=f"p{start}")
@@ -67,9 +68,6 @@ def weekly_releases(root, release, window, fact_window):
         for _ in range(2):
             play.expose(max(start - 10, 2), USERS["late"][week], "control", eventId=f"late{start}")
             play.work()
-
-    play.send("outcomes", play.now, USERS["late"][0], None, event="paid", amount=1)  # no source has stopped
-    play.work()
     return play
 
 
@@ -184,5 +182,5 @@ def test_a_repeated_export_equals_a_first_export(tmp_path):
     play.traffic(10, 11, 4)
     play.work()
     written, calls = export("repeated")
-    assert written[1:-1] == [f"calls/{at(day).date()}.parquet" for day in (2, 10)]
+    assert written[1:-1] == [f"calls/{at(day).date()}.parquet" for day in (2, 9, 10)]  # 9 has closed
     assert calls == export("first")[1]
