@@ -314,7 +314,7 @@ def _partition_count(manifests: Iterable[Manifest]) -> int:
 def _empty_manifest(peer: Manifest, **fields: object) -> Manifest:
     """Return a manifest without topics and files; required fields default to those of `peer`."""
     shared = {"lake_id", "partition", "generation", "pipeline_version", "group", "writer", "committed_at"}
-    return Manifest.model_validate({**peer.model_dump(include=shared), "topics": {}, **fields})
+    return Manifest.model_validate({**peer.model_dump(include=shared), "topics": {}, "first_windows": {}, **fields})
 
 
 def _overtaken_error(generation: int) -> Fenced:

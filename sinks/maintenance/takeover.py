@@ -44,7 +44,8 @@ def take_over(  # noqa: PLR0913 - what the worker provides, one argument each
         if newest is None:
             return None
         newest = newest.model_copy(update={"pipeline_version": version})
-        if newest.schema_version == SCHEMA_VERSION and newest.first_windows is not None:
+        lacks_first_windows = newest.first_windows is None and not newest.sealed  # no commit may follow a seal
+        if newest.schema_version == SCHEMA_VERSION and not lacks_first_windows:
             return newest
         with suppress(Fenced):  # retry from the other writer's manifest
             return rewriter.rewrite(newest, partial(_upgrade_files, storage, newest, rewriter.stage(newest)))
