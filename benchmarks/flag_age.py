@@ -77,7 +77,11 @@ def everyday_commands(flag: AgingFlag) -> Commands:
         "unit": ["unit", "user_00000001"],
         "open facts": ["query", "SELECT count(*) FROM live_facts WHERE NOT is_final"],
     }
-    return commands if planned.history.finish else commands | {"release advance": ["release", "advance", FLAG, "-y"]}
+    return (
+        commands
+        if planned.history.finish
+        else commands | {"release advance": ["release", "advance", FLAG, "-y", "--why=test"]}
+    )
 
 
 def measure_commands(flag: AgingFlag, commands: Commands) -> None:

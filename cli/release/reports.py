@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 import msgspec
 import typer
+from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
@@ -78,7 +79,7 @@ def history(
     if not releases:
         print_result(safe_text(f"{flag} has taken no step yet."))
     if len(releases) > _RELEASES_IN_FULL:
-        print_table(_overview_table(evidence_words.overview(releases, readouts)))
+        _print_overview(evidence_words.overview(releases, readouts))
         print_result("\nThe last three releases follow. For another release, add --experiment KEY.\n")
     for release, readout in with_readouts[-_RELEASES_IN_FULL:]:
         print_result(safe_text(f"{release.experiment_key}  {words.describe_release(release)}"))
@@ -136,14 +137,24 @@ def _await_answer(desk: ReleaseDesk, expected: PlannedFlag | str, goal: Mileston
         sleep(_POLL_S)
 
 
-def _overview_table(overview: evidence_words.ReleaseOverview) -> Table:
+def _print_overview(overview: evidence_words.ReleaseOverview) -> None:
+    """Print a line for each release. In a narrow terminal, the intervals get a second line."""
+    table = _overview_table(overview, separator=" ")
+    console = Console()
+    if console.is_terminal and console.measure(table).maximum >= console.width:
+        table = _overview_table(overview, separator="\n")
+    print_table(table)
+
+
+def _overview_table(overview: evidence_words.ReleaseOverview, separator: str) -> Table:
     table = Table(box=None, pad_edge=False)
     for title in (*evidence_words.OVERVIEW_COLUMNS, *overview.metrics):
         table.add_column(Text(safe_text(title.lower())), overflow="fold")
     for line in overview.lines:
         cells = [str(line.release.experiment_key), line.date, line.candidate, line.release.result]
         figures = [
-            f"{metric.change} ({metric.interval})" if metric.interval else metric.change for metric in line.changes
+            f"{metric.change}{separator}({metric.interval})" if metric.interval else metric.change
+            for metric in line.changes
         ]
         if overview.metrics and not figures:
             figures = [evidence_words.NO_FIGURES]

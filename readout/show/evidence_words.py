@@ -10,7 +10,7 @@ from readout.show import metric_words
 
 COLUMNS: Final = ("metric", "control", "candidate", "change", "interval", "verdict")
 OVERVIEW_COLUMNS: Final = ("release", "date", "candidate", "result")
-NO_FIGURES: Final = "no figures kept"
+NO_FIGURES: Final = "no figures"
 NO_READOUT: Final = "No step of this release has kept a readout with figures."
 
 _STAGES: Final = {"internal": "internal traffic", "canary": "the canary", "ab": "the A/B test"}

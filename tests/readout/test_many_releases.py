@@ -16,6 +16,8 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe, observe_snapshot
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.snapshot import list_snapshot
+from sinks.time_selection import TimeSelection
 from tests.support.lake.released import Release
 from tests.support.readout.releases import COST, SOLVED, Play, at, metric, split
 from unit_metrics.history import selection
@@ -184,3 +186,15 @@ def test_a_repeated_export_equals_a_first_export(tmp_path):
     written, calls = export("repeated")
     assert written[1:-1] == [f"calls/{at(day).date()}.parquet" for day in (2, 9, 10)]  # 9 has closed
     assert calls == export("first")[1]
+
+
+def test_an_event_is_found_although_its_window_began_days_earlier(tmp_path):
+    play = Play(tmp_path, metrics={"solved": SOLVED | {"window": "3d"}, "cost": COST})
+    play.expose(0, "slow", "control")
+    play.call(2.5, "slow", "control")
+    play.call(9, "later", "control")
+    play.work()
+
+    time = to_microseconds(at(2.5))
+    selected = list_snapshot(play.storage, "route").during(TimeSelection([(time, time + 1)]))
+    assert {file.table for file in selected.files} == {"events", "facts"}
