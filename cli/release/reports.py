@@ -152,13 +152,11 @@ def _overview_table(overview: evidence_words.ReleaseOverview, separator: str) ->
         table.add_column(Text(safe_text(title.lower())), overflow="fold")
     for line in overview.lines:
         cells = [str(line.release.experiment_key), line.date, line.candidate, line.release.result]
-        figures = [
-            f"{metric.change}{separator}({metric.interval})" if metric.interval else metric.change
-            for metric in line.changes
-        ]
+        intervals = [f"{separator}({safe_text(metric.interval)})" if metric.interval else "" for metric in line.changes]
+        figures = [safe_text(metric.change) + text for metric, text in zip(line.changes, intervals, strict=True)]
         if overview.metrics and not figures:
             figures = [evidence_words.NO_FIGURES]
-        table.add_row(*(Text(safe_text(cell)) for cell in (*cells, *figures)))
+        table.add_row(*map(Text, (*map(safe_text, cells), *figures)))
     return table
 
 
