@@ -1,7 +1,7 @@
 """Tests whether a candidate gives far more unusable, slow or expensive answers than control. Pure.
 
-Control says what is normal, so the test needs no threshold in milliseconds or dollars. The evidence is in shares of
-requests, which a single extreme value cannot decide. `Tolerance` says which shares.
+Control says what is normal, so the test needs no threshold in milliseconds or dollars. Shares of requests, which a
+single extreme value cannot decide, show that the candidate is worse. The mean shows by how much. See `Tolerance`.
 """
 
 import math
@@ -42,7 +42,7 @@ class Tolerance:
     - *Observed:* the candidate's share above `harmful_size` is more than allowed, and its mean size is at least
       `harmful_size` times control's. Its share above `tested_size` reaches the *gross* share.
     - *Shown to be worse:* its share above `tested_size` exceeds control's share above that size by `margin`.
-    - *Shown to be much worse:* that share is more than allowed. For unusable answers, this follows from the last point.
+    - *Shown to be much worse:* its mean size is over `tested_size` times control's. Unusable answers need no such test.
     """
 
     gross_ratio: float
@@ -58,12 +58,12 @@ class Tolerance:
 
     @classmethod
     def of_quantile(cls, quantile: float, factor: float, margin: float) -> Self:
-        """With a factor of 3, the candidate's quantile is observed at 3 times control's, and shown to be over 2 times.
+        """With a factor of 3, a quantile and the mean are observed at 3 times control's, and the mean is shown at 2.
 
-        For example, control's 90th percentile is 4 s. Over 10% of the answers must take over 12 s, and 15% over 8 s.
-        The mean must triple too, since a quantile jumps between two peaks, as when 45% are quick instead of 55%.
+        For example, control's 90th percentile is 4 s. Over 10% of the answers must take over 12 s. The quantile alone
+        is not enough, since it jumps between two peaks, as when 45% are quick instead of 55%.
         """
-        return cls(gross_ratio=1.5, margin=margin, min_share=1 - quantile, normal_size=1, harmful_size=factor)
+        return cls(gross_ratio=1, margin=margin, min_share=1 - quantile, normal_size=1, harmful_size=factor)
 
     @property
     def tested_size(self) -> float:
@@ -162,8 +162,7 @@ class HarmTest:
             return False
 
         is_worse = shares.z_score(0, -1, tolerance.margin * awaited) >= _MIN_Z
-        allowed_excess = float(tolerance.allowed_share(control_share, awaited) - control_share)
-        return is_worse and shares.z_score(0, 1, allowed_excess) >= _MIN_FACTOR_Z
+        return is_worse and _is_shown_to_exceed(candidate, control, tolerance.tested_size)
 
     @cached_property
     def _allowed_share(self) -> Floats:
@@ -222,6 +221,24 @@ def _quantile(values: Floats, quantile: float) -> float:
 
 def _mean(sizes: RequestLog) -> float:
     return float(np.average(sizes.harm, weights=sizes.weight))
+
+
+def _is_shown_to_exceed(candidate: RequestLog, control: RequestLog, factor: float) -> bool:
+    """Return whether the candidate's mean size is clearly over `factor` times control's.
+
+    The test is on the logarithm of the ratio, since the means of long-tailed sizes are skewed.
+    """
+    if not factor:
+        return True
+    excess = math.log(_mean(candidate) / _mean(control) / factor)
+    return excess >= _MIN_FACTOR_Z * math.hypot(_relative_error(candidate), _relative_error(control))
+
+
+def _relative_error(sizes: RequestLog) -> float:
+    """Return the standard error of the mean size as a share of that mean. A unit's requests are not independent."""
+    _, unit = np.unique(sizes.unit, return_inverse=True)
+    deviations = np.bincount(unit, sizes.weight * (sizes.harm / _mean(sizes) - 1))
+    return float(np.linalg.norm(deviations) / sizes.weight.sum())
 
 
 def _above(sizes: RequestLog, size: float) -> RequestLog:
