@@ -34,7 +34,7 @@ def find_steps(exposures: Sequence[AuditedEvent], calls: Sequence[AuditedEvent])
     for call in calls:
         calls_of[by_id.get(_named_id(call)) or _nearest_attempt(call, attempts)].append(call)
 
-    steps = {}
+    steps: dict[AuditedEvent, Step] = {}
     for number, request in enumerate(_group_into_requests(attempts, calls_of)):
         for attempt in request if len(request) > 1 else ():
             delay_ms = (attempt.event_time - request[0].event_time) / 1_000

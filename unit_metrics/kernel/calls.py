@@ -71,7 +71,8 @@ class Attempts(EventRows):
     @property
     def is_part_of_request(self) -> Booleans:
         """Which attempts name a request other than themselves. The clients give a run its own ID as `userRequestId`."""
-        return self.has_request_id & np.not_equal(self.request_key, self.call_id | IS_REQUEST_ID)
+        is_own_id: Booleans = self.request_key == self.call_id | IS_REQUEST_ID
+        return self.has_request_id & ~is_own_id
 
 
 _REPORTED_MARKS: Final = {
