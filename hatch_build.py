@@ -5,7 +5,8 @@ would hide or overwrite a user's own packages. So the wheel nests them and prefi
 libraries that it vendors: `from sinks.snapshot import ...` becomes `from evidence_pipeline.sinks.snapshot import ...`.
 
 Nothing else in a file changes, so tracebacks have the line numbers of the repository. The build fails if the code names
-one of our modules in any other way. An editable installation uses the repository as it is.
+one of our modules in any other way. An editable installation uses the repository as it is, where `evidence_pipeline`
+has stand-ins for the two modules that users import.
 """
 
 import ast
@@ -58,7 +59,8 @@ class NestingHook(BuildHookInterface):  # type: ignore[type-arg]  # its paramete
 def write_wheel_files(repository: Path, target: Path) -> None:
     """Write the files that the wheel installs to the folder `target`."""
     ignored = shutil.ignore_patterns("__pycache__", ".*")
-    shutil.copytree(repository / PARENT, target / PARENT, ignore=ignored)
+    ignored_in_parent = shutil.ignore_patterns("__pycache__", ".*", *PACKAGES)
+    shutil.copytree(repository / PARENT, target / PARENT, ignore=ignored_in_parent)
     for folder in (*PACKAGES, "docs"):  # `evidence serve` shows the manual
         shutil.copytree(repository / folder, target / PARENT / folder, ignore=ignored)
 

@@ -7,6 +7,7 @@ import ast
 import json
 import re
 import subprocess
+from importlib import import_module
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -73,6 +74,12 @@ def test_other_code_stays_as_it_is(source):
 def test_the_build_refuses_a_module_name_that_it_cannot_prefix(line):
     with pytest.raises(ValueError, match=r"a\.py:2: .* use `from \.\.\. import`"):
         prefix_imports(f"\n{line}".encode(), "a.py", MODULES)
+
+
+@pytest.mark.parametrize(("module", "name"), [("contracts.events", "Exposure"), ("sinks.views", "connect")])
+def test_the_documented_module_names_also_work_in_a_checkout(module, name):
+    assert f"`evidence_pipeline.{module}`" in (ROOT / "docs/deploying.md").read_text()
+    assert getattr(import_module(f"evidence_pipeline.{module}"), name) is getattr(import_module(module), name)
 
 
 @pytest.fixture(scope="module")

@@ -1,0 +1,3 @@
+"""The name that `sinks.views` has in the wheel."""
+
+from sinks.views import *  # noqa: F403
