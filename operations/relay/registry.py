@@ -2,7 +2,6 @@
 
 Each record is read with the schema that wrote it, so schemas may evolve. fastavro and protobuf are called directly:
 Confluent's deserializers take three times as long, and its Protobuf deserializer needs generated classes.
-A bearer token is set on the private `_rest_client` of Confluent's client.
 """
 
 import logging
@@ -52,10 +51,6 @@ class SchemaRegistry:
             self._client = SchemaRegistryClient(_configuration(settings))
         except (OSError, ValueError) as error:
             raise SettingsError(f"cannot use the registry ({error}); correct EVIDENCE_SCHEMA_REGISTRY_*") from None
-        if settings.schema_registry_password and not settings.schema_registry_username:
-            # The client's own bearer settings require a Confluent Cloud cluster.
-            token = settings.schema_registry_password.get_secret_value()
-            self._client._rest_client.session.headers["Authorization"] = f"Bearer {token}"  # noqa: SLF001
         for name in ("httpx", "httpx2", "confluent_kafka.schema_registry"):
             logging.getLogger(name).setLevel(logging.ERROR)
 
@@ -196,7 +191,14 @@ def _configuration(settings: Settings) -> dict[str, Any]:
         "ssl.key.location": settings.schema_registry_ssl_key,
         "ssl.key.password": key_password and key_password.get_secret_value(),
     }
-    return {name: str(value) for name, value in options.items() if value} | {"timeout": _TIMEOUT_S, "max.retries": 0}
+    configuration = {name: str(value) for name, value in options.items() if value}
+
+    if password and not settings.schema_registry_username:
+        configuration["bearer.auth.credentials.source"] = "STATIC_TOKEN"
+        configuration["bearer.auth.token"] = password
+        configuration["bearer.auth.logical.cluster"] = ""  # required, but only Confluent Cloud has such clusters
+
+    return configuration | {"timeout": _TIMEOUT_S, "max.retries": 0}
 
 
 def _split(message: Message, part: RecordPart) -> tuple[_SchemaId, bytes]:
