@@ -52,6 +52,7 @@ services:
         target: 9092
     volumes:
       - kafka:/var/lib/kafka/data
+    restart: unless-stopped
     healthcheck:
       test: [CMD, /opt/kafka/bin/kafka-broker-api-versions.sh, --bootstrap-server, "localhost:9092"]
       interval: 5s

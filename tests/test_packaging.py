@@ -1,4 +1,4 @@
-"""The lock files, the image, the Compose file and the Makefile."""
+"""The lock files, the image and the Compose file."""
 
 import re
 import subprocess
@@ -73,6 +73,13 @@ def test_all_lock_files_agree_on_versions(checkout: Path, name: str) -> None:
     assert pins(checkout / name).items() <= pins(checkout / "requirements-dev.txt").items()
 
 
+@pytest.mark.parametrize("name", ["aiokafka", "faust-streaming", "mode-streaming", "typer"])
+def test_libraries_whose_private_names_we_use_have_an_upper_version(project: dict[str, Any], name: str) -> None:
+    """Users install without the locks."""
+    [requirement] = [each for each in map(Requirement, project["dependencies"]) if each.name == name]
+    assert "<" in {limit.operator for limit in requirement.specifier}
+
+
 # the image
 
 
@@ -123,6 +130,10 @@ def test_compose_file_has_no_undefined_references(composition: dict[str, Any]) -
         for volume in service.get("volumes", []):
             source = volume.split(":")[0]
             assert source.startswith("./") or source in composition["volumes"]
+
+
+def test_every_service_restarts(composition: dict[str, Any]) -> None:
+    assert [name for name, service in composition["services"].items() if "restart" not in service] == []
 
 
 def test_compose_file_sets_only_known_settings(composition: dict[str, Any]) -> None:

@@ -3,7 +3,7 @@ kind: Deployment
 metadata:
   name: evidence-respond
 spec:
-  replicas: 1 # a second replica would repeat each notification
+  replicas: 1 # several replicas may run; see docs/responder.md
   strategy: {type: Recreate}
   selector:
     matchLabels: &labels
