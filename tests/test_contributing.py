@@ -1,6 +1,7 @@
 """All files and definitions that the pages for contributors name exist."""
 
 import re
+from importlib import import_module
 
 import pytest
 
@@ -33,11 +34,19 @@ def test_the_data_flow_diagram_names_existing_modules():
         assert (ROOT / "pipeline" / f"{name}.py").exists(), name
 
 
-def test_every_guarantee_names_existing_tests():
-    named = re.findall(r"\[`(\w+)`\]\((.+)\)", (ROOT / "tests/README.md").read_text())
+def test_ci_runs_every_test_that_shows_a_guarantee():
+    """CI runs all tests without these marks: there, a missing tool fails a test instead of skipping it."""
+    named = re.findall(r"\[`(\w+)`\]\((.+)\.py\)", (ROOT / "tests/README.md").read_text())
     assert len(named) > 20
     for name, file in named:
-        assert re.search(rf"^(def |class )?{name}\b", (ROOT / "tests" / file).read_text(), re.MULTILINE), name
+        module = import_module(f"tests.{file.replace('/', '.')}")
+        marks = _mark_names(module) | _mark_names(getattr(module, name))
+        assert not marks & {"skip", "skipif", "xfail"}, name
+
+
+def _mark_names(module_or_test):
+    marks = getattr(module_or_test, "pytestmark", [])
+    return {mark.name for mark in (marks if isinstance(marks, list) else [marks])}
 
 
 def test_tests_share_code_only_through_the_support_package():

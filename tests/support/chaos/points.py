@@ -127,9 +127,10 @@ class WatchedStorage:
         """Wrap a storage."""
         self._storage = storage
         self._points = points
-        self.listing_s = storage.listing_s
-        self.read_newest = storage.read_newest
-        self.versions = storage.versions
+
+    def __getattr__(self, name: str) -> object:
+        """Pass on all other calls, which are no points."""
+        return getattr(self._storage, name)
 
     def create_once(self, name: str, data: bytes) -> bool:
         with self._points.call("create_once"):
@@ -148,12 +149,6 @@ class WatchedStorage:
     def source(self, file: StoredFile) -> str:
         with self._points.call("read"):
             return self._storage.source(file)
-
-    def exists(self, name: str) -> bool:
-        return self._storage.exists(name)
-
-    def list(self, *directories: str) -> list[str]:
-        return self._storage.list(*directories)
 
     def copy(self, sources: Mapping[str, str]) -> None:
         for name, source in sources.items():
