@@ -9,6 +9,7 @@ INSTALL := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # Four processes on two cores, because many slow tests wait for a broker.
 IN_PARALLEL := -n 4 $(BY_FILE)
+BUILD_WHEEL := $(BIN)/uv build --quiet --wheel --no-build-isolation --python $(BIN)/python
 COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
 
 # Images often set this; without compiled files each start of a command takes three times as long.
@@ -16,16 +17,18 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock release
+.PHONY: test-unleash smoke bench-small dist try-dist
 
 help: ## list these recipes
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 venv: .venv/has-dev ## build .venv from the locks, with the project and all that its tests need
 
 demo: .venv/has-demo ## run a sample A/B test on an embedded broker, and check the result
 	$(BIN)/evidence demo
 
-test: lint quick ## lint and the quick tests; needs only Python, and takes under five minutes on two cores
+test: venv ## lint and the quick tests; needs only Python, and takes under five minutes on two cores
+	@$(MAKE) --no-print-directory --jobs 2 lint quick
 
 quick: venv ## the tests of `make test`, without lint
 	HYPOTHESIS_PROFILE=ci $(BIN)/pytest -n 2 $(BY_FILE) --quiet -m "not slow"
@@ -33,9 +36,16 @@ quick: venv ## the tests of `make test`, without lint
 test-slow: venv ## all other tests: Apache Kafka, a browser, Node.js, crashes and large lakes
 	$(BIN)/pytest $(IN_PARALLEL) -m slow
 
+test-unleash: venv ## the tests of flag services on the real Unleash at TEST_UNLEASH_URL, with the admin token TEST_UNLEASH_TOKEN
+	$(if $(and $(TEST_UNLEASH_URL),$(TEST_UNLEASH_TOKEN)),,$(error no Unleash is named; set TEST_UNLEASH_URL and TEST_UNLEASH_TOKEN))
+	$(BIN)/pytest tests/integration/test_flag_services.py tests/responder/release -k real_unleash
+
+smoke: ## build the image, and check that docker-compose.yml runs a test; needs Docker
+	.ci/smoke
+
 newest: venv ## install as a user would, without locks or a compiler, on the newest supported Python, and run the demo
 	$(BIN)/uv venv --quiet --clear --python $(NEWEST_PYTHON) build/newest
-	$(BIN)/uv build --quiet --wheel --no-build-isolation --python $(BIN)/python --out-dir build/newest
+	$(BUILD_WHEEL) --out-dir build/newest
 	$(BIN)/uv pip install --quiet --system-certs --python build/newest --only-binary :all: "$$(echo build/newest/*.whl)[demo]"
 	build/newest/bin/evidence demo --events 2000 --home build/newest/demo
 
@@ -74,6 +84,15 @@ bench: venv ## measure speed and memory for benchmarks/README.md; run it on an i
 	$(BIN)/python -m benchmarks.many_flags
 	$(BIN)/python -m benchmarks.planned_flags
 
+bench-small: venv ## check in a few minutes that the main benchmarks still run; the figures are too small to compare
+	$(BIN)/python -m benchmarks.live 200 --minutes 0.5 --partitions 2
+	$(BIN)/python -m benchmarks.backlogs users --users 200
+	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 5000
+	$(BIN)/python -m benchmarks.client_latency 1
+	$(BIN)/python -m benchmarks.relay --records 5000
+	$(BIN)/python -m benchmarks.importing 5000
+	$(BIN)/python -m benchmarks.readout_size 300-users
+
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 	$(BIN)/python -m tests.support.kafka.brokers run
 
@@ -82,13 +101,25 @@ lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra dask --extra delta --extra msk --extra notify --extra readout --extra registry pyproject.toml --output-file requirements.txt
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
 
-release: venv ## record the public interface and a lake, which later versions must keep supporting
+release: venv ## make release VERSION=1.2.3: set the version, record the interface and a lake, build and try the packages
+	$(BIN)/python .ci/set_version.py $(VERSION)
+	$(MAKE) venv
 	RELEASE=1 $(BIN)/pytest tests/public_interface tests/integration/test_json.py tests/readout/test_commands.py -k "keep or stay or saved"
-	$(BIN)/python -m tests.stored_lakes $$($(BIN)/evidence --version | cut -d' ' -f2)
+	$(BIN)/python -m tests.stored_lakes $(VERSION)
+	$(MAKE) try-dist
+
+dist: venv ## build both wheels and the npm package in dist/; needs Node.js 22
+	rm -rf dist client-ts/dist
+	$(BUILD_WHEEL) --out-dir dist .
+	$(BUILD_WHEEL) --out-dir dist client
+	cd client-ts && npm ci --silent && npm pack --silent --pack-destination ../dist
+
+try-dist: dist ## build the packages, then install and use them outside of the checkout
+	.ci/try-dist $(or $(VERSION),$$($(BIN)/uv version --short))
 
 # The demo gets only the packages that it needs, with the versions and hashes of the lock.
 .venv/has-demo: requirements-build.txt requirements-dev.txt pyproject.toml client/pyproject.toml
-	$(PYTHON) -m venv .venv
+	test -x $(BIN)/python || $(PYTHON) -m venv .venv
 	$(BIN)/python -m pip install --quiet --no-deps --require-hashes --requirement requirements-build.txt
 	$(INSTALL) --require-hashes --requirement pyproject.toml --extra demo --constraint requirements-dev.txt
 	$(INSTALL) --no-deps --no-build-isolation --editable . --editable client

@@ -19,4 +19,4 @@ configMapGenerator:
 images:
   - name: evidence-pipeline
     newName: registry.example.com/evidence-pipeline
-    newTag: 0.7.0
+    newTag: VERSION # the tag that you gave the image
