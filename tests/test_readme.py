@@ -37,6 +37,7 @@ PAGES: Final = (
     "client/README.md",
     "client-ts/README.md",
     "CONTRIBUTING.md",
+    "SECURITY.md",
     "benchmarks/README.md",
     "tests/README.md",
     "tests/chaos/README.md",
