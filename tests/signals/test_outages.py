@@ -49,6 +49,7 @@ def test_the_summary_states_the_rates_of_the_variation_and_control():
     assert signal.evidence.numbers["share"] == pytest.approx(40 / 900, abs=0.001)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [1, 0.4])
 def test_a_signal_lasts_until_the_requests_from_before_the_rollback_have_ended(share):
     [signal] = follow(requests(share, hang=300, rollback=340), range(340, 1_200, 100)).values()
@@ -79,6 +80,7 @@ def test_an_outage_raises_no_signal_until_the_rule_has_its_minimum_units():
     assert [*follow(events, [20, 40, 60])] == [60]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hang", [0, 30])
 @pytest.mark.parametrize(("lasts", "fires"), [(20, False), (50, True)])
 def test_a_blip_of_twenty_seconds_is_no_outage(lasts, fires, hang):

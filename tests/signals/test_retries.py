@@ -45,6 +45,7 @@ def first_signal(rule, duration, share, retry_ending, first_ending=Ending.FAILED
     return None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.parametrize("duration", [2, 60, 120])
 @pytest.mark.parametrize("share", [0.3, 1])

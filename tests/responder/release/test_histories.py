@@ -43,6 +43,9 @@ FAULTS = {
 }
 """For each fault: the statements that it breaks, and the code that it replaces."""
 
+FIRST_GUESSES = [56, 217]
+"""Seeds that find the rarest faults. Trying them first saves a minute of searching."""
+
 
 def test_users_get_no_more_than_was_approved():
     assert [*filter(None, map(violations_of, [*range(60), *RARE_SEEDS]))] == []
@@ -53,7 +56,8 @@ def test_the_histories_find_a_fault(fault, monkeypatch):
     statements, place, faulty = FAULTS[fault]
     with monkeypatch.context() as patch:
         patch.setattr(*place, faulty)
-        seed = next(seed for seed in range(300) if (violations_of(seed) or "").startswith(tuple(statements)))
+        seeds = [*FIRST_GUESSES, *range(300)]
+        seed = next(seed for seed in seeds if (violations_of(seed) or "").startswith(tuple(statements)))
     assert violations_of(seed) is None
 
 
