@@ -34,6 +34,14 @@ def test_the_data_flow_diagram_names_existing_modules():
         assert (ROOT / "pipeline" / f"{name}.py").exists(), name
 
 
+def test_every_guarantee_of_the_manual_has_tests():
+    chapter = (ROOT / "docs/joining.md").read_text().split("\n## Guarantees\n")[1].split("\n## ")[0]
+    guarantees = re.findall(r"^### (.+)", chapter, re.MULTILINE)
+    with_tests = re.findall(r"^## (.+)\n\n\| scenario", (ROOT / "tests/README.md").read_text(), re.MULTILINE)
+    assert guarantees
+    assert set(guarantees) <= set(with_tests)
+
+
 def test_ci_runs_every_test_that_shows_a_guarantee():
     """CI runs all tests without these marks: there, a missing tool fails a test instead of skipping it."""
     named = re.findall(r"\[`(\w+)`\]\((.+)\.py\)", (ROOT / "tests/README.md").read_text())
