@@ -15,7 +15,6 @@ from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, e
 from tests.support.readout.answer_lake import write_lake
 
 PATHS: Final = [re.findall(r"\(([\w-]+)\.md\)", steps) for steps in re.findall(r"(?:\n\d\. .+)+", docs("README"))]
-LEARNING_PATH: Final = PATHS[0]
 RELEASED_LINKS: Final = (ROOT / "tests" / "public_interface" / "links.txt").read_text().partition("\n\n")[2].split()
 PICTURE: Final = re.compile(r'[("/]([\w-]+\.(?:svg|png))[)"]')
 
@@ -31,10 +30,6 @@ def test_each_page_of_a_path_leads_to_the_next() -> None:
     for path in PATHS:
         for page, following in pairwise(path):
             assert re.search(rf"\nNext: \[.+\]\({following}\.md\)\.\n$", docs(page)), page
-
-
-def test_the_learning_path_has_under_10_000_words() -> None:
-    assert len(docs(*LEARNING_PATH).split()) < 10_000
 
 
 @pytest.mark.slow

@@ -16,8 +16,8 @@ from tests.support.readout.lakes import joined
 _DAYS: Final = 10
 _USERS: Final = 4_000
 _VARIATIONS: Final = {  # model, share solved, typical latency in ms, typical cost
-    "control": ("gpt-4o", 0.65, 1_500, 0.0034),
-    "candidate": ("gpt-4.1", 0.72, 1_500, 0.0039),
+    "v1": ("gpt-4o", 0.65, 1_500, 0.0034),
+    "v2": ("gpt-4.1", 0.72, 1_500, 0.0039),
 }
 
 
