@@ -12,17 +12,11 @@ from contracts.flags import load_contract
 from readout.show.web.manual import manual_page, manual_pages
 from tests.support.commands_page import commands_page
 from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
-from tests.support.readout.answer_lake import write_lake
+from tests.support.readout.answer_lake import flag_file, write_lake
 
 PATHS: Final = [re.findall(r"\(([\w-]+)\.md\)", steps) for steps in re.findall(r"(?:\n\d\. .+)+", docs("README"))]
 RELEASED_LINKS: Final = (ROOT / "tests" / "public_interface" / "links.txt").read_text().partition("\n\n")[2].split()
 PICTURE: Final = re.compile(r'[("/]([\w-]+\.(?:svg|png))[)"]')
-
-
-def flag_file() -> str:
-    """Return the flag file of `evidence init`, as the manual shows it."""
-    _, (_, shown), _ = exchanges("", docs("flag-files"))
-    return shown
 
 
 def test_each_page_of_a_path_leads_to_the_next() -> None:
@@ -39,7 +33,7 @@ def test_the_page_on_flag_files_shows_the_file_of_evidence_init(tmp_path: Path) 
 
 @pytest.mark.slow
 def test_the_page_on_the_readout_shows_the_readout_of_that_flag(tmp_path: Path) -> None:
-    write_lake(tmp_path / "lake", flag_file())
+    write_lake(tmp_path / "lake")
     rehearse(Terminal(tmp_path), exchanges("", docs("readout")))
 
 

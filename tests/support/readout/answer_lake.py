@@ -9,7 +9,8 @@ from typing import Final
 
 import numpy as np
 
-from contracts.flags import load_contract
+from contracts.flags import Contract, load_contract
+from tests.support.pages import docs, exchanges
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import joined
 
@@ -21,11 +22,22 @@ _VARIATIONS: Final = {  # model, share solved, typical latency in ms, typical co
 }
 
 
-def write_lake(root: Path, flag_file: str) -> Path:
+def flag_file() -> str:
+    """Return the flag file of `evidence init`, as the manual shows it."""
+    _, (_, shown), _ = exchanges("", docs("flag-files"))
+    return shown
+
+
+def flag_in_its_test(start: datetime) -> Contract:
+    """Return that flag, with an A/B test that began at `start` in place of its release plan."""
+    states = f"states: [{{state: ab, from: {start:%Y-%m-%dT%H:%M:%SZ}}}]"
+    return load_contract(re.sub(r"release: .*", states, flag_file()), "answer.yaml")
+
+
+def write_lake(root: Path) -> Path:
     """Write a lake in which the flag's release plan has been in its A/B test for ten days."""
     start = datetime.now(UTC) - timedelta(days=_DAYS)
-    states = f"states: [{{state: ab, from: {start:%Y-%m-%dT%H:%M:%SZ}}}]"
-    lab = Lab(contracts=(load_contract(re.sub(r"release: .*", states, flag_file), "answer.yaml"),))
+    lab = Lab(contracts=(flag_in_its_test(start),))
     for topic, event in _events(start):
         lab.publish(topic, json.dumps(event).encode())
     return joined(root, lab)

@@ -31,7 +31,7 @@ def _main() -> None:
     if len(sys.argv) > 1:
         live = Path(sys.argv[1]).read_text(encoding="utf-8")
         without_refresh = re.sub(r"<script\b.*?</script>", "", live, flags=re.DOTALL)
-        _take_pictures("rollback", without_refresh, down_to="Median latency")
+        _take_pictures("rollback", without_refresh, down_to="The whole comparison")
     else:
         text = page(readout(observe(ROOT / "build" / "demo" / "lake", _FLAG, datetime.now(UTC))))
         _take_pictures("readout", text, down_to="Right now")
