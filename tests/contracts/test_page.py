@@ -14,7 +14,7 @@ from contracts.changes import effect_of
 from contracts.checklist import RULES
 from contracts.flag_files import FlagFile
 from contracts.flags import load_contract
-from tests.support.pages import ROOT, docs
+from tests.support.pages import ROOT, blocks, docs
 from tests.support.pipeline.records import EXAMPLE
 
 PAGE: Final = docs("flag-fields")
@@ -108,4 +108,10 @@ def test_the_documented_example_metrics_are_valid() -> None:
     names = ("solved", "reopened", "slowest", "latency", "liked", "request_cost", "cost", "refunds", "by_customer")
     names += ("escalated", "returned", "cost_of_solved")
     experiment = {"key": "e", "metrics": dict(zip(names, metrics, strict=True))}
+    load_contract(yaml.safe_dump(yaml.safe_load(EXAMPLE) | {"experiment": experiment}), "flag.yaml")
+
+
+@pytest.mark.parametrize("text", [block.text for block in blocks("", "yaml", docs("defining-metrics"))])
+def test_the_documented_blocks_of_metrics_are_valid(text: str) -> None:
+    experiment = {"key": "e", **yaml.safe_load(text)}
     load_contract(yaml.safe_dump(yaml.safe_load(EXAMPLE) | {"experiment": experiment}), "flag.yaml")
