@@ -186,3 +186,21 @@ def test_the_readout_says_when_pauses_decide(plays):
     _, in_steps = plays
     has_ids = in_steps.ask("SELECT count(user_request_id) > 0 FROM all_events") == [(True,)]
     assert (whole, steps) == (False, not has_ids)
+
+
+def test_an_agent_with_smaller_steps_is_shown_to_cost_more(tmp_path):
+    cost = METRICS["cost"] | {"margin": "10%"}
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": cost})
+    for day, unit, variation in play.units(0, 1, 400):
+        size = play.rng.uniform(0.8, 1.2)
+        requests = {"cheap": [0.9], "costly": [0.5] * 5} if variation == "candidate" else {"usual": [1]}
+        for request, costs in requests.items():
+            for step, step_cost in enumerate(costs):
+                time, call = day + step * MINUTE, f"{request} {step}"
+                play.expose(time, unit, variation, eventId=call, userRequestId=request, traceId=request)
+                values = {"eventId": f"{call}.call", "estimatedCost": size * step_cost}
+                play.send("outcomes", time, unit, variation, event="ai_model_call", **values)
+
+    readout = play.read()
+    assert row(readout, "cost").verdict == "worse"
+    assert {trace.trace_id for trace in readout.traces if trace.variation == "candidate"} == {"costly"}

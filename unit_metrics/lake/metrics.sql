@@ -2,7 +2,7 @@
 Which rows count for a metric, for the views units_… and for readouts: `is_read` selects events, `in_window` says when
 they count, and `readings` lists them with their values. metrics.py defines `source` and `column`.
 #}
-{% from "lake/steps.sql" import combined %}
+{% from "lake/steps.sql" import combined, find_steps %}
 
 {# Whether a metric reads an event. #}
 {% macro is_read(column) -%}
@@ -62,7 +62,6 @@ A query in which a row is an event, or a row of a table. It has a `reading` for 
 `named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event, and the row with the
 lowest `arrival` counts. `checksum` orders events of the same time. Events before `since` were deleted.
 `with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py.
-If the source has `step_events`, the query needs the relation `steps` of steps.sql.
 #}
 {% macro readings(source, flag_key, since, with_records=true) %}
 {% if source.table %}
@@ -74,6 +73,11 @@ SELECT
     {% endfor %}
 FROM {{ source.table }}
 {% else %}
+{% if source.step_events and with_records %}
+WITH steps AS MATERIALIZED (  -- the call outcomes of requests with several attempts
+{{ find_steps(flag_key, source.step_events) }}
+)
+{% endif %}
 SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, {{ UNIT_EVENT_KEY }} AS copy,
     (generation::BIGINT << 48) + "offset" AS arrival, (hash(unit_id, copy) >> 33)::INTEGER AS checksum

@@ -1,6 +1,4 @@
 {% import "lake/metrics.sql" as metrics %}
-{% from "lake/steps.sql" import find_steps %}
-{% set step_events = sources | sum("step_events", []) %}
 {% macro span(microseconds) %}INTERVAL ({{ microseconds // 1000 }}) MILLISECOND{% endmacro %}
 {% set is_in_span = "event_time >= '" ~ time(question.since) ~ "' AND event_time < '" ~ time(question.until) ~ "'" %}
 WITH exposures AS (
@@ -9,10 +7,6 @@ WITH exposures AS (
     {{ is_offline }} AS is_offline
   FROM source.records
   WHERE flag_key = {{ contract.flag_key | literal }} AND kind = 'exposure'
-{% if step_events %}
-), steps AS (  -- the call outcomes of requests with several attempts
-  {{ find_steps(contract.flag_key, step_events) | indent(2) }}
-{% endif %}
 {% for source in sources %}
 ), events_{{ loop.index }} AS (  -- events with and without a flag, deduplicated
   FROM (

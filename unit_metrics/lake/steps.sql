@@ -1,13 +1,18 @@
 {# The SQL form of kernel/steps.py. #}
 {% from "lake/grouping.sql" import call_id, distinct_events, duration, field, grouped, paired %}
 
-{# The body of the relation `steps`. A row is a call outcome of a request with several attempts, with `request` and `delay`. #}
+{# A query of the units that may have a request with several attempts. Most services have none. #}
+{% macro units_with_steps(flag_key) -%}
+SELECT unit_id FROM source.records
+  WHERE flag_key = {{ flag_key | literal }} AND kind = 'exposure' AND coalesce(user_request_id, trace_id) IS NOT NULL
+  GROUP BY unit_id, hash(coalesce(user_request_id, trace_id)) HAVING count(*) > 1
+{%- endmacro %}
+
+{# A query in which a row is a call outcome of a request with several attempts, with `request` and `delay`. #}
 {% macro find_steps(flag_key, call_events) -%}
 {% set is_of_flag = "flag_key = " ~ flag_key | literal %}
-WITH units_with_steps AS (  -- most services have none
-  SELECT unit_id FROM source.records
-  WHERE {{ is_of_flag }} AND kind = 'exposure' AND coalesce(user_request_id, trace_id) IS NOT NULL
-  GROUP BY unit_id, hash(coalesce(user_request_id, trace_id)) HAVING count(*) > 1
+WITH units_with_steps AS (
+  {{ units_with_steps(flag_key) }}
 ), {{ distinct_events(is_of_flag ~ " AND unit_id IN (FROM units_with_steps)") }}, attempts AS (  -- without flag evaluations
   SELECT unit_id, variation, time, event_id, user_request_id, trace_id, failed, cancelled, hash(unit_id, copy) AS attempt,
     (failed OR cancelled) IS NOT TRUE AS is_answered,

@@ -1,6 +1,6 @@
 {% import "lake/metrics.sql" as metrics %}
 {% from "lake/open_units.sql" import open_units %}
-{% from "lake/steps.sql" import find_steps %}
+{% from "lake/steps.sql" import units_with_steps %}
 {% set events = sources[0] %}
 {% set since = metrics.events_since(flag_key) %}
 
@@ -103,13 +103,10 @@ unclosed AS MATERIALIZED (
     UNION ALL
     FROM ({{ open_units("entering_exposures", per_experiment=true) }})
 ),
-{% if events.step_events %}
-steps AS MATERIALIZED ({{ find_steps(flag_key, events.step_events) }}),
-{% endif %}
 revised AS (
     -- A row is a unit with events that its facts lack, or with requests that may have steps in several facts.
     SELECT unit_id FROM late
-    {{ "UNION SELECT unit_id FROM steps" if events.step_events }}
+    {{ "UNION " ~ units_with_steps(flag_key) if events.step_events }}
     UNION
     SELECT unit_id {{ metrics.flagless_events(events) }}
     {% for column in events.columns if column.unreadable_mark %}
