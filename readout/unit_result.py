@@ -40,6 +40,7 @@ class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     confirmed: bool | None = None
     trace_id: str | None = None
     settings: str | None = None
+    user_request_id: str | None = None
 
     @property
     def place(self) -> str:

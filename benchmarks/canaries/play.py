@@ -94,7 +94,7 @@ def play_healthy_release(rng: np.random.Generator, days: int = 14) -> list[Signa
         blips = [{"ending": Ending.FAILED}, {"ending": Ending.REFUSED}, {"seconds": 10 * requests.seconds}]
         requests = requests.changed(is_hit, **blips[day % len(blips)])
 
-    events = _observe(requests, starter_detectors())
+    events = observe(requests, starter_detectors())
     time_range = TimeRange(ZERO, ZERO + days * DAY, max_looks=12 * days)
     changes = (find_signal_changes(detector, events[detector], time_range, {}) for detector in events)
     return [
@@ -104,7 +104,7 @@ def play_healthy_release(rng: np.random.Generator, days: int = 14) -> list[Signa
 
 def _follow_live(requests: Requests, since: float, until: float, control_one_in: int) -> Iterator[Signal]:
     """Yield the signals as a worker would publish them, each with the time at which it does."""
-    events = _observe(requests, [detector for detector in starter_detectors() if isinstance(detector, OutageDetector)])
+    events = observe(requests, [detector for detector in starter_detectors() if isinstance(detector, OutageDetector)])
     latest: dict[SignalScope, Signal] = {}
     for step in range(int(since) // _STEP_SECONDS + 1, int(until) // _STEP_SECONDS):
         now = ZERO + step * STEP
@@ -117,7 +117,8 @@ def _follow_live(requests: Requests, since: float, until: float, control_one_in:
                 yield signal
 
 
-def _observe(requests: Requests, detectors: list[Detector[Any]]) -> dict[Detector[Any], Observations]:
+def observe(requests: Requests, detectors: list[Detector[Any]]) -> dict[Detector[Any], Observations]:
+    """Return what each detector keeps of the requests' events."""
     tables = requests.events()
     return {detector: concatenate([*map(detector.observe, tables)]) for detector in detectors}
 

@@ -80,7 +80,7 @@ class Requests:
         columns = {name: np.where(where, value, getattr(self, name)) for name, value in values.items()}
         return replace(self, **columns, is_harmed=self.is_harmed | where)
 
-    def shifted(self, seconds: float) -> Self:
+    def shifted(self, seconds: Floats | float) -> Self:
         return replace(self, start=self.start + seconds)
 
     def at(self, where: Booleans) -> Self:

@@ -16,6 +16,7 @@ from contracts.times import to_microseconds
 from operations.audit.audit import audit
 from operations.results.api import open_lake
 from readout.observe.unit.path import read_unit_path
+from readout.show.unit_words import timeline
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import TimeRange
@@ -204,3 +205,7 @@ def test_an_agent_with_smaller_steps_is_shown_to_cost_more(tmp_path):
     readout = play.read()
     assert row(readout, "cost").verdict == "worse"
     assert {trace.trace_id for trace in readout.traces if trace.variation == "candidate"} == {"costly"}
+
+    [(unit,)] = play.ask("SELECT min(unit_id) FROM facts WHERE variation = 'candidate'")
+    lines = timeline(read_unit_path(tmp_path, unit).flags[0])
+    assert [line.details.split()[-1] for line in lines if "part of the request" in line.details] == ["costly"] * 5

@@ -3,14 +3,14 @@ WITH unit_records AS (
     SELECT
         'joined' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
         fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile, settings,
-        fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum, attributes
+        fallback_used, failed, guardrail, severity, confirmed, trace_id, user_request_id, event_id, checksum, attributes
     FROM events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'open' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event, "values",
         model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum,
-        attributes
+        user_request_id, attributes
     FROM open_events
     WHERE unit_id = $unit
     UNION ALL BY NAME
@@ -20,7 +20,7 @@ WITH unit_records AS (
         coalesce(event, TRY(json_extract_string(value, '$.event'))) AS event,
         coalesce(trace_id, TRY(json_extract_string(value, '$.traceId'))) AS trace_id,
         kind, "values", model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed,
-        event_id, checksum, attributes
+        user_request_id, event_id, checksum, attributes
     FROM unjoined
     WHERE unit_id = $unit
     UNION ALL BY NAME
