@@ -16,6 +16,7 @@ from contracts.times import to_microseconds
 from operations.audit.audit import audit
 from operations.results.api import open_lake
 from readout.observe.unit.path import read_unit_path
+from readout.show.unit_words import timeline
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import TimeRange
@@ -186,3 +187,25 @@ def test_the_readout_says_when_pauses_decide(plays):
     _, in_steps = plays
     has_ids = in_steps.ask("SELECT count(user_request_id) > 0 FROM all_events") == [(True,)]
     assert (whole, steps) == (False, not has_ids)
+
+
+def test_an_agent_with_smaller_steps_is_shown_to_cost_more(tmp_path):
+    cost = METRICS["cost"] | {"margin": "10%"}
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": cost})
+    for day, unit, variation in play.units(0, 1, 400):
+        size = play.rng.uniform(0.8, 1.2)
+        requests = {"cheap": [0.9], "costly": [0.5] * 5} if variation == "candidate" else {"usual": [1]}
+        for request, costs in requests.items():
+            for step, step_cost in enumerate(costs):
+                time, call = day + step * MINUTE, f"{request} {step}"
+                play.expose(time, unit, variation, eventId=call, userRequestId=request, traceId=request)
+                values = {"eventId": f"{call}.call", "estimatedCost": size * step_cost}
+                play.send("outcomes", time, unit, variation, event="ai_model_call", **values)
+
+    readout = play.read()
+    assert row(readout, "cost").verdict == "worse"
+    assert {trace.trace_id for trace in readout.traces if trace.variation == "candidate"} == {"costly"}
+
+    [(unit,)] = play.ask("SELECT min(unit_id) FROM facts WHERE variation = 'candidate'")
+    lines = timeline(read_unit_path(tmp_path, unit).flags[0])
+    assert [line.details.split()[-1] for line in lines if "part of the request" in line.details] == ["costly"] * 5
