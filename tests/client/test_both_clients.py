@@ -149,9 +149,9 @@ def test_a_typescript_agent_that_leaves_requests_unanswered_is_paused(node, url,
     assert (failures, readout["next_step"]) == ({"control": 0, "candidate": 0.25}, "pause")
 
 
-def test_the_example_in_the_typescript_readme_compiles(node, tmp_path):
-    [example] = re.findall(r"```ts\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)
-    (tmp_path / "example.mts").write_text(example)
+def test_the_examples_in_the_typescript_readme_compile(node, tmp_path):
+    examples = re.findall(r"```ts\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)
+    (tmp_path / "example.mts").write_text("\n".join(examples))
     (tmp_path / "node_modules").symlink_to(PACKAGE / "node_modules")
     options = {"strict": True, "paths": {"evidence-client": [str(PACKAGE / "src/index.ts")]}}
     project = {"extends": str(PACKAGE / "tsconfig.json"), "compilerOptions": options, "include": ["example.mts"]}

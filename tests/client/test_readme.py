@@ -6,9 +6,11 @@ import re
 import textwrap
 from collections.abc import Iterator
 from dataclasses import asdict
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, get_args
+from unittest.mock import ANY
 
 import pytest
 from growthbook import GrowthBook
@@ -24,6 +26,7 @@ from evidence_client.kafka import DEFAULTS
 from examples.rollback_loop.model_server import chat
 from tests.support.client.flag_sdks import core, optimizely_sdk, statsig_core, statsig_specs
 from tests.support.flag_services.sdks import UNLEASH_STRATEGY
+from tests.support.pages import blocks
 
 
 @pytest.fixture
@@ -92,6 +95,11 @@ def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypat
             assert [each["unitId"] for each in published.exposures] == ["conv_1", "conv_2"]
             names["chat"]("gpt-4.1", [], assignment)
             assert published.exposures[-1]["modelRoute"] == "gpt-4.1"
+            names["with_prompt"]([], assignment)
+            assert published.exposures[-1]["promptVersion"] == "answer_v4"
+            assert published.exposures[-1]["settings"] == {"reasoningEffort": "high"}
+            names["chat"]("our-llama", [], assignment)
+            assert published.outcomes[-1]["estimatedCost"] == pytest.approx((0.2 * 100 + 0.6 * 20) / 1_000_000)
     assert {names["assign"](f"user_{number}").variation for number in range(20)} == {"control", "candidate"}
     api.shutdown()
     names["growthbook"].destroy()
@@ -100,10 +108,28 @@ def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypat
     assert set(names["evidence"].counts().skipped) == set()
 
 
+def test_a_run_publishes_the_two_events_that_are_shown(readme: str) -> None:
+    seconds = [0.0]
+    start = datetime(2026, 6, 7, 10, tzinfo=UTC).timestamp()
+    published = MemoryPublisher()
+    evidence = Evidence(published, clock=lambda: start + seconds[0], new_id=lambda: "317c")
+
+    with evidence.run(Assignment("answer", "ada", "v2", "user")) as run:
+        seconds[0] = 1.5
+        run.answered(chat("gpt-4.1")[0])
+
+    exposure, outcome = (json.loads(block.text) for block in blocks("Measuring a call", "json", readme))
+    assert published.exposures == [exposure]
+    assert published.outcomes == [outcome | {"latencyMs": ANY}]
+
+
 def test_every_reason_is_documented(readme: str) -> None:
-    rows = re.findall(r"^\| `(\w+)` \|", readme.partition("| dropped as |")[2], re.MULTILINE)
-    assert rows == list(get_args(DropReason))
-    assert [reason for reason in get_args(SkipReason) if f"`{reason}`" not in readme] == []
+    def reasons(header: str) -> list[str]:
+        table = readme.partition(header)[2].partition("\n\n")[0]
+        return re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
+
+    assert reasons("| dropped as |") == list(get_args(DropReason))
+    assert sorted(reasons("| skipped as |")) == sorted(get_args(SkipReason))
 
 
 def test_the_numbers_in_the_readme_match_the_code(readme: str) -> None:
