@@ -16,6 +16,7 @@ from contracts.durations import DAY
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnreadableTable
 from contracts.flag_reader import read_flag_file
 from contracts.flags import Contract, ContractBook, Metric, contract_of
+from contracts.formatting import count_of
 from contracts.planned_flags import PlannedFlag
 from contracts.schemas import event_schema, flag_file_schema, source_file_schema
 from contracts.source_files import Texts, check_sources, is_source_file
@@ -282,7 +283,7 @@ def _format_findings(findings: Sequence[RuleFinding], files: int) -> str:
         lines.append(safe_text(f"{location}: {finding.severity}[{finding.rule}]: {field}{finding.message}"))
     severities = [finding.severity for finding in findings]
     counts = [(files, "file"), (severities.count("error"), "error"), (severities.count("warning"), "warning")]
-    return "\n".join([*lines, ", ".join(f"{count} {name}{'' if count == 1 else 's'}" for count, name in counts)])
+    return "\n".join([*lines, ", ".join(count_of(count, name) for count, name in counts)])
 
 
 def _check_file(text: str, file: str, today: date) -> tuple[Contract | None, list[RuleFinding]]:

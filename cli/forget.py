@@ -17,6 +17,7 @@ from rich.text import Text
 
 from cli.console import ExitCode, JsonOption, decode_argument, print_result, print_table, progress_bar
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
+from contracts.formatting import count_of
 from contracts.text import safe_text
 from operations.forget.external_data import ExternalCopy, await_workers, copies_outside, source_topics
 from operations.forget.request import ErasureRequest
@@ -151,7 +152,7 @@ def _print_report(forgotten: ForgetResult, requested: int) -> None:
     problems = [*filter(None, [forgotten.trouble]), *forgotten.remaining]
     if forgotten.units:
         outcome = "removed, but the request is incomplete" if problems else "forgotten"
-        print_result(f"{forgotten.units:,} unit{'s' * (forgotten.units > 1)} {would}{outcome}\n")
+        print_result(f"{count_of(forgotten.units, 'unit')} {would}{outcome}\n")
         print_table(_rows_table(forgotten, would))
     elif forgotten.replaced or problems:
         print_result("no rows of such a unit were found")

@@ -14,6 +14,7 @@ import typer
 from cli.console import ExitCode, JsonOption, print_result, progress_bar, stop_on_signals
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
+from contracts.formatting import count_of
 from contracts.text import safe_text
 from operations.relay.metrics import serving_metrics
 from operations.relay.publisher import TopicTally
@@ -108,7 +109,7 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
         job.since(start)
     if count := job.corrections.uncorrected:
         problem = (
-            f"{_plural(count, 'changed event')} cannot be corrected; "
+            f"{count_of(count, 'changed event')} cannot be corrected; "
             "the original version may still count, unless workers refused it"
         )
         typer.echo(f"evidence: {problem}. Relay into new topics and a new lake before you decide", err=True)
@@ -127,7 +128,7 @@ def _report(
     else:
         lines = [line for topic, tally in sorted(tallies.items()) for line in _tally_lines(topic, tally)]
         lines += _missing_field_lines(sources)
-        lines += [f"{topic}: {_plural(count, 'record')} expired before the retry" for topic, count in expired.items()]
+        lines += [f"{topic}: {count_of(count, 'record')} expired before the retry" for topic, count in expired.items()]
         if has_letters:
             lines.append("After a fix, relay the dead letters with: evidence relay --retry")
         print_result("\n".join(map(safe_text, lines)) or "Nothing to relay.")
@@ -136,17 +137,17 @@ def _report(
 
 
 def _tally_lines(topic: str, tally: TopicTally) -> Iterator[str]:
-    events = ", ".join(_plural(count, kind) for kind, count in tally.events.items() if count) or "no events"
+    events = ", ".join(count_of(count, kind) for kind, count in tally.events.items() if count) or "no events"
     skipped = f"; {tally.skipped:,} matched no entry" if tally.skipped else ""
-    yield f"{topic}: {_plural(tally.records, 'record')} gave {events}{skipped}"
+    yield f"{topic}: {count_of(tally.records, 'record')} gave {events}{skipped}"
     for reason, count in tally.dead_letters.most_common():
-        yield f"  {_plural(count, 'dead letter')}: {reason}"
+        yield f"  {count_of(count, 'dead letter')}: {reason}"
 
 
 def _missing_field_lines(sources: Mapping[str, RelaySource]) -> Iterator[str]:
     for source in dict.fromkeys(sources.values()):
         for (field, reason), count in sorted(source.mapping.absent.items()):
-            yield f"{source.file}: {field.describe(reason)} in {_plural(count, 'record')}"
+            yield f"{source.file}: {field.describe(reason)} in {count_of(count, 'record')}"
 
 
 def _preview(settings: Settings, count: int, topics: list[str], *, as_json: bool) -> None:
@@ -161,7 +162,7 @@ def _preview(settings: Settings, count: int, topics: list[str], *, as_json: bool
 
 
 def _event_lines(trial: SourceTrial) -> Iterator[str]:
-    yield f"{trial.topic}: the newest {_plural(len(trial.records), 'record')}, read by {trial.file}"
+    yield f"{trial.topic}: the newest {count_of(len(trial.records), 'record')}, read by {trial.file}"
     fates = Counter[tuple[str, str]]()
     for record in trial.records:
         for event in record.events:
@@ -179,13 +180,13 @@ def _event_lines(trial: SourceTrial) -> Iterator[str]:
 
     if fates:
         yield ""
-        yield ", ".join(f"{_plural(count, noun)} {fate}" for (noun, fate), count in sorted(fates.items()))
+        yield ", ".join(f"{count_of(count, noun)} {fate}" for (noun, fate), count in sorted(fates.items()))
     for warning in trial.warnings:
         yield f"! {warning}"
 
 
 def _path_lines(trial: SourceTrial) -> Iterator[str]:
-    yield f"{trial.topic} has no source file. Its newest {_plural(len(trial.records), 'record')}, in {trial.format}:"
+    yield f"{trial.topic} has no source file. Its newest {count_of(len(trial.records), 'record')}, in {trial.format}:"
     rows = [("path", "type", "records")]
     rows += [(safe_text(field.path), " or ".join(field.types), f"{field.records:,}") for field in trial.paths]
     path_width, type_width, _ = (max(map(len, column)) for column in zip(*rows, strict=True))
@@ -194,8 +195,4 @@ def _path_lines(trial: SourceTrial) -> Iterator[str]:
         for path, types, records in rows:
             yield f"{path:<{path_width}}  {types:<{type_width}}  {records:>7}"
     for problem, count in Counter(record.problem for record in trial.records if record.problem).items():
-        yield f"✗ {_plural(count, 'record')}: {problem}"
-
-
-def _plural(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+        yield f"✗ {count_of(count, 'record')}: {problem}"

@@ -37,6 +37,7 @@ from contracts.flag_files import (
     VariationRoute,
 )
 from contracts.flag_reader import read_flag_file
+from contracts.formatting import count_of
 from contracts.margins import Margin
 from contracts.model_names import model_name_pattern
 from contracts.release_plan import ReleasePlan
@@ -483,7 +484,7 @@ def load_contract(text: str, file: str, *, is_new: bool = False) -> Contract:
     first, *more = errors
     if not more:
         raise first
-    count = f"{len(more)} more error{'s' if len(more) > 1 else ''}"
+    count = count_of(len(more), "more error")
     raise ContractError(file, first.line, first.field, f"{first.problem} ({count}: run evidence contracts check)")
 
 

@@ -40,9 +40,21 @@ def in_unit(number: str, unit: str | None) -> str:
     return f"{number} {unit}"
 
 
+def plural(noun: str) -> str:
+    """Return the regular plural of a noun: `rows`, `companies`, `searches`."""
+    if re.search("[^aeou]y$", noun):
+        return noun[:-1] + "ies"
+    return noun + ("es" if noun.endswith(("ss", "x", "ch", "sh")) else "s")
+
+
+def noun_for(number: float, noun: str) -> str:
+    """Return a noun in the form that follows a number."""
+    return noun if number == 1 else plural(noun)
+
+
 def count_of(number: int, noun: str) -> str:
-    """Return a number with its noun, which has a regular plural: `1 row`, `1,200 rows`."""
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+    """Return a number with its noun: `1 row`, `1,200 rows`."""
+    return f"{number:,} {noun_for(number, noun)}"
 
 
 def with_article(noun: str) -> str:
@@ -67,7 +79,7 @@ def duration(microseconds: float, *, short: bool = False) -> str:
     for size, name, symbol in _TIME_UNITS:
         count = max(microseconds, 0) / size
         count = round(count, 1 if count < _MAX_COUNT_WITH_DECIMAL and size >= MINUTE else 0)
-        unit = symbol if short else name if count == 1 else f"{name}s"
+        unit = symbol if short else noun_for(count, name)
         if count == 1 or count >= 2:  # noqa: PLR2004 - 90 minutes read better than 1.5 hours
             break
     return f"{count:,g} {unit}"

@@ -1,13 +1,13 @@
 """Formats the rows, times and names of a readout, the same on the terminal and on the page."""
 
 import math
-import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from contracts.formatting import amount, in_unit
+from contracts.flags import unit_kind
+from contracts.formatting import amount, in_unit, plural
 from readout.live_result import ProvisionalMetric
 from readout.result import EffectRow
 
@@ -37,10 +37,7 @@ def sentence(clause: str) -> str:
 
 def unit_name(unit: str | None) -> str:
     """Return the assignment unit as a plural noun: `user_id` gives `users`, and None gives `units`."""
-    noun = (unit or "unit").removesuffix("_id").removesuffix("Id").replace("_", " ").lower()
-    if re.search("[^aeou]y$", noun):
-        return noun[:-1] + "ies"
-    return noun + ("es" if noun.endswith(("ss", "x", "ch", "sh")) else "s")
+    return plural(unit_kind(unit or "unit").replace("_", " "))
 
 
 def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:

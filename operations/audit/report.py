@@ -1,17 +1,19 @@
 """The findings of an audit: one line per check, with counts, examples and the fix."""
 
-import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
+from contracts.formatting import noun_for, plural
 from contracts.times import format_time
 from sinks.committing.manifest import Gap
 from sinks.storage import DAMAGED_FILE_FIX
 
 _DEFECT: Final = "report this output as a defect; a new lake that reads the topics again has the right rows"
 _LOST_FILE: Final = f"{DAMAGED_FILE_FIX}; for a file in segments/, evidence topics adopt records the loss and continues"
+
+_COUNTED_NOUNS: Final = ("manifest", "contract", "file", "total", "unit")
 
 CHECKS: Final = {
     "manifests": ("Every manifest can be read and belongs to this lake.", DAMAGED_FILE_FIX),
@@ -166,6 +168,7 @@ class AuditReport:
 
 
 def _describe_count(count: int, label: str) -> str:
-    """Return a count with its label, whose noun is a regular plural: `2 table files`, `1 unit left out`."""
-    singular = re.sub(r"s\b", "", label)
-    return f"{count:,} {singular if count == 1 else label}"
+    """Return a count with its label, which JSON has in the plural: `2 table files`, `1 unit left out`."""
+    for noun in _COUNTED_NOUNS:
+        label = label.replace(plural(noun), noun_for(count, noun))
+    return f"{count:,} {label}"

@@ -7,6 +7,7 @@ from typing import Any, Final
 from contracts.columns import Kind
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import ContractBook, Metric
+from contracts.formatting import count_of
 from contracts.records import Record
 from contracts.times import to_microseconds
 from pipeline.decode.decoder import BatchDecoder
@@ -49,7 +50,7 @@ class EventLog:
             self._refusals[kind, refusal.message] += 1
             count = self._refusals[kind, refusal.message]
             if str(count).rstrip("0") == "1":  # 1, 10, 100, …
-                records_text = f"{count:,} {kind}{'s' if count > 1 else ''}"
+                records_text = count_of(count, kind)
                 yield f"Refused {records_text} ({refusal.reason}): {refusal.message}. {_FIXES[refusal.reason]}"
 
     def _describe_exposure(self, event: Mapping[str, Any]) -> str:

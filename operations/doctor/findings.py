@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from rich.text import Text
 
+from contracts.formatting import count_of
 from contracts.text import safe_text
 from contracts.times import format_time
 from operations.doctor.sample import TopicsSample
@@ -139,7 +140,7 @@ class DoctorReport:
         severities = [finding.explanation.severity for finding in self.findings]
         if severities:
             counts = {severity: severities.count(severity) for severity in dict.fromkeys(severities)}
-            verdict = ", ".join(f"{count} {severity}{'s' if count > 1 else ''}" for severity, count in counts.items())
+            verdict = ", ".join(count_of(count, severity) for severity, count in counts.items())
             yield Text(verdict, _STYLES[severities[0]])
         else:
             scope = " in what could be checked" if any(self.texts_of(NotChecked)) else ""

@@ -28,7 +28,7 @@ from contracts.records import Headers, Record, strip_registry_framing
 from contracts.times import MAX_TIME, MIN_TIME, UNSET_TIMES, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
 from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope, repair_text
-from pipeline.decode.event_batch import EventRows, NameCombinations, build_event_batch, checksums_of
+from pipeline.decode.event_batch import NameCombinations, ValidRecords, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.insights import InsightReader
 from pipeline.decode.repeated_faults import CachingValidator
@@ -144,7 +144,7 @@ class BatchDecoder:
                 odd[row] = _keep_texts(structs[row], fields, names.named_fields[combinations[row]])
                 self._keep_quoted_fields(kind, records[row], structs[row], names.quoted_fields[combinations[row]])
 
-        rows = EventRows(records, headers, values, checksums, structs, combinations, event_times, record_times)
+        rows = ValidRecords(records, headers, values, checksums, structs, combinations, event_times, record_times)
         refusals: tuple[RecordRefusal, ...] = ()
         if is_invalid.any():
             refusals = tuple(

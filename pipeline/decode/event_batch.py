@@ -134,7 +134,7 @@ _HEADER: Final = EVENT.field("headers").type.value_type
 
 
 @dataclass(frozen=True, slots=True)
-class EventRows:
+class ValidRecords:
     """Events as lists and columns of one length, in the order of the records."""
 
     records: Sequence[Record]
@@ -146,8 +146,8 @@ class EventRows:
     event_times: npt.NDArray[np.int64]  # µs
     record_times: npt.NDArray[np.int64]  # µs
 
-    def where(self, mask: npt.NDArray[np.bool_]) -> "EventRows":
-        return EventRows(
+    def where(self, mask: npt.NDArray[np.bool_]) -> "ValidRecords":
+        return ValidRecords(
             list(compress(self.records, mask)),
             list(compress(self.headers, mask)),
             self.values.filter(pa.array(mask)),
@@ -160,7 +160,7 @@ class EventRows:
 
 
 def build_event_batch(
-    kind: Kind, topic: str, rows: EventRows, names: NameCombinations, reader: FastReader
+    kind: Kind, topic: str, rows: ValidRecords, names: NameCombinations, reader: FastReader
 ) -> pa.RecordBatch:
     """Return the rows as one batch of the EVENT schema.
 

@@ -40,6 +40,7 @@ from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last
 from signals.statistics.target import target_of
 from signals.statistics.windows import SLOW_STEP
 from signals.unit_values.observations import EventArrays
+from signals.unit_values.requests import as_traffic
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CallEvents
@@ -197,8 +198,11 @@ class _Watch:
         """Return False if the rollback target's users fare no better: slow answers are better than none."""
         answers = self.answers
         is_bad = self.harms[harm].is_harmed | ~answers.is_usable
-        own, target = (is_bad[self._began_in(name, span)] for name in (self.name, target_of(self.detector.contract)))
-        return not len(target) or target_of(self.detector.contract) == self.name or target.mean() < own.mean()
+        target = target_of(self.detector.contract)
+        in_target = is_bad[self._began_in(target, span)]
+        if target == self.name or not len(in_target):
+            return True
+        return bool(in_target.mean() < is_bad[self._began_in(self.name, span)].mean())
 
     def _describe(self, window: int) -> SignalNumbers:
         harm, (incident, span, candidate, control) = self._confirmed_harm(window)
@@ -288,8 +292,7 @@ class _Watch:
 
     @cached_property
     def _traffic(self) -> EventArrays:
-        answers = self.answers
-        return EventArrays(answers.start, answers.unit, answers.variation, np.zeros(len(answers.start)))
+        return as_traffic(self.answers)
 
     @cached_property
     def _windows(self) -> Integers:

@@ -86,8 +86,9 @@ class Harm(NamedTuple):
             return HarmSizes(np.where(is_left_out, np.nan, ~answers.is_usable), Tolerance.of_unusable(rule.worse_by))
 
         values = answers.latency if self.kind == "slow" else answers.cost
-        factor = rule.latency_factor if self.kind == "slow" else rule.cost_factor
+        factor = getattr(rule, RULE_FIELDS[self.kind])
         is_counted = answers.is_usable & ~answers.is_cached & (values > 0)
+
         is_normal = is_counted & (answers.variation == control)
         normal = normal_values(answers.start, answers.start[is_normal], values[is_normal], self.quantile)
         size = np.where(is_counted, np.minimum(values / normal, _MAX_OVER_LIMIT * factor), np.nan)

@@ -5,7 +5,7 @@ its own signal, so that an open warning about cost hides no refusals.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple
 
@@ -25,7 +25,7 @@ from signals.statistics.rollbacks import is_rolled_back
 from signals.statistics.target import target_of
 from signals.statistics.unusual import SPANS, HarmLimit, ValueLog, lasting_means
 from signals.statistics.usual import MIN_HOURS, RouteHistory, UsualRange
-from signals.unit_values.observations import EventArrays
+from signals.unit_values.requests import as_traffic
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.call_events import CallEvents
 
@@ -161,23 +161,31 @@ class _Watch:
     def series(self) -> RuleSeries:
         windows = self._windows
         since = windows - SPANS[0]
-        curve = np.full(len(windows), np.nan)
-        finding = None
-        if self._is_alone.any():  # during a test, no requests need to be assembled
-            curve = self._log.mean(since, windows)
-            finding = self._find_harm()
-
-        return RuleSeries(
+        quiet = RuleSeries(
             detector=self.detector,
             variation=self.name,
-            since=np.full(len(windows), finding.since) if finding else since,
+            since=since,
             until=windows,
-            fires=windows == (finding.until if finding else 0),
+            fires=np.zeros(len(windows), bool),
             units=self._count_exposures(self.name, int(SPANS[0])).astype(float),
-            curve=curve,
-            describe=lambda _: self._describe(finding) if finding else {},
+            curve=np.full(len(windows), np.nan),
+            describe=lambda _: {},
             is_over=self._is_over,
-            remark=self._compare_models(finding) if finding else "",
+        )
+        if not self._is_alone.any():  # during a test, no requests need to be assembled
+            return quiet
+
+        measured = replace(quiet, curve=self._log.mean(since, windows))
+        finding = self._find_harm()
+        if finding is None:
+            return measured
+
+        return replace(
+            measured,
+            since=np.full(len(windows), finding.since),
+            fires=windows == finding.until,
+            describe=lambda _: self._describe(finding),
+            remark=self._compare_models(finding),
         )
 
     def _find_harm(self) -> _Finding | None:
@@ -191,7 +199,10 @@ class _Watch:
         restarts = np.searchsorted(sorted(self.history.restart_times(self.detector.harm)), windows, "right")
         changes = np.flatnonzero(np.diff(windows // HOUR + restarts)) + 1
         for period, period_means in zip(np.split(windows, changes), np.hsplit(means, changes), strict=True):
-            if np.isnan(period_means).all() or not (usual := self.history.usual_at(int(period[0]), self.detector.harm)):
+            if np.isnan(period_means).all():
+                continue
+            usual = self.history.usual_at(int(period[0]), self.detector.harm)
+            if usual is None:
                 continue
 
             limit = self.detector.limit(usual)
@@ -260,9 +271,8 @@ class _Watch:
         """Return where four days have passed, or the last hour is nearer to typical than to the limit."""
         numbers = signal.evidence.numbers
         age = self._windows - signal.time
-        is_healthy = (
-            self._log.mean(self._windows - HOUR, self._windows) <= (numbers["typical"] + numbers["allowed"]) / 2
-        )
+        last_hour = self._log.mean(self._windows - HOUR, self._windows)
+        is_healthy = last_hour <= (numbers["typical"] + numbers["allowed"]) / 2
         return np.asarray((is_healthy & (age >= HOUR)) | (age >= MAX_WARNING))
 
     def _has_outage_ended(self, signal: Signal) -> Booleans:
@@ -276,8 +286,7 @@ class _Watch:
         last_hour = log.mean(self._windows - HOUR, self._windows)
         has_had_no_harm = ~(last_hour > healthy_share) & (self._windows - signal.time >= HOUR)
 
-        requests = self.traffic.requests
-        traffic = EventArrays(requests.start, requests.unit, requests.variation, np.zeros(len(requests.start)))
+        traffic = as_traffic(self.traffic.requests)
         return np.asarray(has_recovered | has_had_no_harm | is_rolled_back(traffic, self._number, self._windows))
 
     @cached_property

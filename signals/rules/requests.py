@@ -18,7 +18,7 @@ from signals.statistics.incidents import RequestLog, TimeSpan
 from signals.unit_values.requests import RequestReadings
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Booleans
-from unit_metrics.kernel.arrays import NEVER, order_by_unit
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.calls import CallMark
 from unit_metrics.kernel.requests import Requests
@@ -43,11 +43,9 @@ class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
 
     def units(self, observations: CallEvents, since: int) -> SlidingUnits:
         requests = self.requests(observations, since, needs_outcomes=False)
-        rows = order_by_unit(requests.unit, requests.start)
-        start, unit, variation = requests.start[rows], requests.unit[rows], requests.variation[rows]
-        harm = self.is_harmed(requests)[rows].astype(float)
-        readings = RequestReadings(start, unit, variation, harm, end=requests.end[rows])
-        return SlidingUnits.of_readings(self.metric, readings)
+        harm = self.is_harmed(requests).astype(float)
+        readings = RequestReadings(requests.start, requests.unit, requests.variation, harm, end=requests.end)
+        return SlidingUnits.of_readings(self.metric, readings.by_unit())
 
     def request_log(self, units: SlidingUnits, variation: int, span: TimeSpan) -> RequestLog:
         """Return a variation's requests that were under way in a span of time."""

@@ -37,7 +37,8 @@ class RouteTraffic:
         """Return the values of a variation's requests. Latency and cost count only for a model's usable answers."""
         if (variation, kind) not in self._logs:
             requests = self.requests
-            values = {"unusable": ~requests.is_usable * 1.0, "slow": requests.latency, "expensive": requests.cost}[kind]
+            is_unusable = (~requests.is_usable).astype(float)
+            values = {"unusable": is_unusable, "slow": requests.latency, "expensive": requests.cost}[kind]
             is_counted = requests.variation == variation
             if kind != "unusable":
                 is_counted &= requests.is_usable & ~requests.is_cached & (values > 0)
@@ -108,4 +109,4 @@ def summarised_through(now: int) -> int:
 
 
 def _end_times(requests: Requests) -> Integers:
-    return requests.start + durations(requests.latency)
+    return requests.first_start + durations(requests.latency)

@@ -1,7 +1,7 @@
 """The few numbers per event that a rollback rule keeps for a metric."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import numpy as np
@@ -81,6 +81,8 @@ _Rows = TypeVar("_Rows", bound=EventRows)
 def concatenate(parts: Sequence[_Rows]) -> _Rows:
     """Return the events of all parts; empty `EventArrays` if there are no events."""
     filled = [*filter(len, parts)] or [cast("_Rows", _EMPTY)]
-    widest = max(map(type, filled), key=lambda kind: len(fields(kind)))  # one part of a ratio may have `StepArrays`
-    first, *others = (part if type(part) is widest else widest(**vars(part)) for part in filled)
+    if any(isinstance(part, StepArrays) for part in filled):  # the other part of a ratio lacks their columns
+        filled = [cast("_Rows", StepArrays(**vars(part))) for part in filled]
+
+    first, *others = filled
     return first.followed_by(*others)

@@ -43,6 +43,11 @@ def observe_calls(contract: Contract, events: pa.Table, call_event: str) -> Call
     return calls.at(calls.is_needed & ~(calls.is_exposure & is_excluded(contract, events)))
 
 
+def as_traffic(requests: Requests) -> EventArrays:
+    """Return an event for each request, from which a rule can tell that a variation was rolled back."""
+    return EventArrays(requests.start, requests.unit, requests.variation, value=np.zeros(len(requests.start)))
+
+
 def requests_under_way(events: CallEvents, since: int, *, needs_outcomes: bool = True) -> Requests:
     """Return the requests that ended at or after `since`, and all that began after the first of them."""
     first_start = events.time.min(initial=since, where=events.is_exposure & (events.arrival >= since))

@@ -21,6 +21,7 @@ from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
+from signals.rules.route_traffic import RouteTraffic
 from sinks.committing.lineage import newest_manifests
 from tests.support.lake.auditing import topics_of, wrong
 from tests.support.readout.releases import BEGIN, MINUTE, SOLVED, Play, metric, row
@@ -180,6 +181,19 @@ def test_rules_and_their_queries(plays):
     whole, steps = map(figures_of_rules, plays)
     assert all(whole.values())
     assert steps == pytest.approx(whole, rel=1e-5)
+
+
+@pytest.mark.parametrize("harm", ["unusable", "slow", "expensive"])
+def test_the_guard_between_tests(plays, harm):
+    def ends_and_values(play):
+        [guard] = detectors_of(play.contract(rollbackWhen={"gross_harm": {"unusable": True}}))
+        history = read_history(play.root, [guard], play.contract().version, 0, START + 3 * HOUR)
+        log = RouteTraffic(history.observations[guard.name], START).log(guard.variation_number("candidate"), harm)
+        return sorted(zip(log.time, log.value, strict=True))
+
+    whole, steps = map(ends_and_values, plays)
+    assert len(whole) > 40
+    assert steps == whole
 
 
 def test_the_readout_says_when_pauses_decide(plays):

@@ -14,7 +14,7 @@ from sinks.formats.arrays import Booleans, is_run_start
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
     CallOutcomes,
-    Preference,
+    OutcomePreference,
     has_any_fault,
     outcome_preferences,
 )
@@ -47,7 +47,7 @@ class CallRoles:
 
         # Entries need the outcomes of requests only for faults, and to divide traces.
         needs_outcomes = may_have_steps or readings["faults"].any()
-        outcomes = readings.without((readings["preference"] == Preference.NONE) | (not needs_outcomes))
+        outcomes = readings.without((readings["preference"] == OutcomePreference.NONE) | (not needs_outcomes))
         requests = Requests.of(attempts, _as_outcomes(outcomes))
         last_attempts = np.flatnonzero(self.is_attempt)[requests.last_attempt]
 
@@ -134,7 +134,7 @@ def _as_outcomes(readings: UnitEvents) -> CallOutcomes:
 
 def _find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
     """Return for each reading which request it is a step of."""
-    is_call = np.equal(readings["preference"], Preference.CALL_EVENT)
+    is_call = np.equal(readings["preference"], OutcomePreference.CALL_EVENT)
     return Steps.of(attempts, _as_outcomes(readings.without(~is_call))).spread(is_call)
 
 

@@ -11,9 +11,9 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Integers, filter_array, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
-from unit_metrics.kernel.arrays import list_ranges
+from unit_metrics.kernel.arrays import list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
-from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, min_by_group
+from unit_metrics.kernel.ranges import EntryWindows, UnitEvents
 from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
 

@@ -5,7 +5,7 @@ from typing import NamedTuple, Self
 import numpy as np
 
 from sinks.formats.arrays import DictionaryColumn, Integers, number_distinct
-from unit_metrics.kernel.ranges import min_by_group
+from unit_metrics.kernel.arrays import min_by_group
 
 
 class StepCounts(NamedTuple):

@@ -1,6 +1,6 @@
 """Types and functions for the arrays of all layers."""
 
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -67,6 +67,13 @@ def unit_time_keys(unit: Integers, time: Integers | int) -> npt.NDArray[np.compl
 def list_ranges(start: Integers, length: Integers) -> tuple[Integers, Integers]:
     """List all rows in the given ranges: return the index of each row's range, and the row."""
     return np.repeat(np.arange(len(start)), length), expand_ranges(start, length)
+
+
+def min_by_group(values: npt.NDArray[np.integer], groups: Integers, count: int) -> npt.NDArray[Any]:
+    """Return the minimum of each group; the largest value of the type for an empty group."""
+    minima = np.full(count, np.iinfo(values.dtype).max, values.dtype)
+    np.minimum.at(minima, groups, values)
+    return minima
 
 
 def max_by_group(values: Floats, groups: Integers, count: int) -> Floats:

@@ -17,7 +17,7 @@ from contracts.flags import ALLOWED_EARLINESS, Contract, Route
 from contracts.relay_markers import VERSION_MARKER
 from contracts.route_settings import STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
-from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set
+from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import (
     MAX_DURATION,
     CallOutcomes,
@@ -41,7 +41,6 @@ from unit_metrics.kernel.duplicates import find_duplicates
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows
 from unit_metrics.kernel.grouping import find_shared_keys
-from unit_metrics.kernel.ranges import min_by_group
 from unit_metrics.kernel.requests import Requests
 
 CALL_COLUMNS: Final = ATTEMPT_COLUMNS.union(
@@ -98,7 +97,10 @@ class CallEvents(Attempts, CallOutcomes):
     def attempts(self, since: int = 0) -> tuple[Integers, Attempts]:
         """Return the attempts from a time on, and their rows. Earlier exposures still show what a variation runs."""
         rows = np.flatnonzero(self.is_exposure & self.is_needed)
-        time, variation, marks = self.time[rows], self.variation[rows], self.marks[rows]
+        time = self.time[rows]
+        variation = self.variation[rows]
+        marks = self.marks[rows]
+
         is_evaluation = find_evaluations(
             variation,
             self.name[rows],
@@ -155,6 +157,11 @@ def _arrival_times(events: pa.Table, time: Integers) -> Integers:
     return time + np.where(delay <= MAX_DURATION, np.maximum(delay, 0), 0)
 
 
+def _only_with_step_models(settings: str | None) -> str | None:
+    """Drop the settings that name no models, so that few distinct routes are left to classify."""
+    return settings if settings and STEP_MODELS in settings else None
+
+
 def _read_marks(contract: Contract, events: pa.Table) -> Codes:
     def classify(variation: str, model: str | None, version: str | None, settings: str | None) -> int:
         # Under another version of the flag file, another variation's model may have been the planned model.
@@ -163,7 +170,7 @@ def _read_marks(contract: Contract, events: pa.Table) -> Codes:
 
     names = ("variation", "model_route", "contract_version", "settings")
     variation, *others, settings = (DictionaryColumn.encode(events[name]) for name in names)
-    with_models = settings.map_to_values(lambda text: text if STEP_MODELS in (text or "") else None)
+    with_models = settings.map_to_values(_only_with_step_models)
     models = variation.zip_with(*others, with_models).map_to_integers(classify, np.uint8)
 
     reported = read_reported_marks(events)

@@ -35,7 +35,7 @@ MAX_DURATION: Final = HOUR
 _CLIENT_SUFFIX: Final = ".call"
 
 
-class Preference(IntEnum):
+class OutcomePreference(IntEnum):
     """How surely an outcome describes a call."""
 
     NONE = 0
@@ -85,7 +85,7 @@ class CallOutcomes(TimedOutcomes):
         """Return which outcomes are the source of a field, given which outcomes have that field."""
         return np.asarray(self.preference == (self.preference * has_field).max(initial=0))
 
-    def preferred(self, values: Floats) -> Floats:
+    def preferred_values(self, values: Floats) -> Floats:
         """Return a column, with NaN where it does not come from its field's source."""
         return np.where(self.is_preferred(~np.isnan(values)), values, np.nan)
 
@@ -95,29 +95,29 @@ def has_any_fault(faults: Codes) -> Booleans:
     return faults & ~REPORTS_FAULTS > 0
 
 
-def outcome_preferences(contract: Contract, call_event: str) -> dict[str, Preference]:
+def outcome_preferences(contract: Contract, call_event: str) -> dict[str, OutcomePreference]:
     """Return the preference of the clients' outcome, and of the flag file's sources of latency or cost."""
     parts = (part for metric in contract.all_metrics for part in metric.parts if part.reads == "outcome")
     read_by_metrics = {part.event for part in parts if part.field in {LATENCY_FIELD, COST_FIELD} and not part.table}
     return {
-        DEFAULT_CALL_EVENT: Preference.DEFAULT_NAME,
-        **dict.fromkeys(sorted(read_by_metrics), Preference.READ_BY_METRIC),
-        call_event: Preference.CALL_EVENT,
+        DEFAULT_CALL_EVENT: OutcomePreference.DEFAULT_NAME,
+        **dict.fromkeys(sorted(read_by_metrics), OutcomePreference.READ_BY_METRIC),
+        call_event: OutcomePreference.CALL_EVENT,
     }
 
 
-def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, Preference]) -> dict[str, Any]:
+def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, OutcomePreference]) -> dict[str, Any]:
     """Return the columns that `CallOutcomes` adds to `EventRows`, for events of any kind."""
-    preference = events.names.map_to_integers(lambda name: preferences.get(name, Preference.OTHER_NAME), np.int8)
+    preference = events.names.map_to_integers(lambda name: preferences.get(name, OutcomePreference.OTHER_NAME), np.int8)
     faults = np.zeros(len(preference), np.int8)
     for fault, bit in ANSWER_FAULTS.items():
         values = events.numbers(fault)
         faults |= ~np.isnan(values) * np.int8(REPORTS_FAULTS) | (np.abs(values) > 0) * np.int8(bit)
-    faults *= preference > Preference.OTHER_NAME
+    faults *= preference > OutcomePreference.OTHER_NAME
 
     latency = events.numbers(LATENCY_FIELD)
     cost = events.numbers(COST_FIELD)
-    describes_call = (preference == Preference.CALL_EVENT) | (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
+    describes_call = (preference == OutcomePreference.CALL_EVENT) | (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
     call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome)
     return {
         "call_id": call_id,

@@ -23,6 +23,8 @@ def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBat
     segments = as_array(exposures["segments"])
     row = pc.list_parent_indices(segments).to_numpy()
     named = contract.take(row).zip_with(DictionaryColumn.encode(segments.flatten()))
+
+    # Each assignment overrides the earlier ones: any segment excludes, the eligible segment admits, an exclusion wins.
     is_excluded = np.zeros(len(segments), bool)
     is_excluded[row[named.where(lambda contract, _: contract.eligible_segment is not None)]] = True
     is_excluded[row[named.where(lambda contract, segment: segment == contract.eligible_segment)]] = False
@@ -32,6 +34,13 @@ def find_excluded(contract: DictionaryColumn, exposures: pa.Table | pa.RecordBat
         values = DictionaryColumn.encode(map_lookup(exposures["attributes"], attribute))
         is_excluded |= contract.zip_with(values).where(partial(_excludes_value, attribute))
     return is_excluded
+
+
+def is_excluded(contract: Contract, events: pa.Table | pa.RecordBatch) -> Booleans:
+    """Return `find_excluded` for events that all have the same contract."""
+    if not contract.exclusions and contract.eligible_segment is None:
+        return np.zeros(len(events), bool)
+    return find_excluded(DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events)
 
 
 def is_excluded_sql(contract: Contract) -> str:
@@ -61,9 +70,3 @@ def is_other_unit(contract: Contract, assignment_unit: str | None) -> bool:
 
 def _excludes_value(attribute: str, contract: Contract, value: str | None) -> bool:
     return AttributeValue(attribute, value) in contract.exclusions
-
-
-def is_excluded(contract: Contract, events: pa.Table | pa.RecordBatch) -> Booleans:
-    if not contract.exclusions and contract.eligible_segment is None:
-        return np.zeros(len(events), bool)
-    return find_excluded(DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events)

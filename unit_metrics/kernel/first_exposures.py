@@ -37,7 +37,9 @@ class FirstExposures:
         scopes = calls["scopes"][changes]
 
         entered = np.zeros_like(scopes)
-        for bit in (1 << number for number in range(int(scopes.max(initial=0)).bit_length())):
+        scope_count = int(scopes.max(initial=0)).bit_length()
+        for number in range(scope_count):
+            bit = 1 << number
             members = np.flatnonzero(scopes & bit > 0)
             entered[members[is_run_start(unit[members])]] |= bit
         return cls(calls, changes[entered > 0], entered[entered > 0])

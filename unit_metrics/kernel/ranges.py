@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
-from unit_metrics.kernel.arrays import NEVER, unit_time_keys
+from unit_metrics.kernel.arrays import NEVER, min_by_group, unit_time_keys
 
 Counts = npt.NDArray[np.int32]
 
@@ -139,13 +139,6 @@ class EntryWindows:
             lengths = np.clip(self.grows_until - self.entered_at, window.minimum, window.maximum)
             self._ends[window] = self.events.find(self.unit, self.entered_at + lengths)
         return self._ends[window]
-
-
-def min_by_group(values: npt.NDArray[np.integer], groups: Integers, count: int) -> npt.NDArray[Any]:
-    """Return the minimum of each group; the largest value of the type for an empty group."""
-    minima = np.full(count, np.iinfo(values.dtype).max, values.dtype)
-    np.minimum.at(minima, groups, values)
-    return minima
 
 
 def first_rows(groups: Integers, count: int, *order: npt.NDArray[np.integer]) -> Integers:

@@ -7,7 +7,7 @@ A request is what a user asked for. Most services publish it as one attempt. Gat
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property
-from typing import Self
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -38,6 +38,8 @@ class Requests:
     """A row of the events from which the table was made."""
     unit: Integers
     variation: Integers
+    first_start: Integers
+    """When the first attempt began."""
     start: Integers
     """When the last attempt began. The request counts at this time."""
     end: Integers
@@ -67,29 +69,26 @@ class Requests:
         attempt = outcomes.find_attempts(attempts)
         outcomes = outcomes.at(attempt >= 0)
         attempt = attempt[attempt >= 0]
-        latency = outcomes.preferred(outcomes.latency)
-        cost = outcomes.preferred(outcomes.cost)
+        latency = outcomes.preferred_values(outcomes.latency)
+        cost = outcomes.preferred_values(outcomes.cost)
 
         groups = AttemptGroups.of(attempts, max_by_group(latency, attempt, len(attempts)))
         is_last = groups.last == np.arange(len(attempts))
         final = attempts.at(is_last)
-        count = len(final)
+        first_start = attempts.time[groups.first[is_last]]
         request_of_attempt = (np.cumsum(is_last) - 1)[groups.last]
-        request = request_of_attempt[attempt]
+        by_attempt = _RequestMembers(request_of_attempt, len(final))
+        by_outcome = _RequestMembers(request_of_attempt[attempt], len(final))
 
         # An outcome of the whole request belongs to its first attempt, but lasts into its last attempt.
         began = attempts.time[attempt]
-        tells_ending = is_last[attempt] | (began + durations(latency) > final.time[request])
-        waited = (began - attempts.time[groups.first[attempt]]) / 1_000 + latency
+        tells_ending = is_last[attempt] | (began + durations(latency) > final.time[by_outcome.request])
         tells_faults = tells_ending & outcomes.is_preferred(outcomes.faults > 0)
-
-        def has_any(requests: Integers) -> Booleans:
-            return np.bincount(requests, minlength=count) > 0
+        waited = (began - first_start[by_outcome.request]) / 1_000 + latency
 
         went_wrong = CallMark.FAILED.is_in(attempts.marks)
         went_wrong[attempt[has_any_fault(outcomes.faults)]] = True
-        retried = np.flatnonzero(went_wrong & ~is_last)
-        retry_times = (attempts.arrival[groups.following[retried]] - attempts.arrival[retried]).astype(float)
+        retry_time = attempts.arrival[groups.following] - attempts.arrival
 
         has_cost = ~np.isnan(cost)
         fell_back = (CallMark.FALLBACK_USED | CallMark.OTHER_MODEL).is_in(attempts.marks)
@@ -97,19 +96,20 @@ class Requests:
             last_attempt=np.flatnonzero(is_last),
             unit=final.unit,
             variation=final.variation,
+            first_start=first_start,
             start=final.time,
             end=final.arrival,
-            attempts=np.bincount(request_of_attempt, minlength=count),
+            attempts=np.bincount(request_of_attempt, minlength=len(final)),
             is_guessed=groups.is_guessed[is_last],
             has_parts=final.is_part_of_request,
-            retry_time=max_by_group(retry_times, request_of_attempt[retried], count),
+            retry_time=by_attempt.max(retry_time, where=went_wrong & ~is_last),
             failed=CallMark.FAILED.is_in(final.marks),
             cancelled=CallMark.CANCELLED.is_in(final.marks),
-            faults=_latest_faults(outcomes.at(tells_faults), request[tells_faults], count),
-            fallback=has_any(request_of_attempt[fell_back]),
-            latency=max_by_group(np.where(tells_ending, waited, np.nan), request, count),
-            cost=np.where(has_any(request[has_cost]), np.bincount(request[has_cost], cost[has_cost], count), np.nan),
-            is_cached=has_any(request[outcomes.is_cached]) & ~has_any(request[~outcomes.is_cached & has_cost]),
+            faults=_latest_faults(outcomes.at(tells_faults), by_outcome.request[tells_faults], len(final)),
+            fallback=by_attempt.any(fell_back),
+            latency=by_outcome.max(waited, where=tells_ending),
+            cost=by_outcome.sum(cost, where=has_cost),
+            is_cached=by_outcome.any(outcomes.is_cached) & ~by_outcome.any(has_cost & ~outcomes.is_cached),
         )
 
     @property
@@ -137,9 +137,30 @@ class Requests:
         return type(self)(*(getattr(self, name)[rows] for name in self.__dataclass_fields__))
 
 
+class _RequestMembers(NamedTuple):
+    """Aggregates attempts, or outcomes, by request. A maximum or a sum of no values is NaN."""
+
+    request: Integers
+    """The request of each attempt or outcome."""
+    request_count: int
+
+    def any(self, is_marked: Booleans) -> Booleans:
+        return np.bincount(self.request[is_marked], minlength=self.request_count) > 0
+
+    def max(self, values: Floats | Integers, where: Booleans) -> Floats:
+        return max_by_group(values[where].astype(float), self.request[where], self.request_count)
+
+    def sum(self, values: Floats, where: Booleans) -> Floats:
+        return np.where(self.any(where), np.bincount(self.request[where], values[where], self.request_count), np.nan)
+
+
 def _latest_faults(outcomes: CallOutcomes, request: Integers, count: int) -> Codes:
     """Return the faults of each request's latest outcome. Among simultaneous outcomes, a usable answer counts."""
-    fault_bits = 2 * REPORTS_FAULTS - 1
-    latest = np.full(count, fault_bits)
-    np.maximum.at(latest, request, outcomes.time * (fault_bits + 1) | ~outcomes.faults & fault_bits)
-    return (~latest & fault_bits).astype(np.int8)
+    all_faults = 2 * REPORTS_FAULTS - 1
+
+    # The key has the time in its high bits, and the inverted faults in its low bits. So the highest key is that of the
+    # latest outcome, and in a tie that of the fewest faults.
+    sort_key = outcomes.time * (all_faults + 1) | (outcomes.faults ^ all_faults)
+    highest_key = np.full(count, all_faults)  # no faults, for a request without outcomes
+    np.maximum.at(highest_key, request, sort_key)
+    return ((highest_key & all_faults) ^ all_faults).astype(np.int8)
