@@ -15,7 +15,7 @@ from readout.decide.release.traffic import UnitCount, judge_traffic, segments_to
 from readout.observe.early_traffic import has_eligible_users
 from readout.observe.live.protection import running_responders
 from readout.observe.release_checks import read_check
-from readout.observe.resumed_units import find_resumed
+from readout.observe.resumed_units import earlier_days, find_resumed
 from readout.release_result import ObservedPlan, ReleaseCheck, SplitTraffic
 from signals.responses import read_presences
 from signals.signal import Signal
@@ -120,9 +120,17 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
     if traffic.status != "differs":
         return traffic
 
-    of_new_units = _judge_units(reader, flag, step, last_call, only_new=True)
     is_settled = step.split.share in {0, 1} and (step.status == "verified" or step.kind == "finish")
-    return of_new_units if of_new_units.status == "shown" or is_settled else traffic
+    if not is_settled:
+        of_new_units = _judge_units(reader, flag, step, last_call, only_new=True)
+        return of_new_units if of_new_units.status == "shown" else traffic
+
+    for selection in earlier_days(reader, flag, step):
+        with reader.reopen(selection) as with_past:
+            traffic = _judge_units(with_past, flag, step, last_call, only_new=True)
+        if traffic.status != "differs":
+            break
+    return traffic
 
 
 def _judge_units(

@@ -1,10 +1,11 @@
 """Tells old conversations, which keep their variation, from new users of a route that should have none."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from contracts.durations import HOUR
 from contracts.planned_flags import PlannedFlag
+from contracts.release_steps import Step
 from readout.observe.early_traffic import PROPAGATION
 from sinks.sql_text import literal
 from sinks.time_selection import TimeSelection
@@ -53,20 +54,36 @@ def find_resumed(
     for name in sorted(flag.former_variations.difference(served)):
         if traffic.last[traffic.is_variation(name)].max(initial=0) <= since:
             continue
-        with reader.reopen(TimeSelection([(step.since_us - look_back(flag.file), ALL_TIME.until)])) as with_past:
-            assigned_at = _read_assignments(with_past, flag, name, since)
-        if assigned_at and min(assigned_at) <= step.since_us and max(assigned_at) <= step.since_us + PROPAGATION:
+        query = _ASSIGNMENTS.format(
+            variation=literal(name),
+            flag_key=literal(flag.file.flag_key),
+            is_excluded=is_excluded_sql(flag.contract()),
+            since=since,
+            limit=_LATEST_UNITS,
+        )
+        if _are_older(reader, query, flag, step):
             resumed.append(name)
     return resumed
 
 
-def _read_assignments(reader: SnapshotReader, flag: PlannedFlag, variation: str, since: int) -> list[int]:
-    """Return since when each of a variation's latest units has had it without a break, in µs."""
-    query = _ASSIGNMENTS.format(
-        variation=literal(variation),
-        flag_key=literal(flag.file.flag_key),
-        is_excluded=is_excluded_sql(flag.contract()),
-        since=since,
-        limit=_LATEST_UNITS,
-    )
-    return [assigned_at for _, assigned_at in sorted(reader.query(query))[-_LATEST_UNITS:]]
+def earlier_days(reader: SnapshotReader, flag: PlannedFlag, step: Step) -> Iterator[TimeSelection | None]:
+    """Yield where to look for exposures from before a step: first its last weeks, then all days.
+
+    All days are slow to read, so use them only if the result is an alarm otherwise.
+    """
+    since = step.since_us - look_back(flag.file)
+    yield TimeSelection([(since, ALL_TIME.until)])
+    if reader.flag.snapshot.time_limits[0] < since:
+        yield None
+
+
+def _are_older(reader: SnapshotReader, query: str, flag: PlannedFlag, step: Step) -> bool:
+    """Return whether the query's latest units have had their variation since before a step, without a break."""
+    for selection in earlier_days(reader, flag, step):
+        with reader.reopen(selection) as with_past:
+            assigned_at = [time for _, time in sorted(with_past.query(query))[-_LATEST_UNITS:]]
+        if not assigned_at:
+            return False
+        if min(assigned_at) <= step.since_us and max(assigned_at) <= step.since_us + PROPAGATION:
+            return True
+    return False

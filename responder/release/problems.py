@@ -38,7 +38,7 @@ def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
     unapproved = [*filter(None, [_unapproved_candidate(situation)]), *_unapproved_routes(situation)]
     difference = None if unapproved else _halt(situation) or _differing_traffic(situation)
     delay = _overdue_step(situation) or _stalled_stage(situation)
-    urgent = [_failing_rollback(situation), _missing_stop(situation), *unapproved]
+    urgent = [_failing_rollback(situation), _missing_stop(situation), *unapproved, *_replaced_models(situation)]
     return [*filter(None, [*urgent, difference, delay, _withdrawal(situation)])]
 
 
@@ -100,6 +100,18 @@ def _unapproved_routes(situation: ReleaseSituation) -> Iterator[ReleaseProblem]:
         else:
             text = f"The exposures show that users get {route}. That route is approved for nobody."
             fix = "Check the flag, cached flags and the default in your code. Add testers to exclusions."
+        yield ReleaseProblem("unapproved", text, fix, name)
+
+
+def _replaced_models(situation: ReleaseSituation) -> Iterator[ReleaseProblem]:
+    """Yield a problem for each variation that runs another model than a step has approved."""
+    flag = situation.flag
+    if not flag.history.taken:
+        return
+    adopt = command("adopt --why REASON", flag.file.flag_key)
+    for name, model in sorted(situation.traffic.replacements.items()):
+        text = f"The exposures of {describe_route(flag.file, name)} show the model {model}, which no step has approved."
+        fix = f"Check the variation's value and your code. To keep the model, name it in the flag file and run: {adopt}"
         yield ReleaseProblem("unapproved", text, fix, name)
 
 

@@ -9,7 +9,7 @@ from contracts.durations import DAY, HOUR
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import EVERYONE, NOBODY, Split
 from readout.release_result import GroupTraffic
-from responder.traffic.shares import UnitExposure, find_excess, find_failing
+from responder.traffic.shares import UnitExposure, find_excess, find_failing, find_replacement
 
 _MAX_VARIATIONS: Final = 10
 """Only the most frequent variations are checked, since refused exposures may have any names."""
@@ -29,6 +29,8 @@ class ReleaseTraffic:
     excess_since: Mapping[str, int] = field(default_factory=dict)
     seen: Collection[str] = ()
     """The variations that a unit has got whom the flag file does not exclude."""
+    replacements: Mapping[str, str] = field(default_factory=dict)
+    """The model that answers in place of the variation's own model."""
     failing: Sequence[str] = ()
     """The variations that mostly fail since a recent stop has sent users to them."""
 
@@ -55,13 +57,17 @@ class ReleaseTraffic:
 
         excess = {}
         seen = set()
+        replacements = {}
         for name, _ in Counter(unit.variation for unit in units).most_common(_MAX_VARIATIONS):
             allowed = flag.allowed.get(name, NOBODY)
+            since = max(counts_from.get(name, self.watched_since), now - HOUR)
+            counted = [unit for unit in units if unit.began_at >= since]
+            if allowed.serves_candidate and (model := find_replacement(counted, name)):
+                replacements[name] = model
+
             is_pinned = name != flag.candidate and name in served and name in flag.history.controls
             if allowed == EVERYONE or is_pinned:
                 continue
-            since = max(counts_from.get(name, self.watched_since), now - HOUR)
-            counted = [unit for unit in units if unit.began_at >= since]
             if groups := find_excess(counted, name, allowed, now):
                 excess[name] = groups
             if any(unit.variation == name and not unit.is_excluded for unit in counted):
@@ -75,6 +81,7 @@ class ReleaseTraffic:
             excess=excess,
             excess_since={name: self.excess_since.get(name, now) for name in excess},
             seen=seen,
+            replacements=replacements,
             failing=_failing_since_stop(flag, units, now),
         )
 

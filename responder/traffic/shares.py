@@ -4,7 +4,7 @@ This is tested every few seconds for weeks, so only a gross excess counts. The r
 """
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
@@ -35,6 +35,8 @@ class UnitExposure(NamedTuple):
     is_excluded: bool
     """Whether the flag file leaves the unit out of the test."""
     has_failed: bool = False
+    other_model: str | None = None
+    """The model that answered, if it is not the variation's model, and that model has stopped answering."""
 
 
 def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, now: int) -> list[GroupTraffic]:
@@ -56,6 +58,13 @@ def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, n
                 excess.append(group)
                 break
     return excess
+
+
+def find_replacement(units: Iterable[UnitExposure], variation: str) -> str | None:
+    """Return the model that has replaced a variation's own model, once 20 units have got other models."""
+    eligible = (unit for unit in units if unit.variation == variation and not unit.is_excluded)
+    models = Counter(unit.other_model for unit in eligible if unit.other_model)
+    return models.most_common(1)[0][0] if models.total() >= _LATEST_UNITS else None
 
 
 def find_failing(units: Iterable[UnitExposure]) -> list[str]:

@@ -44,6 +44,9 @@ _COLUMNS: Final = [
 _MAX_UNITS: Final = 1_000  # the number of recent units that are kept per flag
 _MAX_REQUEST: Final = HOUR  # an event time that is older than this suggests a wrong time zone, not a long request
 
+_MODEL_SILENCE: Final = 30_000_000
+"""How long a variation's own model must be silent before other models count. An agent may call several models."""
+
 
 class _Exposure(NamedTuple):
     flag: str | None
@@ -57,6 +60,7 @@ class _Exposure(NamedTuple):
     attributes: Sequence[tuple[str, str]] = ()
     is_excluded: bool = False
     has_failed: bool = False
+    other_model: str | None = None
 
 
 class RecentExposures:
@@ -69,6 +73,7 @@ class RecentExposures:
         self._decoder = BatchDecoder(ContractBook(), settings.max_value_bytes, settings.max_future)
         self._units = defaultdict[str | None, OrderedDict[str, UnitExposure]](OrderedDict)
         self._traffic: dict[str | None, dict[str | None, VariationTraffic]] = defaultdict(dict)
+        self._own_model_at: dict[tuple[str | None, str | None], int] = {}  # by flag and variation
         self._is_following = False
 
     def update(self, book: ContractBook, now: int, *, may_skip: bool = False) -> None:
@@ -92,7 +97,11 @@ class RecentExposures:
 
     def units_of(self, flag_key: str) -> list[UnitExposure]:
         """Return the last exposure of each of a flag's latest units."""
-        return [*self._units[flag_key].values()]
+        units = []
+        for unit in self._units[flag_key].values():
+            is_beside_own_model = unit.began_at < self._own_model_at.get((flag_key, unit.variation), 0) + _MODEL_SILENCE
+            units.append(unit._replace(other_model=None) if unit.other_model and is_beside_own_model else unit)
+        return units
 
     def _add(self, exposure: _Exposure, arrived_at: int) -> None:
         """Update the traffic of the exposure's variation: its latest arrivals, its last request and its last answer."""
@@ -102,13 +111,21 @@ class RecentExposures:
         if exposure.was_answered:
             traffic.last_answered_at = max(traffic.last_answered_at, arrived_at)
             traffic.last_route = exposure.route or traffic.last_route
+        if exposure.route and exposure.route.model and not exposure.other_model:
+            key = exposure.flag, exposure.variation
+            self._own_model_at[key] = max(arrived_at, self._own_model_at.get(key, 0))
 
         if exposure.unit_id and exposure.variation:
             units = self._units[exposure.flag]
             # A backlog or a replay of old events says nothing about who gets a variation now.
             began_at = min(arrived_at, exposure.event_time)
             units[exposure.unit_id] = UnitExposure(
-                began_at, exposure.variation, exposure.attributes, exposure.is_excluded, exposure.has_failed
+                began_at,
+                exposure.variation,
+                exposure.attributes,
+                exposure.is_excluded,
+                exposure.has_failed,
+                exposure.other_model,
             )
             units.move_to_end(exposure.unit_id)
             if len(units) > _MAX_UNITS:
@@ -128,6 +145,8 @@ class RecentExposures:
             is_plausible = 0 < duration < _MAX_REQUEST
             reported_route = ReportedRoute(*(row[name] for name in ROUTE_COLUMNS))
             route = None if row["fallback_used"] else reported_route
+            model = route.model if route else None
+            declared = book.flags[row["flag_key"]].variations.get(row["variation"])
             yield _Exposure(
                 row["flag_key"],
                 row["variation"],
@@ -140,6 +159,7 @@ class RecentExposures:
                 attributes=row["attributes"] or (),
                 is_excluded=row["is_excluded"],
                 has_failed=bool(row["failed"]),
+                other_model=model if model and declared and not declared.accepts_model(model) else None,
             )
 
         for refusal in decoded.refused:

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from contracts.durations import DAY
+from contracts.durations import DAY, MINUTE
 from responder.release.next_file import NextRelease, next_flag_file
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Process, Rehearsal, ScriptedRehearsal
@@ -199,3 +199,51 @@ def test_old_conversations_may_resume_but_new_users_of_their_route_are_reported(
         real.work()
         real.respond()
         assert (real.steps, len(real.inbox.alarms)) == (steps, alarms)
+
+
+def test_conversations_of_any_age_may_resume(real):
+    real.serve(1, 60)
+    real.now += 40 * DAY
+    real.serve(1, 5)
+    real.lab.checkpoint(real.lab.writer(real.storage), close=True, everything=True)
+    real.edit("key: test", "key: later")
+    real.respond(2)
+    real.serve(1, 40)
+    real.advance(why="a test")
+    real.respond(1)
+    real.serve(0.2, 50)
+    real.respond(1)
+    assert real.steps[-1] == ("expand", "verified")
+
+    for conversations in (range(1, 30), range(30, 60)):
+        real.expose(conversations, "control")
+        real.work()
+        real.respond(2)
+        assert real.inbox.alarms == []
+        if not real.desk.read().history.finish:
+            real.advance(to="finish", why="a test")
+            real.respond()
+
+
+@pytest.mark.parametrize(
+    ("models", "fields", "alarms"),
+    [
+        (["untested"], {}, [OTHER_ROUTE]),
+        (["untested"], {"fallbackUsed": True}, []),
+        (["untested"], {"segments": ["testers"]}, []),
+        (["openai/new"], {}, []),
+        (["new", "helper"], {}, []),
+    ],
+)
+def test_a_model_that_replaces_the_winner_under_its_name_is_reported(release, models, fields, alarms):
+    release.edit("unit: user", "unit: user, exclusions: [testers]")
+    finish(release)
+    release.now += MINUTE
+    for model in models:
+        release.expose(range(20), "candidate", modelRoute=model, **fields)
+    release.respond(1)
+    assert release.inbox.alarms == alarms
+
+    release.expose([0], "candidate")
+    release.respond(1)
+    assert not release.process.conductor.problems_of(release.flag.key)
