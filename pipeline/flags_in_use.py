@@ -186,6 +186,8 @@ class ReleasedFlags:
     sources: FlagOrigins = field(default_factory=dict)
     planned: Mapping[str, PlannedFlag] = field(default_factory=dict)
     """The flags that have a release plan, by key. `book` has the flag files that they stand for."""
+    has_had_plans: bool = False
+    """Whether any version of any flag file has had a plan."""
 
     @property
     def files(self) -> ContractBook:
@@ -228,8 +230,10 @@ def with_steps(file: Contract, storage: Storage) -> Contract:
 
 def read_released(store: ContractStore) -> ReleasedFlags:
     """Return the flag files that workers use. After the first call on a store, this takes one or two listings."""
-    latest = _latest_releases(store.releases())
-    return ReleasedFlags(_book_of(store, latest), _sources(store, latest), _planned_flags(store, latest))
+    releases = store.releases()
+    latest = _latest_releases(releases)
+    has_had_plans = any(release.plan for release in releases)
+    return ReleasedFlags(_book_of(store, latest), _sources(store, latest), _planned_flags(store, latest), has_had_plans)
 
 
 def _planned_flags(store: ContractStore, latest: Mapping[str, ContractRelease]) -> dict[str, PlannedFlag]:

@@ -13,6 +13,7 @@ import msgspec
 from contracts.formatting import count_of
 from contracts.times import to_datetime
 from sinks.storage import Storage
+from sinks.storage.shared_reads import SharedReads, current_scope, sharing_reads
 from sinks.worker_reports import WorkerReport, complete_through, read_reports
 
 HealthStatus = Literal["missing", "stuck", "behind", "healthy", "finished", "unknown"]
@@ -80,10 +81,19 @@ class HealthReader:
         """Return the health at `now` (µs), or at most 15 seconds earlier."""
         if now >= self._next_read_at:
             self._next_read_at = now + _MAX_READ_INTERVAL  # also if the lake is unavailable
-            reports = read_reports(self._storage)
+            reports = self._read_reports(now)
             self._health = assess_health(reports, now)
             self._next_read_at = now + min([_MAX_READ_INTERVAL, *(report.report_interval // 2 for report in reports)])
         return self._health
+
+    def _read_reports(self, now: int) -> list[WorkerReport]:
+        """Return the reports. Those of an ongoing refresh are enough unless they show a problem: they may be old."""
+        if current_scope().reads:
+            reports = read_reports(self._storage)
+            if assess_health(reports, now).problem is None:
+                return reports
+        with sharing_reads(SharedReads()):
+            return read_reports(self._storage)
 
 
 def assess_health(reports: Sequence[WorkerReport], now: int) -> PipelineHealth:

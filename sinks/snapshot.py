@@ -21,6 +21,7 @@ from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.parquet import writer_partition
 from sinks.formats.tables import day_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map
+from sinks.storage.shared_reads import stop_sharing
 from sinks.time_selection import TimeSelection
 
 _MARGIN: Final = DAY
@@ -251,6 +252,7 @@ def longest_window_of(contract: Contract) -> int:
 
 def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
     """Return the error for missing files: DamagedFile if a newest manifest still lists one, or else FilesReplaced."""
+    stop_sharing()
     for manifest in newest_manifests(storage):
         named = {*manifest.state_file_names(), *file_list(storage, manifest)["name"].to_pylist()}
         for name in names:

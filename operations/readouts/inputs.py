@@ -5,7 +5,7 @@ its data has grown noticeably, and after an hour.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -64,7 +64,7 @@ class ReadoutInputsReader:
         self.manifests: Sequence[Manifest] = ()
         """The snapshot of the last read."""
 
-    def read(self, contracts: Iterable[Contract], now: int) -> dict[str, ReadoutInputs]:
+    def read(self, contracts: Collection[Contract], now: int) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
         manifests = self.manifests = newest_manifests(self._storage)
         drop_unlisted(self._lake, manifests)
@@ -73,7 +73,8 @@ class ReadoutInputsReader:
         records = _count_records(manifests)
         whole_lake_records = records[None]
         signals = self._read_signals(now)
-        gate_results = self._storage.list(GATES_DIRECTORY)
+        has_gates = any(contract.offline_gate for contract in contracts)
+        gate_results = self._storage.list(GATES_DIRECTORY) if has_gates else []
         plans = self._read_plans(now)
         problem = self.health.read(now).problem
 
@@ -86,7 +87,7 @@ class ReadoutInputsReader:
                 contract.state_at(now),
                 contract.decision_time is not None and contract.decision_time <= now,
                 frozenset(signals[flag]),
-                gate_count,
+                gate_count if contract.offline_gate else 0,
                 plans.get(flag),
                 deleted_at,
                 gap_count,
@@ -114,7 +115,7 @@ class ReadoutInputsReader:
         """Return, by flag, a tuple for each signal that changes when it ends, is acknowledged or is rolled back."""
         acknowledgements = {key: review.acknowledgement for key, review in self._signals.reviews().items()}
         by_flag = defaultdict[str, list[Hashable]](list)
-        signals = self._signals.known()
+        signals = [*self._signals.known()]
         rollbacks = self._rollbacks.read() if signals else {}
         for signal in signals:
             by_flag[signal.flag_key].append(

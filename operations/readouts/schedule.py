@@ -14,6 +14,7 @@ from pipeline.runtime.settings import Settings
 from readout.result import BaseReadout
 from sinks.snapshot import active_flags
 from sinks.storage import open_storage
+from sinks.storage.shared_reads import SharedReads, sharing_reads
 
 MAX_CPU_SHARE: Final = 0.1
 """The share of one core that routine readouts may use."""
@@ -61,6 +62,7 @@ class ReadoutSchedule:
         self._round_flags: set[str] = set()
         self._round_began_at = 0
         self._round_cpu = 0
+        self._round_reads = SharedReads()
         self._failed_at = 0
         self._had_workers = True
         self.health = self._inputs_reader.health
@@ -80,10 +82,17 @@ class ReadoutSchedule:
             newest = self.newest.get(flag_key)
             awaits_lake = demand.read_through > (newest.read_through if newest else 0) and flag_key not in self.failing
             if awaits_lake and self._lake.has_reached(demand.read_through, now):
-                return self._update(flag_key, self._inputs_reader.read([demand.contract], now)[flag_key], clock)
-        if self._queue:
-            return self._update(*next(iter(self._queue.items())), clock)
-        return None
+                with sharing_reads(SharedReads()):
+                    return self._update(flag_key, self._inputs_reader.read([demand.contract], now)[flag_key], clock)
+        if not self._queue:
+            return None
+
+        # A step relies on a plan's readout to have all records up to `read_through`, so it lists the lake anew.
+        flag_key, inputs = next(iter(self._queue.items()))
+        has_plan = flag_key in demands and demands[flag_key].has_plan
+        self._round_reads = self._round_reads.or_new()
+        with sharing_reads(SharedReads() if has_plan else self._round_reads):
+            return self._update(flag_key, inputs, clock)
 
     def _follow_workers(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
         """Discard all readouts when the workers fail, so that no step is taken on a readout from before."""
@@ -98,10 +107,15 @@ class ReadoutSchedule:
         return max(self._round_began_at, self._failed_at) + interval
 
     def _begin_round(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
-        """Queue the flags that are in use and whose readout is outdated."""
         self._round_flags = {*demands}
         self._round_began_at = now
         self._round_cpu = 0
+        self._round_reads = SharedReads()
+        with sharing_reads(self._round_reads):
+            self._queue_outdated(demands, now)
+
+    def _queue_outdated(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
+        """Queue the flags that are in use and whose readout is outdated."""
         failed_before = self.failing
         self.failing = frozenset(demands)  # this stays if the lake cannot be read
         inputs = self._inputs_reader.read([demand.contract for demand in demands.values()], now)

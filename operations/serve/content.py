@@ -24,10 +24,11 @@ from signals.responses import RollbackReader, RollbackRecord
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
-from sinks.committing.lineage import read_lake_id
+from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import open_storage
+from sinks.storage.shared_reads import SharedReads, sharing_reads
 from unit_metrics.tasks.choice import engine_for
 
 
@@ -49,6 +50,8 @@ class SiteCatalog:
     health: PipelineHealth
     manifests: Sequence[Manifest] | None
     """None while they cannot be read."""
+    reads: SharedReads
+    """The listings behind the catalog, for the readouts that it shows to be due."""
 
     def urgent_signals(self, now: int) -> list[Signal]:
         """Return the signals that are open or await an acknowledgement, newest first."""
@@ -65,13 +68,19 @@ class CatalogReader:
         self._signals = SignalStore(self._storage)
         self._rollbacks = RollbackReader(self._storage)
         self._inputs = ReadoutInputsReader(lake)
+        self._stored: Sequence[Contract] = ()
+        self._stored_for: object = None
 
     def read(self) -> SiteCatalog:
         """Return the current catalog. Raises LakeError, DamagedFile or StorageUnavailable."""
-        read_lake_id(self._storage)  # raises if there is no lake
+        reads = SharedReads()
+        with sharing_reads(reads):
+            return self._read(reads)
+
+    def _read(self, reads: SharedReads) -> SiteCatalog:
         experiments: dict[str, set[str | None]] = {}
         current: dict[str, Contract] = {}
-        for contract in map(self._contracts.load, self._contracts.versions()):
+        for contract in self._stored_contracts():
             experiments.setdefault(contract.flag_key, set()).add(contract.experiment_key)
             current[contract.flag_key] = contract
         current.update(read_released(self._contracts).book.flags)
@@ -85,7 +94,19 @@ class CatalogReader:
         signals = {signal.id: signal for signal in self._signals.all()}
         rollbacks = self._rollbacks.read() if signals else {}
         health = self._inputs.health.read(Clock().now())
-        return SiteCatalog(experiments, signals, self._signals.reviews(), inputs, current, rollbacks, health, manifests)
+        reviews = self._signals.reviews()
+        return SiteCatalog(experiments, signals, reviews, inputs, current, rollbacks, health, manifests, reads)
+
+    def _stored_contracts(self) -> Sequence[Contract]:
+        """Return all versions of all flag files. They are listed again once a release or a manifest names another."""
+        named = {release.version for release in self._contracts.releases()}
+        with suppress(DamagedFile, FileNotFoundError):
+            named.update(version for manifest in newest_manifests(self._storage) for version in manifest.contracts)
+        if not named or named != self._stored_for:
+            read_lake_id(self._storage)  # raises if there is no lake
+            self._stored = [*map(self._contracts.load, self._contracts.versions())]
+            self._stored_for = named
+        return self._stored
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
+from sinks.storage.shared_reads import SharedReads
 
 SLOW_READOUT_S: Final = 5.0
 """Readouts that take longer than this are refreshed less often. If one takes 20 s, the interval is 4 times as long."""
@@ -28,7 +29,7 @@ class CachedReadout(CachedResult[RenderedReadout]):
     """The readout of one experiment. A refresh computes it only if its fingerprint has changed."""
 
     def __init__(self, lake: str, flag_key: str, render: Callable[[], RenderedReadout]) -> None:
-        super().__init__(self._render_if_changed)
+        super().__init__(lambda: self.reads.or_new().run(self._render_if_changed))
         self._lake = lake
         self._render = render
         self._fingerprint: ReadoutFingerprint | None = None
@@ -38,6 +39,8 @@ class CachedReadout(CachedResult[RenderedReadout]):
         """How long the last computation took, or ran before it was aborted."""
         self.inputs: ReadoutInputs | None = None
         """The flag's inputs at the last refresh."""
+        self.reads = SharedReads()
+        """The listings that the next refresh shares."""
 
     @property
     def is_pending(self) -> bool:
@@ -110,7 +113,7 @@ class ReadoutCache:
         """
         entry = self.entry(flag_key, experiment)
         if entry.is_stale(self._fresh_s):
-            refreshed = self._refresh(entry)
+            refreshed = self._refresh(entry, SharedReads())
             if entry.value is None:
                 remaining_s = None if timeout_s is None else max(timeout_s - entry.refreshing_s, 0)
                 await asyncio.wait([refreshed], timeout=remaining_s)
@@ -131,9 +134,10 @@ class ReadoutCache:
             threads.shutdown(wait=False, cancel_futures=True)
         self._processes.stop()
 
-    def _refresh(self, entry: CachedReadout) -> asyncio.Future[None]:
+    def _refresh(self, entry: CachedReadout, reads: SharedReads) -> asyncio.Future[None]:
         if not entry.is_refreshing and (catalog := self._catalog.value):
             entry.inputs = catalog.inputs.get(entry.flag_key)
+            entry.reads = reads
         return entry.refresh(self._threads_for(entry))
 
     def _threads_for(self, entry: CachedReadout) -> ThreadPoolExecutor:
@@ -149,7 +153,7 @@ class ReadoutCache:
         """Refresh one due readout after the other, the stalest first. So a viewer never waits behind a long queue."""
         while True:
             if due := [entry for entry in self._due_entries() if self._threads_for(entry) is threads]:
-                await self._refresh(max(due, key=lambda entry: entry.staleness))
+                await self._refresh(max(due, key=lambda entry: entry.staleness), self._catalog.result().reads)
             else:
                 await asyncio.sleep(_IDLE_S)
 

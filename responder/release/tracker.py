@@ -24,9 +24,12 @@ class ReleaseTracker:
 
     def refresh(self) -> None:
         """Read new plans and steps. Raises StorageUnavailable or DamagedFile."""
-        released = self.released = read_released(self._contracts)
-        if not released.planned:  # otherwise the steps have just been read
+        released = read_released(self._contracts)
+        # Only a plan adds steps, but a new lake may begin with a copy of the steps.
+        may_have_steps = released.has_had_plans or not self.released.book or self.steps.flag_keys()
+        if may_have_steps and not released.planned:  # with a plan, the steps have just been read
             self.steps.refresh()
+        self.released = released
         files = {flag_key: flag.file for flag_key, flag in released.planned.items()}
         for flag_key in self.steps.flag_keys() - files.keys():
             flag = last_plan(self._contracts, self.steps.known(flag_key))

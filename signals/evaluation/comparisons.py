@@ -33,6 +33,7 @@ from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
+from sinks.storage.shared_reads import SharedReads, sharing_reads
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +105,8 @@ class ComparisonEvaluator:
             for detector in detectors_of(contract)
             if isinstance(detector, ControlComparisonDetector)
         ]
-        versions = stored_contracts(self._storage, ()) if detectors else []
+        with sharing_reads(SharedReads()):  # downloads only the new versions
+            versions = stored_contracts(self._storage, ()) if detectors else []
         self._versions = {contract.version: contract for contract in versions}
         self._last_looks = {
             detector.without_other_tests(versions, detector.contract): self._last_looks.get(detector, 0)

@@ -273,7 +273,7 @@ class WindowEvaluator:
             for detector in detectors
             for variation in (None, *detector.contract.variations)
         }
-        for signal in self._signals.all():
+        for signal in self._signals.known():  # `_check_progress` has just read them
             if (
                 signal.ended is None
                 and signal.time < until

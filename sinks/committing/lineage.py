@@ -13,6 +13,7 @@ from typing import Final
 from contracts.errors import DamagedFile, Fenced, LakeError
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest, staging_prefix
 from sinks.storage import Storage, parallel_map
+from sinks.storage.shared_reads import stop_sharing
 
 LAKE_FILE: Final = "lake.json"
 
@@ -137,6 +138,7 @@ def newest_manifests(storage: Storage) -> list[Manifest]:
     manifests = _newest_per_partition(storage)
     # A switch of generations may have come between the listing and the reads, or between two reads.
     if any(manifest.generation > 1 for manifest in manifests) and not _are_one_generation(manifests):
+        stop_sharing()
         manifests = _newest_per_partition(storage)
         if not _are_one_generation(manifests):
             raise DamagedFile("manifests/ lacks a partition of the current generation; restore the lake from a backup")

@@ -7,13 +7,14 @@ answer to a request is lost, obstore sends the request again. So every request h
 import errno
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import AzureStore, from_url
 
@@ -29,9 +30,9 @@ from sinks.storage.protocol import (
     summarize_store_error,
     validate_name,
 )
+from sinks.storage.shared_reads import current_scope, stop_sharing
 
 if TYPE_CHECKING:
-    from obstore import ObjectMeta
     from obstore.store import ClientConfig, ObjectStore, RetryConfig, S3CredentialProvider
 
 _CLIENT: Final["ClientConfig"] = {"allow_http": True, "connect_timeout": "5s", "timeout": "30s"}
@@ -58,11 +59,27 @@ _PIECE_BYTES: Final = 1 << 20
 _PART_BYTES: Final = 16 << 20
 """Larger files are sent in parts of this size, each within the timeout of a request."""
 
+_FOUND: Final = b"+"
+_MISSING: Final = b"-"
+"""The first byte of a cached answer."""
+
+
+class _Listed(NamedTuple):
+    """A file in a listing."""
+
+    e_tag: str | None
+    last_modified: str
+
+    @property
+    def version(self) -> str:
+        return f"{self.e_tag} {self.last_modified}"
+
 
 class BucketStorage:
     """A prefix of a bucket that all workers share.
 
     Files that this process wrote or read stay in a cache on the local disk, so that no file is downloaded twice.
+    Listings and small files are cached only within `sharing_reads`.
     """
 
     listing_s = 0.0
@@ -72,6 +89,7 @@ class BucketStorage:
         self.url = url.rstrip("/")
         self._store = client_of(self.url)
         self._cache = cache_of(self.url)
+        self._small_files = cache_of(f"{self.url} small files")  # no manifest lists them, so `retain` would drop them
         self._conditional_writes_verified = False
 
     def create_once(self, name: str, data: bytes) -> bool:
@@ -79,15 +97,16 @@ class BucketStorage:
         with translate_store_errors("write", f"{self.url}/{name}"):
             for _ in range(_MAX_PUT_ATTEMPTS):
                 try:
-                    self._store.put(validate_name(name), data, mode="create")
+                    created = self._store.put(validate_name(name), data, mode="create")
                 except AlreadyExistsError:
                     self._conditional_writes_verified = True
                     # S3 also refuses a put that races with another request, so the object may not exist.
                     with suppress(FileNotFoundError):
-                        return self.read(name) == data
+                        return self._download(name) == data
                     continue
                 if not self._conditional_writes_verified:
                     self._verify_conditional_writes(name, data)
+                self._cache.add_piece(name, str(created["e_tag"]), data)  # for `read_newest`
                 return True
         raise StorageUnavailable(f"cannot write {self.url}/{name}: other requests for it conflict; try again")
 
@@ -105,18 +124,22 @@ class BucketStorage:
                 self._store.put(name, Path(file.name), chunk_size=_PART_BYTES)
 
     def read(self, name: str) -> bytes:
-        with translate_store_errors("read", f"{self.url}/{name}"):
-            return bytes(self._store.get(validate_name(name)).bytes())
+        """See `Storage.read`. Within `sharing_reads`, a listed file is downloaded once per version, others once."""
+        scope = current_scope()
+        if scope.reads is None:
+            return self._download(name)
+        version = scope.versions.get(f"{self.url}/{name}")
+        return self._read_version(name, version) if version else self._read_once(name, scope.reads.id)
 
     def read_newest(self, directory: str, pattern: re.Pattern[str]) -> dict[str, bytes]:
         """See `Storage.read_newest`; a file is downloaded only if the listing shows an unknown ETag."""
-        versions = {entry["path"]: entry["e_tag"] for entry in self._listing(directory)}
+        versions = {name: file.e_tag for name, file in self._listing(directory).items()}
 
         def read(name: str) -> bytes:
             version = versions[name]
             content = self._cache.piece(name, version) if version else None
             if content is None:
-                content = self.read(name)
+                content = self._download_listed(name)
                 self._cache.add_piece(name, str(version), content)
             return content
 
@@ -144,10 +167,10 @@ class BucketStorage:
         return False
 
     def list(self, *directories: str) -> list[str]:
-        return sorted(entry["path"] for listing in parallel_map(self._listing, directories) for entry in listing)
+        return sorted(name for listing in parallel_map(self._listing, directories) for name in listing)
 
     def versions(self, directory: str) -> dict[str, str]:
-        return {entry["path"]: f"{entry['e_tag']} {entry['last_modified']}" for entry in self._listing(directory)}
+        return {name: file.version for name, file in self._listing(directory).items()}
 
     def copy(self, sources: Mapping[str, str]) -> None:
         def copy(name: str) -> None:
@@ -173,9 +196,56 @@ class BucketStorage:
                         self._store.delete(name)
         self._cache.evict(*names)
 
-    def _listing(self, directory: str) -> Iterable["ObjectMeta"]:
+    def _listing(self, directory: str) -> dict[str, _Listed]:
+        """Return the files below a directory. Within `sharing_reads`, the first listing of the refresh is reused."""
+        scope = current_scope()
+        reads = scope.reads
+        if reads is None:
+            return self._request_listing(directory)
+
+        if shared := self._cache.piece(f"{directory}/", reads.id):
+            listing = msgspec.json.decode(shared, type=dict[str, _Listed])
+        else:
+            listing = self._request_listing(directory)
+            self._cache.add_piece(f"{directory}/", reads.id, msgspec.json.encode(listing))
+        scope.versions.update((f"{self.url}/{name}", file.version) for name, file in listing.items() if file.e_tag)
+        return listing
+
+    def _request_listing(self, directory: str) -> dict[str, _Listed]:
         with translate_store_errors("list", f"{self.url}/{directory}"):
-            return [entry for page in self._store.list(f"{validate_name(directory)}/") for entry in page]
+            entries = (entry for page in self._store.list(f"{validate_name(directory)}/") for entry in page)
+            return {entry["path"]: _Listed(entry["e_tag"], str(entry["last_modified"])) for entry in entries}
+
+    def _read_version(self, name: str, version: str) -> bytes:
+        """Return a listed file. The cache has one copy per name, with the version in its first line."""
+        cached_version, _, content = (self._small_files.piece(name, "") or b"").partition(b"\n")
+        if cached_version != version.encode():
+            content = self._download_listed(name)
+            self._small_files.add_piece(name, "", f"{version}\n".encode() + content)
+        return content
+
+    def _read_once(self, name: str, refresh_id: str) -> bytes:
+        """Return a file as a refresh has first read it. The refresh also remembers that a file is missing."""
+        answer = self._cache.piece(name, refresh_id)
+        if answer is None:
+            answer = _MISSING
+            with suppress(FileNotFoundError):
+                answer = _FOUND + self._download(name)
+            self._cache.add_piece(name, refresh_id, answer)
+        if answer == _MISSING:
+            raise _not_found(f"{self.url}/{name}")
+        return answer.removeprefix(_FOUND)
+
+    def _download_listed(self, name: str) -> bytes:
+        try:
+            return self._download(name)
+        except FileNotFoundError:
+            stop_sharing()  # the listing is outdated
+            raise
+
+    def _download(self, name: str) -> bytes:
+        with translate_store_errors("read", f"{self.url}/{name}"):
+            return bytes(self._store.get(validate_name(name)).bytes())
 
     def _copy(self, source: str, name: str) -> None:
         """Copy an object with a server-side copy. On Azure, upload it again instead.
@@ -209,7 +279,7 @@ def translate_store_errors(verb: str, url: str) -> Iterator[None]:
         if verb == "write":
             fix = "create the bucket, or correct the access key"
             raise StorageUnavailable(f"cannot write {url}: {summarize_store_error(error)}; {fix}") from None
-        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), url) from None
+        raise _not_found(url) from None
     except BaseError as error:
         cause = summarize_store_error(error)
         fix = "check the address, the credentials and their permissions"
@@ -220,6 +290,10 @@ def translate_store_errors(verb: str, url: str) -> Iterator[None]:
             cause = "this store refuses conditional writes (If-None-Match)"
             fix = _CONDITIONAL_WRITES_FIX
         raise StorageUnavailable(f"cannot {verb} {url}: {cause}; {fix}") from error
+
+
+def _not_found(url: str) -> FileNotFoundError:
+    return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), url)
 
 
 def client_of(url: str) -> "ObjectStore":

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
+from contextvars import copy_context
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -168,7 +169,8 @@ def parallel_map(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:
     if len(arguments) <= 1:
         return [*map(function, arguments)]
     with ThreadPoolExecutor(min(len(arguments), _THREADS)) as pool:
-        return [*pool.map(function, arguments)]
+        context = copy_context()  # it says whether reads are shared
+        return [*pool.map(lambda argument: context.copy().run(function, argument), arguments)]
 
 
 def summarize_store_error(error: Exception) -> str:

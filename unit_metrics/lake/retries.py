@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from contracts.errors import FilesReplaced
+from sinks.storage.shared_reads import stop_sharing
 
 TRIES: Final = 6
 """How often the same error may occur. A new snapshot has no replaced files, so a repeated error has another cause."""
@@ -43,4 +44,5 @@ def retry_on_compaction(read: Callable[[], _T], clock: Callable[[], float] = tim
         try:
             return read()
         except FilesReplaced as error:
+            stop_sharing()
             retries.wait_after(error)

@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from multiprocessing import Pipe
 from pathlib import Path
 from queue import LifoQueue
@@ -24,6 +25,7 @@ from contracts.errors import EvidenceError, ReadoutAborted
 from operations.readouts.isolation.child import MODULE, Reply
 from operations.readouts.isolation.usage import CONTAINER, memory_left_in, memory_of, temporary_files_of
 from sinks.storage.file_cache import sharing_environment
+from sinks.storage.shared_reads import current_scope
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 
 log = logging.getLogger(__name__)
@@ -68,9 +70,12 @@ class ReadoutProcesses:
     def run(self, flag_key: str, function: Callable[[], _T]) -> _T:
         """Return the result of a picklable function, which reads a flag. Waits for a free child.
 
+        The child shares the reads that the calling thread shares.
+
         Raises the function's EvidenceError, or ReadoutAborted. An error is logged once, until the flag's next success.
         """
-        reply = self._call(function)
+        reads = current_scope().reads
+        reply = self._call(partial(reads.run, function) if reads else function)
         if reply.error is None:
             if self._problems.pop(flag_key, None):
                 log.info("the readout of %s works again", flag_key)
