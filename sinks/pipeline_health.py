@@ -74,6 +74,7 @@ class HealthReader:
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
+        self._reports: Sequence[WorkerReport] = ()
         self._health = PipelineHealth()
         self._next_read_at = 0
 
@@ -81,10 +82,16 @@ class HealthReader:
         """Return the health at `now` (µs), or at most 15 seconds earlier."""
         if now >= self._next_read_at:
             self._next_read_at = now + _MAX_READ_INTERVAL  # also if the lake is unavailable
-            reports = self._read_reports(now)
+            reports = self._reports = self._read_reports(now)
             self._health = assess_health(reports, now)
             self._next_read_at = now + min([_MAX_READ_INTERVAL, *(report.report_interval // 2 for report in reports)])
         return self._health
+
+    def read_problem(self, now: int) -> PipelineProblem | None:
+        """Return only the problem. That needs no request while the known reports show the lake to be up to date."""
+        if assess_health(self._reports, now).status == "healthy":
+            return None
+        return self.read(now).problem
 
     def _read_reports(self, now: int) -> list[WorkerReport]:
         """Return the reports. Those of an ongoing refresh are enough unless they show a problem: they may be old."""

@@ -29,6 +29,8 @@ _MARGIN: Final = DAY
 
 _FATES_WITH_ROWS: Final = ("joined", "unjoined.", "refused.", "by_unit")
 
+_NAMES_PER_REQUEST: Final = 1_000
+
 _MAX_LISTINGS: Final = 200
 """With more directories than this, one listing of all tables takes fewer requests."""
 
@@ -151,7 +153,12 @@ def list_snapshot(storage: Storage, flag: str | None, longest_window: int = 0, s
 
 def locate_files(storage: Storage, snapshot: LakeSnapshot) -> LakeSnapshot:
     """Return a snapshot that says which of its files are still staged, and which are missing."""
-    existing = _list_existing(storage, snapshot.files)
+    # Readouts of a young lake are frequent, and one request lists all its tables.
+    is_young = all(not manifest.archives for manifest in snapshot.manifests)
+    if is_young and sum(len(manifest.files) for manifest in snapshot.manifests) < _NAMES_PER_REQUEST:
+        existing = frozenset(storage.list("segments", "tables"))
+    else:
+        existing = _list_existing(storage, snapshot.files)
     if lost := [segment.name for _, segment in snapshot.segments if segment.name not in existing]:
         error = missing_error(storage, lost)
         # A snapshot of all flags tolerates a lost segment, so that only queries of open events fail.

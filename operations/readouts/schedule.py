@@ -96,7 +96,7 @@ class ReadoutSchedule:
 
     def _follow_workers(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
         """Discard all readouts when the workers fail, so that no step is taken on a readout from before."""
-        has_workers = self.health.read(now).problem is None
+        has_workers = self.health.read_problem(now) is None
         if self._had_workers and not has_workers:
             self.newest = {}
             self._begin_round(demands, now)

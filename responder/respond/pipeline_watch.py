@@ -31,7 +31,7 @@ class PipelineWatch:
         if now < self._starts_at:
             return
         self._outbox.flush(now)
-        problem = self._health.read(now).problem
+        problem = self._health.read_problem(now)
         if bool(problem) == self._had_problem:
             return
 

@@ -18,6 +18,7 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.times import format_time
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.relay_progress import RelayWatch, relay_dead_letter_topic, relay_group, retry_group
+from responder.rollbacks.signal_feed import publish_copy
 from tests.support.commands import environment, running
 from tests.support.deployment.deployment import Deployment, exposure, guardrail, pair
 from tests.support.flag_services.apis import webhook
@@ -161,6 +162,12 @@ def test_a_rollback_is_made_and_checked(company, tmp_path):
             return "exposures continue" in log.read_text()
 
         until(has_read_exposures, 120)
+
+
+def test_a_responder_that_may_only_read_signals_merely_warns_about_the_copy_of_a_stop(company, caplog):
+    rights = [cell.replace("Read, Write", "Read") for cell in RIGHTS["respond"]]
+    publish_copy(company.permitted(rights).settings, SIGNAL)
+    assert "let the responder write to" in caplog.text
 
 
 def test_the_relay_is_retired(company):

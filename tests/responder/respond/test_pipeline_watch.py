@@ -25,6 +25,18 @@ def test_each_outage_is_announced_once_even_if_the_responder_restarts():
     assert inbox[0].link == "http://pages/pipeline/"
 
 
+def test_a_dead_worker_is_found_on_time_without_reading_its_report_before():
+    storage, report = MemoryStorage(), worker_report(NOON)
+    write_report(storage, report)
+    health, limit = HealthReader(storage), min(report.complete_through.values()) + report.max_delay
+    assert health.read_problem(NOON) is None
+
+    write_report(storage, worker_report(NOON - HOUR))  # it would show a problem
+    assert health.read_problem(limit) is None
+    write_report(storage, report)
+    assert health.read_problem(limit + 1).status == "missing"
+
+
 def test_an_automatic_step_waits_for_the_workers(tmp_path):
     with FlagdFlag(tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, plan="canary: 5%, test: 14d, automatic: [canary]")
