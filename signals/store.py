@@ -162,7 +162,11 @@ class SignalStore:
 
     def evaluated_through(self) -> int | None:
         """Return the event time up to which the rules were evaluated, in µs; None if there is no record of it."""
-        return max((int(name.rpartition("/")[2]) for name in self._storage.list(_EVALUATED)), default=None)
+        return _newest_mark(self._storage.list(_EVALUATED))
+
+    def known_evaluated_through(self) -> int | None:
+        """Like `evaluated_through`, as of the last call of `all`."""
+        return _newest_mark(self._versions)
 
     def mark_evaluated(self, time: int) -> None:
         """Record that the rules were evaluated up to a time."""
@@ -240,3 +244,7 @@ class SignalStore:
                 raise DamagedFile(
                     f"{name} was changed after it was written; delete it to raise its signal again"
                 ) from error
+
+
+def _newest_mark(names: Iterable[str]) -> int | None:
+    return max((int(name.rpartition("/")[2]) for name in names if name.startswith(f"{_EVALUATED}/")), default=None)

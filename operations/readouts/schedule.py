@@ -19,6 +19,9 @@ from sinks.storage.shared_reads import SharedReads, sharing_reads
 MAX_CPU_SHARE: Final = 0.1
 """The share of one core that routine readouts may use."""
 
+_MAX_SHARED_AGE_S: Final = 60.0
+"""The readouts of a round see the lake as it was at the round's start, unless the round takes longer than this."""
+
 
 class ReadoutDemand(NamedTuple):
     """How fresh the readout of a flag must be."""
@@ -90,7 +93,7 @@ class ReadoutSchedule:
         # A step relies on a plan's readout to have all records up to `read_through`, so it lists the lake anew.
         flag_key, inputs = next(iter(self._queue.items()))
         has_plan = flag_key in demands and demands[flag_key].has_plan
-        self._round_reads = self._round_reads.or_new()
+        self._round_reads = self._round_reads.or_new(_MAX_SHARED_AGE_S)
         with sharing_reads(SharedReads() if has_plan else self._round_reads):
             return self._update(flag_key, inputs, clock)
 

@@ -23,13 +23,14 @@ SLOW_READOUT_S: Final = 5.0
 
 _PROCESSES: Final = 2
 _IDLE_S: Final = 0.25
+_MAX_SHARED_AGE_S: Final = 10.0  # a readout that has waited longer lists the lake anew
 
 
 class CachedReadout(CachedResult[RenderedReadout]):
     """The readout of one experiment. A refresh computes it only if its fingerprint has changed."""
 
     def __init__(self, lake: str, flag_key: str, render: Callable[[], RenderedReadout]) -> None:
-        super().__init__(lambda: self.reads.or_new().run(self._render_if_changed))
+        super().__init__(lambda: self.reads.or_new(_MAX_SHARED_AGE_S).run(self._render_if_changed))
         self._lake = lake
         self._render = render
         self._fingerprint: ReadoutFingerprint | None = None

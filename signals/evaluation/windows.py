@@ -156,7 +156,7 @@ class WindowEvaluator:
             return
         until = lake.until
         detectors = _detectors_of(contracts)
-        evaluated_through = self._signals.evaluated_through()
+        evaluated_through = self._signals.known_evaluated_through()
         since = until - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through
         since = max(since, self._clock() - _MAX_AGE)
         yield from self._end_abandoned(detectors, until)

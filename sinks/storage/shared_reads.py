@@ -16,9 +16,6 @@ from dataclasses import dataclass, field
 from typing import Final, TypeVar
 from uuid import uuid4
 
-MAX_AGE_S: Final = 10.0
-"""For how long further work may join a refresh."""
-
 _T = TypeVar("_T")
 
 
@@ -29,9 +26,9 @@ class SharedReads:
     id: str = field(default_factory=lambda: uuid4().hex)
     began_at: float = field(default_factory=time.monotonic)
 
-    def or_new(self) -> "SharedReads":
-        """Return this refresh while further work may join it, and else a new refresh."""
-        return self if time.monotonic() - self.began_at < MAX_AGE_S else SharedReads()
+    def or_new(self, max_age_s: float) -> "SharedReads":
+        """Return this refresh if it is recent enough for further work to join it, and else a new refresh."""
+        return self if time.monotonic() - self.began_at < max_age_s else SharedReads()
 
     def run(self, work: Callable[[], _T]) -> _T:
         with sharing_reads(self):
