@@ -76,7 +76,7 @@ def test_exposures_of_an_unknown_variation_are_reported_unless_they_are_of_teste
 
 def test_a_declared_fallback_may_have_users(release):
     release.edit("candidate: new}", "candidate: new, spare: cheap}\n  rollback: {defaultVariation: spare}")
-    release.expose(range(20), "spare")
+    release.expose(range(20), "spare", modelRoute="cheap")
     release.respond()
     assert release.inbox.alarms == []
 
