@@ -127,11 +127,16 @@ def test_only_manifests_that_have_changed_are_read_again(bucket_lake: str, monke
     for partition in (2, 11):
         Lineage(storage, partition).commit(manifest(partition=partition))
     known = newest_manifests(storage)
-    Lineage(storage, 11).commit(manifest(known[1].seq + 1, partition=11))
-    read, download = [], storage.read
-    monkeypatch.setattr(storage, "read", lambda name: read.append(name) or download(name))
-    assert [(each.partition, each.seq - known[0].seq) for each in newest_manifests(storage)] == [(2, 0), (11, 1)]
-    assert read == [Lineage(storage, 11).name(known[1].seq + 1)]
+    seq = known[0].seq + 1
+    Lineage(storage, 5).commit(manifest(seq, partition=5))
+    of_another_process = Lineage(storage, 11).name(seq)
+    storage.replace(of_another_process, manifest(seq, partition=11).to_bytes())
+
+    read, download = [], storage._download  # noqa: SLF001 - each GET goes through it
+    monkeypatch.setattr(storage, "_download", lambda name: read.append(name) or download(name))
+    for _ in range(2):
+        assert [(each.partition, each.seq) for each in newest_manifests(storage)] == [(2, seq - 1), (5, seq), (11, seq)]
+    assert read == [of_another_process]
 
 
 def test_a_lake_keeps_its_first_id(storage: Storage) -> None:
