@@ -156,7 +156,7 @@ class WindowEvaluator:
             return
         until = lake.until
         detectors = _detectors_of(contracts)
-        evaluated_through = self._signals.evaluated_through()
+        evaluated_through = self._signals.known_evaluated_through()
         since = until - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through
         since = max(since, self._clock() - _MAX_AGE)
         yield from self._end_abandoned(detectors, until)
@@ -273,7 +273,7 @@ class WindowEvaluator:
             for detector in detectors
             for variation in (None, *detector.contract.variations)
         }
-        for signal in self._signals.all():
+        for signal in self._signals.known():  # `_check_progress` has just read them
             if (
                 signal.ended is None
                 and signal.time < until
