@@ -251,7 +251,8 @@ class World:
         unexplained = []
         if seen_at and seen_at > explained_until:
             unexplained.append(EarlyTraffic(flag.candidate, 1, seen_at, is_recent=False))
-        traffic = SplitTraffic("too_few" if flag.history.is_stopped and self.share else "shown", since=now)
+        has_users = self.share or self.override == self.file.candidate
+        traffic = SplitTraffic("too_few" if flag.history.is_stopped and has_users else "shown", since=now)
         plan = ObservedPlan(
             "",
             (),

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 ASK_SERVICE = witnesses.ask_service
 
-RARE_SEEDS = [116, 161, 549, 1827, 1966, 2117, 2242, 2388, 2518, 4011, 4566]
+RARE_SEEDS = [116, 161, 549, 1827, 1966, 2117, 2242, 2388, 2518, 2733, 4011, 4566]
 """Histories that have found faults, such as a write that arrives after a stop, or a crash between two writes."""
 
 
