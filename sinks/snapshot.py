@@ -24,12 +24,15 @@ from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.parquet import writer_partition
 from sinks.formats.tables import day_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map
+from sinks.storage.shared_reads import stop_sharing
 from sinks.time_selection import TimeSelection
 
 _MARGIN: Final = DAY
 """Records without a flag are read for this long before and after the flag's metric windows."""
 
 _FATES_WITH_ROWS: Final = ("joined", "unjoined.", "refused.", "by_unit")
+
+_NAMES_PER_REQUEST: Final = 1_000
 
 _MAX_LISTINGS: Final = 200
 """With more directories than this, one listing of all tables takes fewer requests."""
@@ -153,7 +156,12 @@ def list_snapshot(storage: Storage, flag: str | None, longest_window: int = 0, s
 
 def locate_files(storage: Storage, snapshot: LakeSnapshot) -> LakeSnapshot:
     """Return a snapshot that says which of its files are still staged, and which are missing."""
-    existing = _list_existing(storage, snapshot.files)
+    # Readouts of a young lake are frequent, and one request lists all its tables.
+    is_young = all(not manifest.archives for manifest in snapshot.manifests)
+    if is_young and sum(len(manifest.files) for manifest in snapshot.manifests) < _NAMES_PER_REQUEST:
+        existing = frozenset(storage.list("segments", "tables"))
+    else:
+        existing = _list_existing(storage, snapshot.files)
     if lost := [segment.name for _, segment in snapshot.segments if segment.name not in existing]:
         error = missing_error(storage, lost)
         # A snapshot of all flags tolerates a lost segment, so that only queries of open events fail.
@@ -254,6 +262,7 @@ def longest_window_of(contract: Contract) -> int:
 
 def missing_error(storage: Storage, names: Sequence[str]) -> EvidenceError:
     """Return the error for missing files: DamagedFile if a newest manifest still lists one, or else FilesReplaced."""
+    stop_sharing()
     for manifest in newest_manifests(storage):
         named = {*manifest.state_file_names(), *file_list(storage, manifest)["name"].to_pylist()}
         for name in names:

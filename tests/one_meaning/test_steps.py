@@ -16,10 +16,12 @@ from contracts.times import to_microseconds
 from operations.audit.audit import audit
 from operations.results.api import open_lake
 from readout.observe.unit.path import read_unit_path
+from readout.show.unit_words import timeline
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
+from signals.rules.route_traffic import RouteTraffic
 from sinks.committing.lineage import newest_manifests
 from tests.support.lake.auditing import topics_of, wrong
 from tests.support.readout.releases import BEGIN, MINUTE, SOLVED, Play, metric, row
@@ -181,8 +183,43 @@ def test_rules_and_their_queries(plays):
     assert steps == pytest.approx(whole, rel=1e-5)
 
 
+@pytest.mark.parametrize("harm", ["unusable", "slow", "expensive"])
+def test_the_guard_between_tests(plays, harm):
+    def ends_and_values(play):
+        [guard] = detectors_of(play.contract(rollbackWhen={"gross_harm": {"unusable": True}}))
+        history = read_history(play.root, [guard], play.contract().version, 0, START + 3 * HOUR)
+        log = RouteTraffic(history.observations[guard.name], START).log(guard.variation_number("candidate"), harm)
+        return sorted(zip(log.time, log.value, strict=True))
+
+    whole, steps = map(ends_and_values, plays)
+    assert len(whole) > 40
+    assert steps == whole
+
+
 def test_the_readout_says_when_pauses_decide(plays):
     whole, steps = ("publish userRequestId" in str(play.readout.proofs) for play in plays)
     _, in_steps = plays
     has_ids = in_steps.ask("SELECT count(user_request_id) > 0 FROM all_events") == [(True,)]
     assert (whole, steps) == (False, not has_ids)
+
+
+def test_an_agent_with_smaller_steps_is_shown_to_cost_more(tmp_path):
+    cost = METRICS["cost"] | {"margin": "10%"}
+    play = Play(tmp_path, metrics={"solved": SOLVED, "cost": cost})
+    for day, unit, variation in play.units(0, 1, 400):
+        size = play.rng.uniform(0.8, 1.2)
+        requests = {"cheap": [0.9], "costly": [0.5] * 5} if variation == "candidate" else {"usual": [1]}
+        for request, costs in requests.items():
+            for step, step_cost in enumerate(costs):
+                time, call = day + step * MINUTE, f"{request} {step}"
+                play.expose(time, unit, variation, eventId=call, userRequestId=request, traceId=request)
+                values = {"eventId": f"{call}.call", "estimatedCost": size * step_cost}
+                play.send("outcomes", time, unit, variation, event="ai_model_call", **values)
+
+    readout = play.read()
+    assert row(readout, "cost").verdict == "worse"
+    assert {trace.trace_id for trace in readout.traces if trace.variation == "candidate"} == {"costly"}
+
+    [(unit,)] = play.ask("SELECT min(unit_id) FROM facts WHERE variation = 'candidate'")
+    lines = timeline(read_unit_path(tmp_path, unit).flags[0])
+    assert [line.details.split()[-1] for line in lines if "part of the request" in line.details] == ["costly"] * 5
