@@ -21,7 +21,7 @@ from readout.decide.proofs.traffic_split import find_ratio_mismatch
 from readout.observe.splits import period_rows_of_times
 from readout.statistics import proportions_differ
 from unit_metrics.history.history import DeclaredSplit
-from unit_metrics.history.traffic import ALL_TIME
+from unit_metrics.kernel.spans import ALL_TIME
 
 SIGNIFICANCE_LEVEL: Final = 1e-6  # for differences between variations
 MIN_UNITS: Final = 100  # a flag needs this many units before its variations are compared

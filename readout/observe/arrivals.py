@@ -7,7 +7,7 @@ from readout.observe.samples import entered_in
 from readout.observe.segments import count_members
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 
 ARRIVAL_RATE_WINDOW: Final = 7 * DAY
 """The rate of new units is measured over this time before the last unit."""

@@ -21,8 +21,8 @@ from unit_metrics.cohorts.population import LATEST_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.call_reports import RouteReport
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 
 
 def units_with_fallback(group: UnitGroup) -> GroupValues:

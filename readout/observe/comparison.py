@@ -34,7 +34,7 @@ from unit_metrics.cohorts.traces import worst_traces
 from unit_metrics.cohorts.unit_sets import UnitSet, entry_span
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.history import ExperimentHistory, Phase
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import merge_all
 

@@ -11,7 +11,7 @@ from readout.thresholds import MAX_HOLIDAY
 from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import DueUnits
-from unit_metrics.history.traffic import TimeSpan, is_during
+from unit_metrics.kernel.spans import TimeSpan, is_during
 
 _HOURS_PER_DAY: Final = DAY // HOUR
 

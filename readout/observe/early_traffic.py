@@ -9,8 +9,8 @@ from contracts.times import to_datetime, to_microseconds
 from readout.observed import EarlyTraffic
 from sinks.sql_text import literal
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.kernel.eligibility import is_excluded_sql
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 
 PROPAGATION: Final = 2 * MINUTE

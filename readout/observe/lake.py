@@ -29,7 +29,7 @@ from sinks.pipeline_health import HealthReader
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import ALL_TIME
+from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import SnapshotReader

@@ -11,7 +11,7 @@ from readout.observed import CurrentSplit
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.periods import find_periods
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.traffic import TimeSpan, is_during
+from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.tasks.summaries import TimeCounts
 
 

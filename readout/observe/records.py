@@ -13,7 +13,7 @@ from readout.observed import RecordLosses
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.calendar import look_back
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import count_unaccounted

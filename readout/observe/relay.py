@@ -11,7 +11,7 @@ from contracts.relay_markers import UNREADABLE_PREFIX, VERSION_MARKER
 from readout.observed import RecordLosses
 from sinks.relay_losses import RelayLetter, RelayLosses
 from unit_metrics.cohorts.population import ExperimentPopulation
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 
 _UNREADABLE: Final = f"""
     WITH marked AS (

@@ -23,8 +23,8 @@ from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.sql_text import literal
 from sinks.storage import open_storage
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.kernel.eligibility import is_excluded_sql, matches_sql
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge
 

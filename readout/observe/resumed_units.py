@@ -10,8 +10,9 @@ from readout.observe.early_traffic import PROPAGATION
 from sinks.sql_text import literal
 from sinks.time_selection import TimeSelection
 from unit_metrics.history.calendar import look_back
-from unit_metrics.history.traffic import ALL_TIME, TrafficCounts
+from unit_metrics.history.traffic import TrafficCounts
 from unit_metrics.kernel.eligibility import is_excluded_sql
+from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.reader import SnapshotReader
 
 _LATEST_UNITS: Final = 20

@@ -25,8 +25,8 @@ from sinks.formats.arrays import Rows
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.traffic import TimeSpan
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.summaries import merge
 

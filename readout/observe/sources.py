@@ -17,7 +17,7 @@ from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.attribute_names import read_attribute_names
 from unit_metrics.history.silences import MIN_EXPECTED_HITS
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.warehouse_views import relation_name
 from unit_metrics.tasks.summaries import Extent, merge_all
 

@@ -23,7 +23,7 @@ from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.history import DeclaredSplit
 from unit_metrics.history.silences import find_silences
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.summaries import TimeCounts, align_counts, merge
 
 _PRIOR_VARIANCE: Final = 0.2

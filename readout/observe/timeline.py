@@ -17,7 +17,7 @@ from readout.observe.timeline_steps import read_steps
 from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan, enclosing_span
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, enclosing_span
 
 _STEPS: Final = {
     MINUTE // 6: 5 * MINUTE,

@@ -16,7 +16,8 @@ from unit_metrics.cohorts.cohort import EQUAL_WEIGHTS, Cohort
 from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import RELEASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import ReadValues
-from unit_metrics.history.traffic import SLOT, TimeSpan
+from unit_metrics.history.traffic import SLOT
+from unit_metrics.kernel.spans import TimeSpan
 
 _MIN_UNITS_PER_STEP: Final = 10
 """A step with fewer units gets no value, because its noise would only stretch the chart."""

@@ -35,7 +35,7 @@ from signals.rules.own_past import OwnPastDetector, watch_own_pasts
 from signals.rules.queries import by_variation_sql
 from signals.signal import TARGET_IS_HEALTHIER, HarmKind, Signal, SignalScope
 from signals.statistics.gross_harm import BASELINE, LONG_SPANS, Comparison, HarmTest
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
+from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
 from signals.statistics.target import target_of
 from signals.statistics.windows import SLOW_STEP
@@ -45,6 +45,7 @@ from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.requests import Ending, Requests
+from unit_metrics.kernel.spans import TimeSpan
 
 _BACKTEST_MARGINS: Final = (0.01, 0.02, 0.05, 0.1, 0.2)
 _BACKTEST_FACTORS: Final = (1.5, 2, 2.5, 3, 4, 5, 6, 8, 10, 12, 15, 20, 30, 50, 100)

@@ -14,7 +14,7 @@ from signals.rules.queries import by_variation_sql
 from signals.rules.threshold_watch import watch_variations
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal, SignalScope
-from signals.statistics.incidents import RequestLog, TimeSpan
+from signals.statistics.incidents import RequestLog
 from signals.unit_values.requests import RequestReadings
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Booleans
@@ -22,6 +22,7 @@ from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.calls import CallMark
 from unit_metrics.kernel.requests import Requests
+from unit_metrics.kernel.spans import TimeSpan
 
 _Rule = TypeVar("_Rule", FallbackRule, FailureRule)
 

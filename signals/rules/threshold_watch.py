@@ -18,12 +18,13 @@ from signals.rules.detector import (
 from signals.rules.threshold_windows import ThresholdWindows
 from signals.rules.thresholds import ThresholdDetector
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
+from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.rollbacks import is_rolled_back, last_pause
 from signals.statistics.target import TargetComparison, target_of
 from signals.statistics.threshold_significance import is_outage
 from signals.unit_values.observations import Observations
 from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.kernel.spans import TimeSpan
 
 _LONGEST_RECENT_SPAN: Final = int(RECENT_SPANS[-1])
 

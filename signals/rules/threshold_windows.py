@@ -10,7 +10,6 @@ from signals.rules.detector import (
     TimeRange,
 )
 from signals.rules.thresholds import ThresholdDetector
-from signals.statistics.incidents import TimeSpan
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_significance import WINDOW_SPAN, ThresholdTest
@@ -19,6 +18,7 @@ from signals.unit_values.observations import Observations
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
 
 
 @dataclass(frozen=True)

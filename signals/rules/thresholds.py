@@ -18,7 +18,7 @@ from contracts.flags import Metric
 from contracts.formatting import amount, duration, percent
 from signals.rules.detector import Detector, SignalNumbers
 from signals.signal import Signal
-from signals.statistics.incidents import RequestLog, TimeSpan
+from signals.statistics.incidents import RequestLog
 from signals.statistics.target import target_of
 from signals.statistics.threshold_significance import span_lengths
 from signals.statistics.windows import STEP
@@ -27,6 +27,7 @@ from signals.unit_values.readings import UnitValues
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
 
 _Rule = TypeVar("_Rule", bound=FallbackRule | FailureRule | MetricRule)
 

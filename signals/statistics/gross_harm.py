@@ -12,11 +12,12 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from contracts.durations import MINUTE
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
+from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.spans import SpanShares
 from signals.statistics.windows import SLOW_STEP
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
 
 LONG_SPANS: Final = RECENT_SPANS[-1] * 2 ** np.arange(1, 5)
 """The spans for a candidate with little traffic: 21 minutes to three hours. They are tested every five minutes."""

@@ -29,6 +29,7 @@ from signals.statistics.spans import SpanShares, binomial_surprise, divergence, 
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
 
 BLIP: Final = 25 * SECOND
 """Harm that fits into this time is a *blip*: 20 seconds of trouble, plus the requests that were under way."""
@@ -54,17 +55,6 @@ _EDGE_REQUESTS: Final = 2
 
 _ALMOST_ALL: Final = 7 / 8
 _MIN_SHARE: Final = 1e-6
-
-
-class TimeSpan(NamedTuple):
-    """From `since` up to but excluding `until`, in µs."""
-
-    since: int
-    until: int
-
-    @property
-    def newer_half(self) -> Self:
-        return self._replace(since=(self.since + self.until) // 2)
 
 
 class SpanCounts(NamedTuple):

@@ -13,8 +13,9 @@ import numpy as np
 from contracts.durations import MINUTE
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER
-from signals.statistics.incidents import BLIP, TimeSpan
+from signals.statistics.incidents import BLIP
 from signals.statistics.spans import SpanMeans, SpanShares
+from unit_metrics.kernel.spans import TimeSpan
 
 _HEALTHIER_Z: Final = 3.5
 """A target that also breaks the threshold must be better by this z-score."""

@@ -23,7 +23,7 @@ from signals.store import SignalStore
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split, status
 from tests.support.signals.example import SIGNAL
 from unit_metrics.history.history import DeclaredSplit
-from unit_metrics.history.traffic import ALL_TIME
+from unit_metrics.kernel.spans import ALL_TIME
 
 RULES = {"unanswered": {"failed": True, "above": 0.05, "window": "15m", "minimumUnits": 50}}
 

@@ -4,7 +4,8 @@ import numpy as np
 import pytest
 
 from contracts.durations import SECOND
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
+from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
+from unit_metrics.kernel.spans import TimeSpan
 
 LIMIT = 0.05
 

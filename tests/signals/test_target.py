@@ -8,10 +8,10 @@ from contracts.flags import load_contract
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
-from signals.statistics.incidents import TimeSpan
 from signals.statistics.spans import SpanShares
 from signals.statistics.target import TargetComparison
 from tests.support.signals.traffic import MINUTE, START, contract_with, events, traffic
+from unit_metrics.kernel.spans import TimeSpan
 
 FAILURES = contract_with("failures: {failed: true, above: 0.05, window: 15m, minimumUnits: 100}")
 

@@ -17,8 +17,8 @@ from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.silences import find_stops
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.summaries import TimeCounts, merge_all
 
 _Summary = TypeVar("_Summary")

@@ -15,7 +15,7 @@ from contracts.flags import Metric
 from sinks.formats.arrays import Integers
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.silences import find_silences
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.metrics import EventName, has_same_definition
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.warehouse_views import read_tables, relation_name

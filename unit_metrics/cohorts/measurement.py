@@ -20,7 +20,7 @@ from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues, ReadValues, read_ratio, values_of
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.silences import find_one_sided_silences, find_silences
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.summaries import Extent, TimeCounts, align_counts
 
 

@@ -12,7 +12,7 @@ from unit_metrics.entries.entries import EntryLayout, EntryTable, UnitGroup
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.entry_tasks import EntryPlan
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import TimeSpan, enclosing_span
+from unit_metrics.kernel.spans import TimeSpan, enclosing_span
 from unit_metrics.tasks.engine import Engine
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.scratch import ScratchBlocks

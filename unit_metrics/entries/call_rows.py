@@ -17,10 +17,10 @@ from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
-from unit_metrics.history.traffic import TimeSpan, is_during
 from unit_metrics.kernel.arrays import hash_rows, hash_texts
 from unit_metrics.kernel.calls import NO_KEY, CallMark, request_keys
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded, is_other_unit
+from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import Hashes, hash_ids
 from unit_metrics.lake.record_selection import RecordSelection

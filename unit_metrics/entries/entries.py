@@ -16,7 +16,7 @@ from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, Rows
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.packed_columns import PackedColumn, count_rows, pack, unpack
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 
 ENTRIES_PER_BLOCK: Final = 200_000
 """A block of this size takes about 15 MB. Smaller blocks take longer to summarise."""

@@ -7,7 +7,7 @@ import numpy as np
 import numpy.typing as npt
 
 from sinks.formats.arrays import Integers
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan, is_during
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.lake.metrics import EventName
 
 

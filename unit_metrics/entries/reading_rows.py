@@ -15,10 +15,10 @@ from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
 from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
-from unit_metrics.history.traffic import TimeSpan, is_during
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
+from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
 from unit_metrics.lake.hashing import hash_ids
 from unit_metrics.lake.metrics import MetricGroup

@@ -8,7 +8,7 @@ from typing import Final
 from contracts.durations import DAY
 from contracts.flags import Contract
 from contracts.times import MIN_TIME
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 
 RECENT: Final = 7 * DAY
 """How far the checks of a flag's present traffic look back."""

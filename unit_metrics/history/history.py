@@ -20,7 +20,8 @@ from contracts.flags import Contract, Route, unit_kind
 from sinks.formats.arrays import Booleans
 from unit_metrics.history.calendar import ExperimentCalendar
 from unit_metrics.history.survey import FlagSurvey
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan, TrafficCounts, enclosing_span
+from unit_metrics.history.traffic import TrafficCounts
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, enclosing_span
 from unit_metrics.tasks.reader import SnapshotReader
 
 Phase = Literal["internal", "canary", "ab"]

@@ -20,7 +20,7 @@ from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 from unit_metrics.history.calendar import RECENT, ExperimentCalendar
 from unit_metrics.history.history import ExperimentHistory, newest_contract
-from unit_metrics.history.traffic import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import LakePart, SnapshotReader

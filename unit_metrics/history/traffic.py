@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
 
 import duckdb
 import numpy as np
@@ -14,8 +14,8 @@ from contracts.route_settings import HELPER_MODELS, STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.history.call_reports import REPORT_COLUMNS, CallReport, encode_reports
 from unit_metrics.history.time_steps import StepCounts
-from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.calls import find_evaluations
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.record_selection import RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
@@ -37,45 +37,6 @@ _COUNTED_CALLS: Final = pa.schema(
 
 _TOTALS: Final = {"has_segments": "any", "calls": "sum", "first": "min", "last": "max"}
 _CALL_KINDS: Final = [name for name in _COUNTED_CALLS.names if name not in _TOTALS]
-
-
-class TimeSpan(NamedTuple):
-    """A time span in µs. It includes `since` and excludes `until`."""
-
-    since: int
-    until: int
-
-    def contains(self, times: Integers) -> Booleans:
-        return (times >= self.since) & (times < self.until)
-
-    def intersection(self, other: "TimeSpan") -> "TimeSpan":
-        """Return the overlap of two spans, which may be empty."""
-        return TimeSpan(max(self.since, other.since), min(self.until, other.until))
-
-    @property
-    def length(self) -> int:
-        return max(self.until - self.since, 0)
-
-
-ALL_TIME: Final = TimeSpan(0, NEVER)
-
-
-def enclosing_span(spans: Iterable[TimeSpan | None]) -> TimeSpan | None:
-    """Return the span from the first start to the last end; None without any span."""
-    known = [span for span in spans if span is not None]
-    if not known:
-        return None
-    first_start = min(span.since for span in known)
-    last_end = max(span.until for span in known)
-    return TimeSpan(first_start, last_end)
-
-
-def is_during(spans: Iterable[TimeSpan], times: Integers) -> Booleans:
-    """Return which times are in any of the spans."""
-    is_contained = np.zeros(len(times), bool)
-    for span in spans:
-        is_contained |= span.contains(times)
-    return is_contained
 
 
 @dataclass(frozen=True, slots=True)

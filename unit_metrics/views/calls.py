@@ -29,9 +29,9 @@ from sinks.time_selection import TimeSelection
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK
 from unit_metrics.files.session import configure_for_entries, limit_memory, open_database
 from unit_metrics.history.calendar import look_back
-from unit_metrics.history.traffic import ALL_TIME
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.requests import Ending
+from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.lake.flag_views import metric_columns
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render

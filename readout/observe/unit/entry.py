@@ -19,7 +19,7 @@ from unit_metrics.cohorts.unit_sets import EntrySet, entry_span
 from unit_metrics.cohorts.values import values_of
 from unit_metrics.entries.entries import EntryTable, UnitGroup
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 
 
