@@ -38,7 +38,7 @@ _EFFECT_NAMES: Final[Mapping[ChangeEffect, str]] = {
     "additive": "additive",
 }
 _EFFECT_MEANINGS: Final[Mapping[ChangeEffect, str]] = {
-    "breaking": ": events that services send will be refused, or names that queries use will disappear",
+    "breaking": ": events that services send will be rejected, or names that queries use will disappear",
     "epoch": ": your own queries must not pool facts from before and after the change",
 }
 _SECRET: Final = "looks like a key, a token or a password; remove it, and rotate the secret"  # noqa: S105 - a message

@@ -38,7 +38,7 @@ class DeprecatedOption:
     """
 
 
-_NO_BREAKER_ADVICE: Final = "refused records do not stop a partition; `evidence dlq ls` counts them"
+_NO_BREAKER_ADVICE: Final = "rejected records do not stop a partition; `evidence dlq ls` counts them"
 _FILTER_ADVICE: Final = "choose records with --at, --reason, --flag, --since and --until"
 
 SETTINGS: Final = dict.fromkeys(

@@ -65,7 +65,9 @@ def import_files(  # noqa: PLR0913 - the options of the command
     dates: Annotated[DateOrder | None, _data_option("The order of dates such as 06/07/2026.", None)] = None,
     model: Annotated[str | None, _data_option("The model that answered.")] = None,
     failed: Annotated[str | None, _data_option("Whether the call failed, or its status or error.")] = None,
-    request: Annotated[str | None, _data_option("The user's request, if a row is one of its steps or retries.")] = None,
+    request: Annotated[
+        str | None, _data_option("The user's request, if a row is one of its agent steps or retries.")
+    ] = None,
     metric: Annotated[
         list[str] | None,
         _data_option(

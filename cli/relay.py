@@ -54,7 +54,7 @@ def relay(  # noqa: PLR0913 - the options of the command
 ) -> None:
     """Read other systems' topics, and publish their records as events, as defined by the files in EVIDENCE_SOURCES.
 
-    With --stop-at-end or --retry, exits 4 if there are dead letters. With --try, exits 1 if a record would be refused.
+    With --stop-at-end or --retry, exits 4 if there are dead letters. With --try, exits 1 if a record would be rejected.
     """
     if sum((stop_at_end, count is not None, retry, retires)) > 1:
         raise SettingsError("--stop-at-end, --try, --retry and --retire exclude each other; choose one")
@@ -110,7 +110,7 @@ def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
     if count := job.corrections.uncorrected:
         problem = (
             f"{count_of(count, 'changed event')} cannot be corrected; "
-            "the original version may still count, unless workers refused it"
+            "the original version may still count, unless workers rejected it"
         )
         typer.echo(f"evidence: {problem}. Relay into new topics and a new lake before you decide", err=True)
     _report(job.publisher.tallies, job.sources, job.expired_letters, as_json=as_json)
@@ -166,9 +166,9 @@ def _event_lines(trial: SourceTrial) -> Iterator[str]:
     fates = Counter[tuple[str, str]]()
     for record in trial.records:
         for event in record.events:
-            fates["event", "refused by a worker" if event.refusal else "accepted by a worker"] += 1
+            fates["event", "rejected by a worker" if event.refusal else "accepted by a worker"] += 1
             yield ""
-            verdict = f"a worker would refuse it: {event.refusal}" if event.refusal else "a worker would accept it"
+            verdict = f"a worker would reject it: {event.refusal}" if event.refusal else "a worker would accept it"
             yield f"{'✗' if event.refusal else '✓'} {record.position}: {event.kind}; {verdict}"
             yield f"  {json.dumps(event.event, ensure_ascii=False)}"
         if record.problem:

@@ -17,7 +17,7 @@ def serve(
     port: Annotated[int, typer.Option(min=0, max=65_535, help="The port; 0 picks a free port.")] = 8080,
     prefix: Annotated[str, typer.Option(metavar="PATH", help="Serve all pages below a path, such as /evidence.")] = "",
     require_password: Annotated[
-        bool, typer.Option("--require-password", help="Refuse to start without EVIDENCE_SERVE_PASSWORD.")
+        bool, typer.Option("--require-password", help="Do not start without EVIDENCE_SERVE_PASSWORD.")
     ] = False,
     refresh: Annotated[
         int, typer.Option(min=1, metavar="SECONDS", help="How often an open readout is recomputed.")

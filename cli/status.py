@@ -38,7 +38,7 @@ def status(
     seconds: Annotated[float, typer.Option(min=0.5, help="Seconds between refreshes.")] = 2.0,
     as_json: JsonOption = False,
 ) -> None:
-    """Show consumer lag, refused records, open signals, and how far rollback rules have been evaluated.
+    """Show consumer lag, rejected records, open signals, and how far rollback rules have been evaluated.
 
     Exits 1 if the pipeline is blocked or a severe signal is open without a verified rollback.
     """
@@ -84,7 +84,7 @@ def render_status(status: PipelineStatus) -> RenderableType:
         parts.append(Text.assemble(f"{len(status.risks) - _MAX_RISKS} more", _command_hint("evidence topics check")))
     parts += _rules_behind(status)
     if status.refused:
-        parts += [Text(), Text("Refused in the last hour", "bold yellow"), _refusals_table(status)]
+        parts += [Text(), Text("Rejected in the last hour", "bold yellow"), _refusals_table(status)]
         parts.append(
             Text.assemble(_command_hint("evidence dlq ls --since 1h"), ", for the records that are not replayed yet")
         )

@@ -69,8 +69,8 @@ def adopt(
 ) -> None:
     """Continue to use the lake after its topics changed or records were lost. Keeps its facts and open windows.
 
-    Covers added partitions, renamed or recreated topics, a new cluster, expired records and lost segments. If it is
-    interrupted, run it again.
+    Covers added partitions, renamed or recreated topics, a new cluster, expired records and lost open-events files.
+    If it is interrupted, run it again.
     """
     if as_json and not (yes or dry_run):
         raise SettingsError("--json cannot ask for confirmation; add --yes or --dry-run")

@@ -69,7 +69,7 @@ def _render_flag(unit: str, flag: UnitUnderFlag, width: int, trace_url: str | No
         yield from _traces(flag, trace_url)
     refused = [record for record in flag.records if record.fate == "refused" and record.reason != "rerouted"]
     if refused:
-        yield Text(f"\nWhat is wrong with a refused record: evidence dlq show {safe_text(refused[0].place)}", "dim")
+        yield Text(f"\nWhat is wrong with a rejected record: evidence dlq show {safe_text(refused[0].place)}", "dim")
     yield Text()
 
 

@@ -170,7 +170,9 @@ class Exposure(_Event):
         None, description="Why the flag chose this variation."
     )
     settings: dict[Name, str] | None = Field(None, description="Other route settings, such as the reasoning effort.")
-    user_request_id: Name | None = Field(None, description="What the user asked for; its steps and retries share it.")
+    user_request_id: Name | None = Field(
+        None, description="What the user asked for; its agent steps and retries share it."
+    )
 
 
 class Outcome(_Event):

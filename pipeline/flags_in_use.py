@@ -268,5 +268,5 @@ def _describe_fallback(file: str, latest: Mapping[str, ContractRelease]) -> str:
     """Describe which version is used instead of an invalid file."""
     flags = sorted(flag for flag, release in latest.items() if _file_name(release) == Path(file).name)
     if not flags:
-        return "the lake has no valid version of this file, so the records of its flag are refused"
+        return "the lake has no valid version of this file, so the records of its flag are rejected"
     return f"{', '.join(flags)}: the last valid version stays in use"

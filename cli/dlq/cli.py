@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from operations.dead_letters.advice import DeadLetterAdviser
 
 dlq_app = typer.Typer(
-    help="Inspect, correct and replay refused records in the dead-letter queue.",
+    help="Inspect, correct and replay rejected records in the dead-letter queue.",
     no_args_is_help=True,
     add_completion=False,
 )
@@ -52,7 +52,7 @@ dlq_app = typer.Typer(
 _NO_MATCH: Final = "no dead letter matches; see all of them: evidence dlq ls"
 
 Reasons = Annotated[
-    list[str] | None, typer.Option("--reason", help="Only records refused for this reason; repeatable.")
+    list[str] | None, typer.Option("--reason", help="Only records rejected for this reason; repeatable.")
 ]
 Flags = Annotated[list[str] | None, typer.Option("--flag", help="Only records of this flag; repeatable.")]
 Fields = Annotated[
@@ -69,9 +69,9 @@ Like = Annotated[
     ),
 ]
 Since = Annotated[
-    str | None, typer.Option(help="Only records refused since this time: 2026-06-07T10:15:30Z, or an age such as 2h.")
+    str | None, typer.Option(help="Only records rejected since this time: 2026-06-07T10:15:30Z, or an age such as 2h.")
 ]
-Until = Annotated[str | None, typer.Option(help="Only records refused before this time, written as for --since.")]
+Until = Annotated[str | None, typer.Option(help="Only records rejected before this time, written as for --since.")]
 
 
 @dlq_app.command("ls")
@@ -106,7 +106,8 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
 @dlq_app.command("show")
 def show(
     at: Annotated[
-        str, typer.Argument(metavar="TOPIC/PARTITION/OFFSET", help="Topic, partition and offset of the refused record.")
+        str,
+        typer.Argument(metavar="TOPIC/PARTITION/OFFSET", help="Topic, partition and offset of the rejected record."),
     ],
     as_json: JsonOption = False,
 ) -> None:

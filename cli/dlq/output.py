@@ -132,7 +132,7 @@ def letter_table(letter: DeadLetter) -> Table:
         ("flag", letter.flag or "-"),
         ("variation", letter.variation or "-"),
         ("published", format_time(letter.timestamp_us)),
-        ("refused", f"{format_time(letter.failed_at_us)} by group {letter.group}, version {letter.version}"),
+        ("rejected", f"{format_time(letter.failed_at_us)} by group {letter.group}, version {letter.version}"),
         ("replays", str(letter.replay_count)),
     ]
     table = Table.grid(padding=(0, 2, 0, 0))

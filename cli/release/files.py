@@ -108,7 +108,7 @@ def _describe_next_release(flag: PlannedFlag) -> list[str]:
         *_describe_plan(flag),
         f"Add the variation {candidate} to the flag, with a fixed share of 0%.",
         f"If your code chooses the route by the variation's name, add {flag.candidate} there first.",
-        "If your events have an experimentKey, send only flagKey instead: the old key will be refused.",
+        "If your events have an experimentKey, send only flagKey instead: the old key will be rejected.",
         f"Then deploy the file, and {start}",
     ]
 

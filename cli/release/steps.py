@@ -45,7 +45,8 @@ def advance(
     flag: FlagArgument,
     *,
     to: Annotated[
-        Milestone | None, typer.Option(help="Take only this stage: the next one, or the one that a rollback has ended.")
+        Milestone | None,
+        typer.Option(help="Advance only to this stage: the next stage, or the stage that a rollback ended."),
     ] = None,
     why: WhyOption = None,
     yes: YesOption = False,

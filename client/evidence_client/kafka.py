@@ -449,7 +449,7 @@ def _validate_configuration(configuration: Mapping[str, Any]) -> dict[str, Any]:
         # Creating a producer validates the configuration. This producer neither connects nor fetches a token.
         Producer(without_brokers, logger=silent)
     except KafkaException as error:
-        raise ValueError(f"librdkafka refuses the configuration: {' '.join(error.args[0].str().split())}") from None
+        raise ValueError(f"librdkafka rejects the configuration: {' '.join(error.args[0].str().split())}") from None
     except (TypeError, ValueError) as error:
-        raise ValueError(f"librdkafka refuses the configuration: {error}") from None
+        raise ValueError(f"librdkafka rejects the configuration: {error}") from None
     return merged

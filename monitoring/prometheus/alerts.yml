@@ -170,7 +170,7 @@ groups:
         expr: sum by (step) (increase(evidence_maintenance_failures_total[90m])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: The maintenance step {{ $labels.step }} has failed; ingestion continues.
+          summary: The maintenance task {{ $labels.step }} has failed; ingestion continues.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemaintenancefailing'
 
       - alert: EvidenceFencedOften
@@ -252,7 +252,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "Records of the flag {{ $labels.flag_key }} are refused: {{ $labels.reason }}."
+          summary: "Records of the flag {{ $labels.flag_key }} are rejected: {{ $labels.reason }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordsrefused'
 
       - alert: EvidenceMetricWithoutValues

@@ -68,7 +68,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "undecided": "not decided by the lake yet; run this again after the next checkpoint",
     "truncated": "only part of its value was kept; its service has to publish it again",
     "clock": "has the time of a wrong clock; correct it",
-    "refused": "would be refused again",
+    "refused": "would be rejected again",
 }
 
 RESOLVED_CODES: Final[frozenset[DecisionCode]] = frozenset(

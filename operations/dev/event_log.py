@@ -51,7 +51,7 @@ class EventLog:
             count = self._refusals[kind, refusal.message]
             if str(count).rstrip("0") == "1":  # 1, 10, 100, …
                 records_text = count_of(count, kind)
-                yield f"Refused {records_text} ({refusal.reason}): {refusal.message}. {_FIXES[refusal.reason]}"
+                yield f"Rejected {records_text} ({refusal.reason}): {refusal.message}. {_FIXES[refusal.reason]}"
 
     def _describe_exposure(self, event: Mapping[str, Any]) -> str:
         """Return a line about an exposure: that it is too old, or which model answered, or why none did."""

@@ -28,7 +28,7 @@ _MAX_KEY_LENGTH: Final = 60  # characters of a key
 _FALLBACK: Final = "fallbackUsed"
 
 _REFUSALS: Final = {
-    "refused_records": "Workers refuse {} records.",
+    "refused_records": "Workers reject {} records.",
     "route_as_variation": "The variation is the name of a model route in {} records.",
     "wrong_time_unit": "The time is in the wrong unit in {} records.",
 }

@@ -75,7 +75,7 @@ def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
         yield _check_outcomes(flag)
     yield _check_failures(flag)
     if are_exposures_lost:
-        yield NotChecked("how its units are split, as exposures are missing or refused")
+        yield NotChecked("how its units are split, as exposures are missing or rejected")
     elif len(flag.allocation) > 1 and single_variation_result is None:
         yield _check_split(flag)
 

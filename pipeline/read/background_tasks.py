@@ -54,16 +54,16 @@ def explain_refusal(error: Exception) -> EvidenceError:
     match error:
         case GroupAuthorizationFailedError() | TopicAuthorizationFailedError():
             fix = "give the user the permissions that docs/security.md lists, and start again"
-            return KafkaUnavailable(f"Kafka refuses access to {error.args[0]}; {fix}")
+            return KafkaUnavailable(f"Kafka rejects access to {error.args[0]}; {fix}")
         case InvalidSessionTimeoutError():
             return SettingsError(
-                "EVIDENCE_SESSION_TIMEOUT: the brokers refuse it; set at least their group.min.session.timeout.ms, "
+                "EVIDENCE_SESSION_TIMEOUT: the brokers reject it; set at least their group.min.session.timeout.ms, "
                 "which is 6s by default, and at most their group.max.session.timeout.ms"
             )
         case _:
             cause = str(error) or type(error).__name__
             fix = "stop other software that uses the group, or set EVIDENCE_GROUP to a new one"
-            return KafkaUnavailable(f"Kafka refuses this worker in its group ({cause}); {fix}")
+            return KafkaUnavailable(f"Kafka rejects this worker in its group ({cause}); {fix}")
 
 
 def _check_client(consumer: Any) -> None:  # noqa: ANN401 - aiokafka is untyped

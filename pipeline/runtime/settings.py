@@ -181,7 +181,7 @@ class Settings(BaseModel):
 
     serve_password: SecretStr | None = _setting(None, "Password that `evidence serve` asks for, with any user name")
     serve_user_header: Annotated[str, Field(pattern=r"^[A-Za-z0-9-]+$")] | None = _setting(
-        None, "Header in which a login proxy names the user; `evidence serve` refuses requests without it"
+        None, "Header in which a login proxy names the user; `evidence serve` rejects requests without it"
     )
 
     web_host: str = _setting("127.0.0.1", "Address of the worker's web server", min_length=1)

@@ -112,10 +112,10 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "accounted", "Some records are unaccounted for, so the figures may be wrong: run evidence verify."
     ),
     "unequal_refusals": CauseWording(
-        "refused", "The variations differ in refused records, {counts}: see evidence dlq ls."
+        "refused", "The variations differ in rejected records, {counts}: see evidence dlq ls."
     ),
     "many_refusals": CauseWording(
-        "refused", "Many records were refused, {counts}: see evidence dlq ls, and replay them."
+        "refused", "Many records were rejected, {counts}: see evidence dlq ls, and replay them."
     ),
     "unequal_skips": CauseWording(
         "refused", "The variations differ in rows that were skipped, {counts}.", "Correct them, and import again."
@@ -156,7 +156,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "Rows for {metrics} have arrived, but match no unit that entered since {since:moment} UTC; one row has the "
         "ID {id!r}.",
     ),
-    "uncovered": CauseWording("coverage", "The source of {metrics} covers only {share:share} of the units."),
+    "uncovered": CauseWording("coverage", "The data for {metrics} covers only {share:share} of the units."),
     # Data quality: values that one variation lacks
     "lacks_events": CauseWording(
         "unfit", "No event for {metrics} has come from {variation}, unlike the other variation: is it still published?"
@@ -185,8 +185,8 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "unfit",
         "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "
         "{other_has:share} of {other}'s.",
-        "Publish the event for every request, even when its value is 0 or false, and give the steps of a request one "
-        "traceId. If the event arrives late, lengthen the metric's window.",
+        "Publish the event for every request, even when its value is 0 or false, and give the attempts of a request "
+        "one traceId. If the event arrives late, lengthen the metric's window.",
     ),
     "lacks_amounts": CauseWording(
         "unfit",
@@ -217,7 +217,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "lacks_records": CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
-        "their records were refused.",
+        "their records were rejected.",
     ),
     "lacks_exposures": CauseWording(
         "refused",

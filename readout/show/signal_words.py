@@ -131,8 +131,8 @@ def describe_other_variations(rule: Json, signal: Json) -> str:
 
 
 def incidents(counts: Json) -> str:
-    """Say how often a severe issue was reported, as in "3 incidents in 2 units"."""
-    return f"{count_of(counts['reports'], 'incident')} in {count_of(counts['units'], 'unit')}"
+    """Say how often a severe issue was reported, as in "3 severe issues in 2 units"."""
+    return f"{count_of(counts['reports'], 'severe issue')} in {count_of(counts['units'], 'unit')}"
 
 
 def strictest_quiet_threshold(rule: Json, separator: str = ", ") -> str:

@@ -98,7 +98,7 @@ def margins(readout: FullReadout) -> list[str]:
 def _expected_without_new_units(readout: FullReadout, row: MetricRow) -> str | None:
     """Say when a verdict is expected for a metric that gets no new units in an A/B test; None if it does get them."""
     if row.problem:
-        return "source not usable"
+        return "data not usable"
     if readout.imported and row.units_needed:
         rounded_units = float(f"{row.units_needed:.2g}")
         return f"with about {rounded_units:,.0f} units"

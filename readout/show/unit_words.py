@@ -15,7 +15,7 @@ from readout.format import moment
 from readout.unit_result import REASONS, LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 
 _LEFT_OUT: Final[Mapping[LeftOut, str]] = {
-    "uncovered": "its source has a gap at that time",
+    "uncovered": "its event or table has no data for that time",
     "interrupted": "a variation stopped in its window",
 }
 

@@ -30,7 +30,7 @@ CHECKS: Final = {
     "route_drift": "Ran another route than the flag file names",
     "crossover": "Saw more than one variation",
     "variation_mismatch": "Have an outcome that names another variation",
-    "refused": "Records refused",
+    "refused": "Records rejected",
     "unexposed": "Units with outcomes before any exposure",
     "accounted": "Records without a fate",
 }

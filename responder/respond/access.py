@@ -70,7 +70,7 @@ class AccessChecks:
     def _notify(self, flag_key: str, problem: str, now: int) -> None:
         """Notify people that a rollback would fail, at most once a day for the same problem."""
         name = f"responses/access/{log_id(problem)}-{now // DAY}"  # an expired token is one problem for all flags
-        lines = [f"A routine check has failed: {problem}.", "There is no incident, and the flag is unchanged."]
+        lines = [f"A routine check has failed: {problem}.", "This is no report of harm. The flag is unchanged."]
         link = f"{self.pages_url.rstrip('/')}/docs/alerts.md#evidenceflagaccessfailing"
         self.outbox.send(name, Notification(f"Rollbacks would fail: {flag_key}", lines, link, needs_action=True), now)
 

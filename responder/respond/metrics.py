@@ -17,7 +17,7 @@ RESPONDER_METRICS: Final[Mapping[str, PrometheusMetric]] = {
         "gauge", (), "Time since all signals were last read and handled."
     ),
     "evidence_responder_rollback_failure_timestamp_seconds": PrometheusMetric(
-        "gauge", ("flag_key",), "When the flag service last failed or refused a rollback, or exposures continued."
+        "gauge", ("flag_key",), "When the flag service last failed or rejected a rollback, or exposures continued."
     ),
     "evidence_responder_notification_failure_timestamp_seconds": PrometheusMetric(
         "gauge", ("channel",), "When a notification last failed, by the position of its URL; 0 after a success."

@@ -217,7 +217,7 @@ def translate_store_errors(verb: str, url: str) -> Iterator[None]:
             cause = "there are no credentials"
             fix = "set the store's credentials, or give this machine a role"
         if verb == "write" and re.search("Not ?Implemented", cause):
-            cause = "this store refuses conditional writes (If-None-Match)"
+            cause = "this store rejects conditional writes (If-None-Match)"
             fix = _CONDITIONAL_WRITES_FIX
         raise StorageUnavailable(f"cannot {verb} {url}: {cause}; {fix}") from error
 

@@ -235,7 +235,7 @@ def test_refused_records_are_listed_with_the_owner_of_their_flag(manifest: Manif
     one = status(state(manifest), refused=refused)
     assert one.fine, "they block nothing"
     assert shown(one)[2:6] == [
-        "Refused in the last hour",
+        "Rejected in the last hour",
         "  1,200   route           schema_violation   owner ai_platform",
         "      3   no flag named   not_json",
         "  → evidence dlq ls --since 1h, for the records that are not replayed yet",

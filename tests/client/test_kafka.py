@@ -104,7 +104,7 @@ def test_units_are_in_the_partitions_that_java_clients_choose(topics: Topics) ->
         pytest.param({"bootstrap.servers": ""}, "bootstrap.servers should name brokers", id="nobody"),
         pytest.param({"bootstrap.servers": "kafka:port"}, "bootstrap.servers should name brokers", id="no port"),
         pytest.param({"bootstrap.servers": "a:9092, "}, "bootstrap.servers should name brokers", id="half"),
-        pytest.param({3: 3}, "librdkafka refuses the configuration", id="name"),
+        pytest.param({3: 3}, "librdkafka rejects the configuration", id="name"),
         pytest.param([], "configuration should map", id="no mapping"),
     ],
 )

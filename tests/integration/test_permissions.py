@@ -29,7 +29,7 @@ from tests.support.waiting import until
 
 RULES = "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
 SOURCE = "events: [{kind: outcome, set: {event: ticket}, fields: {unitId: user, timestamp: at}}]"
-REFUSAL = re.compile("uthoriz|Traceback|refuses access|cannot read its progress|unknown: ")
+REFUSAL = re.compile("uthoriz|Traceback|rejects access|cannot read its progress|unknown: ")
 SOURCES, RELAY_LETTERS, RELAY_GROUPS = 4, 5, 6  # columns of the table
 
 

@@ -222,7 +222,7 @@ def test_the_guide_leads_from_a_topic_to_a_readout(apache, settings_for, tmp_pat
     )
     (tmp_path / "flags" / "answer_model.yaml").unlink()
     trial = terminal.type("evidence relay --try 20; echo exit $?")
-    assert "exposure; a worker would refuse it: unknown_flag" in trial
+    assert "exposure; a worker would reject it: unknown_flag" in trial
     assert "events.1.fields.cost: properties.cost_cent matches nothing; did you mean properties.cost_cents?" in trial
     assert "events.1.fields.solved: properties.status has a value that map lacks, in 6 of the records" in trial
     assert trial.endswith("exit 1\n")

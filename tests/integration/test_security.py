@@ -160,7 +160,7 @@ def test_a_revoked_permission_stops_the_worker_with_a_one_line_error(
         code, log = worker.wait(), worker.output()
     assert code == 3
     assert "Traceback" not in log
-    assert log.splitlines()[-1].startswith(f"evidence: Kafka refuses access to {name}; give the user the permissions ")
+    assert log.splitlines()[-1].startswith(f"evidence: Kafka rejects access to {name}; give the user the permissions ")
 
 
 def test_a_refused_session_timeout_stops_the_worker_with_a_one_line_error(
@@ -170,5 +170,5 @@ def test_a_refused_session_timeout_stops_the_worker_with_a_one_line_error(
     deployment = deploy(apache.bootstrap).with_settings(session_timeout="500ms")
     ended = deployment.evidence("worker")
     assert ended.returncode == 2
-    assert ended.stderr.splitlines()[-1].startswith("evidence: EVIDENCE_SESSION_TIMEOUT: the brokers refuse it; ")
+    assert ended.stderr.splitlines()[-1].startswith("evidence: EVIDENCE_SESSION_TIMEOUT: the brokers reject it; ")
     assert "Traceback" not in ended.stderr

@@ -209,7 +209,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, flag_key: route, reason: schema_violation}
             exp_annotations:
-              summary: "Records of the flag route are refused: schema_violation."
+              summary: "Records of the flag route are rejected: schema_violation."
               runbook_url: http://localhost:8080/docs/alerts.md#evidencerecordsrefused
   - name: EvidenceRecordsRefused keeps quiet for single records and for late ones
     interval: 1m

@@ -149,7 +149,7 @@ def test_days_without_rows_inside_long_windows_do_not_count_as_zeros(tmp_path, m
     result = play.read()
     assert bool(row(result, "refunded").uncovered_units) == is_left_out
     note = (
-        "refunded in all variations, because the source has no rows: "
+        "refunded in all variations, because the event or table has no data: "
         "units that entered from 12 June 06:00 to 17 June 18:00 UTC"
     )
     assert (note in said(result)) == is_left_out

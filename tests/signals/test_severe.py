@@ -95,5 +95,5 @@ def test_a_signal_is_explained_with_all_its_incidents_and_their_traces(tmp_path:
     assert [each["unit_id"] for each in about["incidents"]["first"]] == [*units, "u01"]
     assert about["traces"][0] == {"unit_id": "u01", "trace_id": f"{'01':a>32}"}
     for shown in (signal_page(signal, None, NOON, about), "\n".join(printed(terminal.render_explanation(about, NOON)))):
-        assert "18 incidents in 17 units" in shown
+        assert "18 severe issues in 17 units" in shown
         assert f"{'16':a>32}" in shown

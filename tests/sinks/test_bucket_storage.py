@@ -87,7 +87,7 @@ def test_a_store_that_refuses_conditional_writes_is_reported(monkeypatch: pytest
             raise GenericError("Server returned non-2xx status code: 501 Not Implemented")
 
     monkeypatch.setattr(bucket, "from_url", lambda *_, **__: Old())
-    with pytest.raises(StorageUnavailable, match=r"refuses conditional writes \(If-None-Match\); use S3"):
+    with pytest.raises(StorageUnavailable, match=r"rejects conditional writes \(If-None-Match\); use S3"):
         open_storage("s3://old/lake").create_once("a", b"")
 
 

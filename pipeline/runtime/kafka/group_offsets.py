@@ -75,7 +75,7 @@ async def _request_for_groups(settings: Settings, groups: list[str], request: _G
                 responses[group] = await _request_with_retries(client, group, request)
     except errors.GroupAuthorizationFailedError:
         problem = f"cannot read the offsets of group {groups[len(responses)]}"
-        raise GroupNotPermitted(f"{problem}: Kafka refuses access; give this user Describe on the group") from None
+        raise GroupNotPermitted(f"{problem}: Kafka rejects access; give this user Describe on the group") from None
     except (errors.KafkaError, OSError) as error:
         raise await asyncio.to_thread(tls_failure, settings) or KafkaUnavailable(
             f"cannot read the offsets of group {groups[len(responses)]}: {str(error) or 'timed out'}; "

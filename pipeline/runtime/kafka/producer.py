@@ -326,7 +326,7 @@ class RetryingProducer:
             return
 
         topic = delivery.record.topic
-        reason = f"{topic} refuses a record ({error.str()}); {_FIXES.get(error.code(), _CHECK_TOPICS)}"
+        reason = f"{topic} rejects a record ({error.str()}); {_FIXES.get(error.code(), _CHECK_TOPICS)}"
         with self._lock:
             is_new = topic not in self._refusals
             self._refusals[topic] = reason

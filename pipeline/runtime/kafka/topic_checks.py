@@ -159,7 +159,7 @@ def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProb
     oldest = min(topic.config_number(limit, needed_ms) for limit in limits)
     if oldest < needed_ms:
         message = (
-            f"refuses records older than {_format_hours(oldest)}, "
+            f"rejects records older than {_format_hours(oldest)}, "
             "so checkpoints would stall if a worker had to copy an older record out of a wrong partition"
         )
         yield TopicProblem("warning", name, message, f"remove {limits[0]} from {name}", limits[0])

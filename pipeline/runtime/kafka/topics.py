@@ -139,7 +139,7 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
         )
     except KafkaException as error:
         raise SettingsError(
-            f"the Kafka client refuses its settings ({error.args[0].str()}); correct EVIDENCE_KAFKA_*"
+            f"the Kafka client rejects its settings ({error.args[0].str()}); correct EVIDENCE_KAFKA_*"
         ) from None
     deadline = time.monotonic() + timeout_s
     while True:

@@ -49,7 +49,7 @@ def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
             metrics_by_gaps.setdefault(shortlist(gaps), []).append(plain(name))
     for gaps_text, metric_names in metrics_by_gaps.items():
         yield (
-            f"Left out of {shortlist(metric_names)} in all variations, because the source has no rows: "
+            f"Left out of {shortlist(metric_names)} in all variations, because the event or table has no data: "
             f"units that entered from {gaps_text} UTC."
         )
 
@@ -83,7 +83,7 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
     """Say how many units the metrics' sources cover, and how many records are missing."""
     covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
     coverage = share(covered) if covered == 1 else f"at least {share(covered)}"
-    text = f"Each metric's source covers {coverage} of the units; {_describe_missing_records(assessment)}."
+    text = f"Each metric's data covers {coverage} of the units; {_describe_missing_records(assessment)}."
     if unexposed := sum(assessment.unexposed):
         text += f" Units with outcomes before any exposure: {unexposed:,}."
     return text

@@ -60,7 +60,7 @@ def _fates(flow: RecordFlow) -> Iterator[_Fate]:
     if flow.by_unit:
         yield _Fate("Without a flag", flow.by_unit, "readouts join them by unit", "c3")
     yield _Fate("Unjoined", sum(flow.unjoined.values()), _list_counts(flow.unjoined), "c2")
-    yield _Fate("Refused", sum(flow.refused.values()), _list_counts(flow.refused), "worse")
+    yield _Fate("Rejected", sum(flow.refused.values()), _list_counts(flow.refused), "worse")
     if flow.other:
         yield _Fate("Other offsets", sum(flow.other.values()), _list_counts(flow.other), "c0")
 

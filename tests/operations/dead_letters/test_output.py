@@ -80,7 +80,7 @@ def test_a_letter_is_shown_field_by_field() -> None:
         "flag         route",
         "variation    -",
         "published    2026-06-07T12:00:00.000Z",
-        "refused      2026-06-07T12:01:00.000Z by group evidence, version 1",
+        "rejected     2026-06-07T12:01:00.000Z by group evidence, version 1",
         "replays      0",
         "key          k",
         r"header       trace: 7\x07",
@@ -153,10 +153,10 @@ def test_a_summary_counts_the_letters_of_each_decision() -> None:
         summary.add(made(number), decision)
     assert summary.has_unresolved
     assert printed(summary.as_table(dry_run=True)) == [
-        "letters                 why                                                              example",
-        "      1  would be sent  valid now                                                        outcomes/0/1",
-        "      1  skipped        in a fact already                                                outcomes/0/3",
-        "      2  not sent       would be refused again: unknown_flag: flagKey: no such flag 'x'  outcomes/0/0",
+        "letters                 why                                                               example",
+        "      1  would be sent  valid now                                                         outcomes/0/1",
+        "      1  skipped        in a fact already                                                 outcomes/0/3",
+        "      2  not sent       would be rejected again: unknown_flag: flagKey: no such flag 'x'  outcomes/0/0",
     ]
     assert summary.as_json(dry_run=False) == {
         "dry_run": False,

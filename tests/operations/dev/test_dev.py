@@ -86,8 +86,8 @@ def test_a_wrong_event_field_or_model_is_named_once(contract):
 
 def test_repeated_refusals_are_counted_and_name_their_fix(contract):
     first, tenth = describe(contract, "exposure", *[exposure("u", 0, flagKey="rout")] * 99)
-    assert first.startswith("Refused 1 exposure (unknown_flag)")
-    assert tenth.startswith("Refused 10 exposures")
+    assert first.startswith("Rejected 1 exposure (unknown_flag)")
+    assert tenth.startswith("Rejected 10 exposures")
     assert "Correct flagKey" in tenth
 
 

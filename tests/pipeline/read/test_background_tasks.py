@@ -99,7 +99,7 @@ async def test_a_pending_client_error_is_raised() -> None:
     """The client stalls until its error is retrieved, and Faust never retrieves it."""
     app, background = await started()
     app.client._coordinator._pending_exception = KafkaError("GroupMaxSizeReachedError()")
-    with pytest.raises(KafkaUnavailable, match=r"refuses this worker in its group \(.*GroupMaxSizeReached"):
+    with pytest.raises(KafkaUnavailable, match=r"rejects this worker in its group \(.*GroupMaxSizeReached"):
         background.check()
     await app.stop()
 
@@ -110,9 +110,9 @@ async def test_a_pending_client_error_is_raised() -> None:
         (
             GroupAuthorizationFailedError("evidence"),
             KafkaUnavailable,
-            "Kafka refuses access to evidence; give the user",
+            "Kafka rejects access to evidence; give the user",
         ),
-        (InvalidSessionTimeoutError(), SettingsError, "EVIDENCE_SESSION_TIMEOUT: the brokers refuse it; set at least"),
+        (InvalidSessionTimeoutError(), SettingsError, "EVIDENCE_SESSION_TIMEOUT: the brokers reject it; set at least"),
         (InconsistentGroupProtocolError(), KafkaUnavailable, "stop other software that uses the group, or set"),
     ],
 )

@@ -89,7 +89,7 @@ def test_a_dead_letter_is_retried_until_its_topic_exists(
     until(lambda: "checkpoints wait until the record is accepted" in caplog.text, what="the refusal in the log")
     assert flushing.is_alive()
     assert box.waiting_s() > 0.5
-    until(lambda: f"{topic} refuses a record" in box.waiting_reason, what="the reason for waiting")
+    until(lambda: f"{topic} rejects a record" in box.waiting_reason, what="the reason for waiting")
     make_topic(apache.bootstrap, topic)
     flushing.join(30)
     assert not flushing.is_alive()
