@@ -35,7 +35,7 @@ class PageAge(NamedTuple):
     error: Exception | None = None
     """Why the last refresh has failed."""
     has_live_section: bool = False
-    """Whether "Right now" is newer than the rest of the page."""
+    """Whether the last hour, in "Right now" or in the model's health, is newer than the rest of the page."""
     has_old_state: bool = False
     """Whether the page predates a signal, a release step or an edit of the flag file."""
 

@@ -179,7 +179,7 @@ def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, mo
         monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
         for key in readouts.durations:
             until(lambda key=key: "Computing an update" in get(address + key).text, 30, "the note")
-        until(lambda: "Right now</a> is live" in get(address + "large").text, 30, "the last hour")
+        until(lambda: "The last hour</a> is live" in get(address + "large").text, 30, "the last hour")
         until(lambda: len(readouts.calls) == at_once, 30, "the computations")
         if at_once == 1:
             until(lambda: get(address + "small") and "small" in readouts.calls, 30, "the small flag")
