@@ -99,8 +99,12 @@ class DeadLetterAdviser:
         if letter.reason in _REPLAY_FIRST and not letter.cut:
             when = _REPLAY_FIRST[letter.reason].format(flag=letter.flag, variation=letter.variation)
             # A replay cannot be undone, so guesses between several variations come last.
-            is_guess = letter.reason == "unknown_variation" and len(repairs) > 1
-            advice.insert(0 if is_guess else len(advice), Advice(when, _command("replay", *selection)))
+            are_guesses = letter.reason == "unknown_variation" and len(repairs) > 1
+            plain_replay = Advice(when, _command("replay", *selection))
+            if are_guesses:
+                advice.insert(0, plain_replay)
+            else:
+                advice.append(plain_replay)
         when = "Only the service can send these events again. After you have fixed it, hide them"
         return advice or [Advice(when, _command("dismiss", *like))]
 
@@ -108,13 +112,15 @@ class DeadLetterAdviser:
         """Return a test for whether a letter has the example's first fault, and needs the same corrections."""
         fault = _first_fault(example)
         repairs = self._likely_repairs(example)
-        renamed = [step.value.rpartition("=")[0] for steps in repairs for step in steps if step.option == "--rename"]
+        renames = [step.value for steps in repairs for step in steps if step.option == "--rename"]
+        old_names = [rename.rpartition("=")[0] for rename in renames]
         verdicts: dict[Hashable, bool] = {}
 
         def is_like(letter: DeadLetter) -> bool:
             if _first_fault(letter) != fault:
                 return False
-            traits = self._traits(letter, renamed)
+
+            traits = self._traits(letter, old_names)
             if len(verdicts) >= MAX_SHAPES:
                 verdicts.clear()
             if traits is None or traits not in verdicts:
@@ -159,6 +165,7 @@ class DeadLetterAdviser:
         is_moved = any(step.option == "--set" and step.value.startswith(_ASSIGNMENT_FIELDS) for step in steps)
         if not is_moved or not isinstance(event, Exposure) or event.fallback_used:
             return False
+
         contract = self.book.flags.get(event.flag_key or "") or self.book.experiments[event.experiment_key or ""]
         route = contract.variations[event.variation]
         return bool(route.drift(event.model_route, event.prompt_version, event.retrieval_profile))
@@ -292,8 +299,11 @@ def _variations_like(value: str, contract: Contract, sent: _SentRecord) -> list[
     """
     routes = contract.variations
     model = sent.text("modelRoute")
-    if model and not standardize(sent.kind, sent.fields)[0].get("fallbackUsed"):
-        routes = {name: route for name, route in routes.items() if route.accepts_model(model)}
+    if model:
+        standard_fields, _ = standardize(sent.kind, sent.fields)
+        if not standard_fields.get("fallbackUsed"):
+            routes = {name: route for name, route in routes.items() if route.accepts_model(model)}
+
     if not value:
         return [*routes] if len(routes) == 1 else []
 

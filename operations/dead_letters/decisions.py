@@ -234,6 +234,7 @@ class ReplayJudge:
         """Return which events are older than every window that is still open in their partition."""
 
         def late_through(flag_key: str, partition: int) -> int:
+            """Return the latest event time that is too late for a flag's facts in a partition; 0 if there is none."""
             contract = self._decoder.book.flags.get(flag_key)
             manifest = self._manifests.get(partition)
             if contract is None or manifest is None:
@@ -242,8 +243,10 @@ class ReplayJudge:
                 return horizon.decided_through
             return (manifest.closed_through or 0) - self._allowed_lateness - contract.window_us
 
-        places = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(pa.array(partitions)))
-        return to_microseconds(events["event_time"]) <= places.map_to_integers(late_through)
+        flag_column = DictionaryColumn.encode(events["flag_key"])
+        partition_column = DictionaryColumn.encode(pa.array(partitions))
+        limits = flag_column.zip_with(partition_column).map_to_integers(late_through)
+        return to_microseconds(events["event_time"]) <= limits
 
 
 def replay_headers(letter: DeadLetter) -> list[Header]:
@@ -278,6 +281,8 @@ def _timed_headers(letter: DeadLetter) -> list[Header]:
 
 def _refused_positions(lake: str) -> PositionSet:
     query = f"SELECT {POSITION_BLOCKS} FROM refused GROUP BY ALL"  # noqa: S608 - our own SQL
+    blocks = query_tables(lake, lambda tables: tables.sql(query).fetchall(), TableSelection(["refused"]))
+
     positions = PositionSet()
-    positions.add_blocks(query_tables(lake, lambda tables: tables.sql(query).fetchall(), TableSelection(["refused"])))
+    positions.add_blocks(blocks)
     return positions

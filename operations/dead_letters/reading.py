@@ -106,8 +106,10 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
             if letter is None:
                 continue
             is_in_own_queue = letter.topic + DLQ_SUFFIX == topic
-            if (is_in_own_queue or letter.topic in former) and seen.add(letter.position) and chosen.matches(letter):
-                yield letter
+            if is_in_own_queue or letter.topic in former:
+                is_new = seen.add(letter.position)
+                if is_new and chosen.matches(letter):
+                    yield letter
         done += len(records)
         progress(done, total)
 

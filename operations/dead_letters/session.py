@@ -76,6 +76,7 @@ class ReplaySession:
     def _replay(
         self, judge: ReplayJudge, outbox: RetryingProducer | None, on_late: Callable[[], None]
     ) -> ReplaySummary:
+        """Correct, judge and send the letters, and fill `old_values`. Without an `outbox`, this is a dry run."""
         ledger = ReplayLedger(self._storage, uuid4().hex)
         sent = ledger.read_sent(partial(find_replayed, self._reader), settle=outbox is not None)
         self.old_values = defaultdict(Counter)

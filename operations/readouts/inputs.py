@@ -66,7 +66,8 @@ class ReadoutInputsReader:
 
     def read(self, contracts: Collection[Contract], now: int) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
-        manifests = self.manifests = newest_manifests(self._storage)
+        manifests = newest_manifests(self._storage)
+        self.manifests = manifests
         drop_unlisted(self._lake, manifests)
         deleted_at = max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
         gap_count = sum(len(manifest.gaps) for manifest in manifests)

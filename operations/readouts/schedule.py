@@ -86,7 +86,9 @@ class ReadoutSchedule:
             awaits_lake = demand.read_through > (newest.read_through if newest else 0) and flag_key not in self.failing
             if awaits_lake and self._lake.has_reached(demand.read_through, now):
                 with sharing_reads(SharedReads()):
-                    return self._update(flag_key, self._inputs_reader.read([demand.contract], now)[flag_key], clock)
+                    inputs = self._inputs_reader.read([demand.contract], now)[flag_key]
+                    return self._update(flag_key, inputs, clock)
+
         if not self._queue:
             return None
 

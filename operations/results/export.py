@@ -129,11 +129,8 @@ class FlagExport:
         """Return the files in the flag's folder that an export has written."""
         folder = _folder_of(self.flag_key)
         names = [name.removeprefix(f"{folder}/") for name in self.destination.storage.list(folder)]
-        return {
-            name
-            for name in names
-            if name in {_UNITS, _METRICS, _ALL_CALLS, _DAILY_STATE} or _DAY_OF_CALLS.fullmatch(name)
-        }
+        fixed_names = {_UNITS, _METRICS, _ALL_CALLS, _DAILY_STATE}
+        return {name for name in names if name in fixed_names or _DAY_OF_CALLS.fullmatch(name)}
 
     def _compute(  # noqa: PLR0913, PLR0917 - the lake's state, and that of the destination
         self,
@@ -151,8 +148,11 @@ class FlagExport:
         results = _Results(rows={"units": unit_count}, new_files={_UNITS: directory / _UNITS})
 
         if layout != "none":
-            add_calls = self._add_daily_calls if layout == "daily" else self._add_all_calls
-            add_calls(results, partial(update_calls, reader, history.contract, scratch=directory), existing, directory)
+            compute_calls = partial(update_calls, reader, history.contract, scratch=directory)
+            if layout == "daily":
+                self._add_daily_calls(results, compute_calls, existing, directory)
+            else:
+                self._add_all_calls(results, compute_calls, existing, directory)
             results.rows["calls"] = sum(day.rows for day in results.calls.days.values())
 
         results.rows["metrics"] = metric_count
@@ -167,8 +167,9 @@ class FlagExport:
             return
 
         for day in results.calls.changed_days(before):
-            file = results.new_files[_file_of_day(day)] = directory / f"{day}.parquet"
+            file = directory / f"{day}.parquet"
             calls.write([day], file)
+            results.new_files[_file_of_day(day)] = file
 
     def _add_all_calls(self, results: _Results, compute: _ComputeCalls, existing: set[str], directory: Path) -> None:
         results.calls, calls = compute(ExportedCalls())
@@ -176,8 +177,9 @@ class FlagExport:
 
         is_unchanged = self._last and _ALL_CALLS in existing and results.calls.has_same_content(self._last.calls)
         if calls and not is_unchanged:
-            file = results.new_files[_ALL_CALLS] = directory / _ALL_CALLS
+            file = directory / _ALL_CALLS
             calls.write(calls.days, file)
+            results.new_files[_ALL_CALLS] = file
 
     def _read_daily_state(self, existing: set[str]) -> ExportedCalls:
         """Return what the last export has written and still exists; nothing if that is unknown."""
@@ -186,7 +188,9 @@ class FlagExport:
             state = msgspec.json.decode(content, type=ExportedCalls)
         except (FileNotFoundError, ValueError):
             return ExportedCalls()
-        return state.without([day for day in state.days if _file_of_day(day) not in existing])
+
+        deleted_days = [day for day in state.days if _file_of_day(day) not in existing]
+        return state.without(deleted_days)
 
     def _publish(self, results: _Results, obsolete: set[str]) -> None:
         """Upload the new files. Delete earlier files of calls, since they may have forgotten units or expired days."""

@@ -80,15 +80,23 @@ def update_calls(
     if since < calls.since:
         calls = compute(since)
 
-    days = {day: kept for day, kept in before.days.items() if day < calls.since} | calls.days
-    earliest_calls = {day: first for day, first in before.earliest_calls.items() if day < calls.since}
-    return ExportedCalls(definition, sources, calls.values, days, earliest_calls | calls.earliest_calls), calls
+    kept_days = {day: of_day for day, of_day in before.days.items() if day < calls.since}
+    kept_earliest_calls = {day: first for day, first in before.earliest_calls.items() if day < calls.since}
+    after = ExportedCalls(
+        definition=definition,
+        sources=sources,
+        values=calls.values,
+        days=kept_days | calls.days,
+        earliest_calls=kept_earliest_calls | calls.earliest_calls,
+    )
+    return after, calls
 
 
 def _first_affected_day(changed: date, earliest_calls: Mapping[date, date]) -> date:
     """Return the first day whose calls depend on the events from a day on. A request may begin a day earlier."""
     call_days = [first for day, first in earliest_calls.items() if day >= changed]
-    return max(min([changed - timedelta(days=1), *call_days]), FIRST_DAY)
+    first_day = min([changed - timedelta(days=1), *call_days])
+    return max(first_day, FIRST_DAY)
 
 
 def _digest_sources(snapshot: LakeSnapshot) -> dict[date, str]:

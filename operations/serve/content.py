@@ -69,7 +69,7 @@ class CatalogReader:
         self._rollbacks = RollbackReader(self._storage)
         self._inputs = ReadoutInputsReader(lake)
         self._stored: Sequence[Contract] = ()
-        self._stored_for: object = None
+        self._named_versions: set[str] = set()
 
     def read(self) -> SiteCatalog:
         """Return the current catalog. Raises LakeError, DamagedFile or StorageUnavailable."""
@@ -91,21 +91,32 @@ class CatalogReader:
         with suppress(DamagedFile, FileNotFoundError):
             inputs = self._inputs.read(current.values(), Clock().now())
             manifests = self._inputs.manifests
+
         signals = {signal.id: signal for signal in self._signals.all()}
         rollbacks = self._rollbacks.read() if signals else {}
         health = self._inputs.health.read(Clock().now())
-        reviews = self._signals.reviews()
-        return SiteCatalog(experiments, signals, reviews, inputs, current, rollbacks, health, manifests, reads)
+        return SiteCatalog(
+            experiments=experiments,
+            signals=signals,
+            reviews=self._signals.reviews(),
+            inputs=inputs,
+            contracts=current,
+            rollbacks=rollbacks,
+            health=health,
+            manifests=manifests,
+            reads=reads,
+        )
 
     def _stored_contracts(self) -> Sequence[Contract]:
         """Return all versions of all flag files. They are listed again once a release or a manifest names another."""
         named = {release.version for release in self._contracts.releases()}
         with suppress(DamagedFile, FileNotFoundError):
             named.update(version for manifest in newest_manifests(self._storage) for version in manifest.contracts)
-        if not named or named != self._stored_for:
+
+        if not named or named != self._named_versions:
             read_lake_id(self._storage)  # raises if there is no lake
             self._stored = [*map(self._contracts.load, self._contracts.versions())]
-            self._stored_for = named
+            self._named_versions = named
         return self._stored
 
 
@@ -128,10 +139,21 @@ def render_readout(settings: Settings, flag_key: str, experiment: str | None) ->
     began = time.monotonic()
     result = compute_readout(settings, flag_key, experiment=experiment)
     row = summarize(result)
-    kept = read_release_readouts(open_storage(settings.lake), result.release.releases) if result.release else []
+
+    kept = []
+    if result.release:
+        kept = read_release_readouts(open_storage(settings.lake), result.release.releases)
     html = page(result, home="./", trace_url=settings.trace_url, kept_readouts=kept, compares=experiment is not None)
-    health = result.model_health if row.health and experiment is None else None
-    return RenderedReadout(html, msgspec.json.encode(result), row, [*result.units], time.monotonic() - began, health)
+
+    shows_health = row.health and experiment is None
+    return RenderedReadout(
+        html=html,
+        json=msgspec.json.encode(result),
+        row=row,
+        variations=[*result.units],
+        duration_s=time.monotonic() - began,
+        health=result.model_health if shows_health else None,
+    )
 
 
 def render_unit(settings: Settings, unit_id: str) -> str:

@@ -154,7 +154,8 @@ class ReadoutCache:
         """Refresh one due readout after the other, the stalest first. So a viewer never waits behind a long queue."""
         while True:
             if due := [entry for entry in self._due_entries() if self._threads_for(entry) is threads]:
-                await self._refresh(max(due, key=lambda entry: entry.staleness), self._catalog.result().reads)
+                stalest = max(due, key=lambda entry: entry.staleness)
+                await self._refresh(stalest, self._catalog.result().reads)
             else:
                 await asyncio.sleep(_IDLE_S)
 

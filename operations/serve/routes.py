@@ -82,12 +82,12 @@ class SiteRoutes:
         """Serve the overview as JSON: a row for each flag, and the number of dead letters without a known flag."""
         rows, letters = await self._overview_rows()
         catalog = self._site.catalog
-        overview: dict[str, object] = {
+        overview = {
             "as_of": catalog.computed_at,
             "flags": rows,
             "dead_letters_without_flag": letters,
+            "pipeline_problem": catalog.result().health.problem,
         }
-        overview["pipeline_problem"] = catalog.result().health.problem
         return _json_response(msgspec.json.encode(overview), catalog)
 
     async def _overview_rows(self) -> tuple[list[FlagRow], int | None]:
@@ -103,10 +103,12 @@ class SiteRoutes:
         return [with_dead_letters(row, letters.groups) for row in rows], without_flag
 
     async def _pipeline(self, _: web.Request) -> web.Response:
-        return self._live_html(pipeline_page(await self._site.pipeline_status()), self._site.catalog.age)
+        status = await self._site.pipeline_status()
+        return self._live_html(pipeline_page(status), self._site.catalog.age)
 
     async def _pipeline_json(self, _: web.Request) -> web.Response:
-        return _json_response(msgspec.json.encode(await self._site.pipeline_status()), self._site.catalog)
+        status = await self._site.pipeline_status()
+        return _json_response(msgspec.json.encode(status), self._site.catalog)
 
     async def _readout(self, request: web.Request) -> web.Response:
         """Serve a flag's cached readout, with the last hour's requests brought up to date.

@@ -36,7 +36,7 @@ _DETAIL_TTL_S: Final = 600.0
 _COUNT_S: Final = 3.0
 """How long a page waits for a count that it can do without."""
 
-_PAUSE_FACTOR: Final = 50  # so that these refreshes take at most 2% of the time
+_PAUSE_FACTOR: Final = 50  # so that counting dead letters ahead of their cache's expiry takes at most 2% of the time
 _RETRY_S: Final = 1.0
 _MAX_LOOKUPS: Final = 8
 
