@@ -22,9 +22,9 @@ class CachingValidator:
             return validator.validate(kind, record, now_us)
 
         if known := self._faults.get(shaped.shape):
-            first, names = known
-            fault: RecordRefusal | None = first
-            if first.reason == "future_timestamp":  # the only fault that depends on the exact time
+            first_refusal, names = known
+            fault: RecordRefusal | None = first_refusal
+            if first_refusal.reason == "future_timestamp":  # the only fault that depends on the exact time
                 fault = validator.check_clock(record, shaped.time or 0, now_us)
             if fault:
                 names = RecordNames(names.flag, names.variation, shaped.unit, shaped.stated_time)

@@ -79,18 +79,22 @@ def read_shape(kind: Kind, record: Record, book: ContractBook) -> ShapedRecord |
 
     varying = {standard: fields[name] for standard, name in names.varying.items()}
     unit = as_text(varying.get("unitId"))
+    event_id = as_text(varying.get("eventId"))
+    number = varying.get("value")
     stated_time, time = _read_times(kind, varying.get("timestamp"), envelope, record)
+    if time is not None and not MIN_TIME <= time <= MAX_TIME:
+        return None
+
+    # All usual values count as the same value. An unusual value may be the fault, so it is part of the shape.
     shape = (
         kind,
         layout,
         tuple(map(fields.get, names.fixed)),
         _is_usual_id(unit) or repr(unit),
-        _is_usual_id(event_id := as_text(varying.get("eventId"))) or repr(event_id),
-        _is_usual_number(number := varying.get("value")) or repr(number),
+        _is_usual_id(event_id) or repr(event_id),
+        _is_usual_number(number) or repr(number),
         (stated_time is None, time is None),
     )
-    if time is not None and not MIN_TIME <= time <= MAX_TIME:
-        return None
 
     if not isinstance(unit, str):
         unit = (record.key or b"").decode(errors="replace")
@@ -115,7 +119,8 @@ def _classify_fields(kind: Kind, names: tuple[str, ...], types: tuple[type, ...]
         sent_as[standard] = name
 
     fixed = tuple(name for standard, name in sent_as.items() if standard not in _VARYING)
-    return _FieldNames(fixed, {standard: name for standard, name in sent_as.items() if standard in _VARYING})
+    varying = {standard: name for standard, name in sent_as.items() if standard in _VARYING}
+    return _FieldNames(fixed, varying)
 
 
 def _read_times(

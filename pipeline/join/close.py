@@ -237,9 +237,8 @@ def _dead_letters(
 ) -> Iterator[pa.Table]:
     """Yield the dead letters of the events that are late or have no exposure."""
     for reason in (LATE, NO_EXPOSURE):
-        for _, rows in _records_at(
-            inputs, np.flatnonzero(is_dead_letter & (fate == reason)), _DEAD_LETTER_COLUMNS, piece_bytes
-        ):
+        row_ids = np.flatnonzero(is_dead_letter & (fate == reason))
+        for _, rows in _records_at(inputs, row_ids, _DEAD_LETTER_COLUMNS, piece_bytes):
             yield build_table(rows, {"reason": FATES[reason]}, DEAD_LETTERS)
 
 

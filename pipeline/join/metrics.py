@@ -152,6 +152,7 @@ class FactMetrics:
         outcome = np.concatenate(self._outcomes)
         place = _number_in_order(*np.concatenate(self._sort_keys, axis=1))[outcome]
         steps = self._steps.find() if self._steps else None
+
         self._steps = None
         self._readings.clear()
         self._outcomes.clear()
@@ -159,7 +160,9 @@ class FactMetrics:
 
         order = np.argsort(place, kind="stable")
         readings = _Readings(cell[order], value[order])
-        return readings if steps is None else self._combine_steps(readings, steps.at(outcome[order]))
+        if steps is None:
+            return readings
+        return self._combine_steps(readings, steps.at(outcome[order]))
 
     def _combine_steps(self, readings: _Readings, steps: Steps) -> _Readings:
         """Return the readings with one reading for each request, given which readings are steps."""
@@ -171,6 +174,7 @@ class FactMetrics:
         for code in np.unique(metric.codes):
             rows = step_rows[metric.codes == code]
             value[rows] = steps.at(rows).combine(metric.values[code], value[rows])
+
         is_kept = ~np.isnan(value)
         return _Readings(readings.cell[is_kept], value[is_kept])
 

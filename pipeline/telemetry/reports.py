@@ -97,9 +97,10 @@ class WorkerReporter:
         marks = self._marks[number]
         if owned.is_fetched:
             silence = worker.mono - min(topic.fetched_at for topic in owned.fetches.values())
-            marks.append(_EndMark(worker.now - silence, {name: topic.end for name, topic in owned.fetches.items()}))
+            ends = {name: topic.end for name, topic in owned.fetches.items()}
+            marks.append(_EndMark(worker.now - silence, ends))
         if len(marks) > _MAX_MARKS:
-            del marks[1::2]
+            del marks[1::2]  # every second mark, so that the rest still cover the whole delay
 
         saved = owned.base.next_offsets
         while marks and all(saved[topic] >= end for topic, end in marks[0].offsets.items()):
