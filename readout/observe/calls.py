@@ -103,7 +103,7 @@ def read_calls(
         quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
         unknown_route_share=_share_without_route(population, candidate),
         retried=ControlAndCandidate(*(side.retries / max(side.attempts, 1) for side in counts)),
-        guessed_share=sum(side.guessed_requests for side in counts) / max(sum(side.requests for side in counts), 1),
+        guessed_share=_guessed_share(counts),
         difference=read_difference(population, candidate),
         unusable=MetricStats(MetricSampler(cohort, _unusable_answers).pair(), recent=recent_unusable),
         faults=_faults_by_frequency(counts),
@@ -174,6 +174,12 @@ def _count_calls(group: UnitGroup) -> _CallCounts:
     answers_by_fault = {fault: int(group[f"{fault}_answers"].sum()) for fault in ANSWER_FAULTS}
     totals = {name: int(group[name].sum()) for name in ("attempts", "retries", "requests", "guessed_requests")}
     return _CallCounts(**totals, answers_by_fault=answers_by_fault)
+
+
+def _guessed_share(counts: ControlAndCandidate[_CallCounts]) -> float:
+    guessed = sum(side.guessed_requests for side in counts)
+    requests = sum(side.requests for side in counts)
+    return guessed / max(requests, 1)
 
 
 def _sum_route_shares(group: UnitGroup, control: str, window: MetricWindow, weights: UnitWeights) -> _RouteShares:

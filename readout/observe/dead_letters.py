@@ -87,7 +87,8 @@ class DeadLetterCounter:
 
     def _count_except(self, settled: PositionSet, now: int) -> OpenDeadLetters:
         def read(connection: duckdb.DuckDBPyConnection) -> OpenDeadLetters:
-            connection.register("settled", pa.Table.from_struct_array(pa.array(settled.blocks(), _SETTLED)))
+            blocks = pa.array(settled.blocks(), _SETTLED)
+            connection.register("settled", pa.Table.from_struct_array(blocks))
             connection.execute(_OPEN_LETTERS)
 
             groups = []
@@ -96,7 +97,8 @@ class DeadLetterCounter:
                 groups.append(DeadLetterCount(*counts))
 
             parameters = {"now": now, "minute": MINUTE, "since": now - max(_STEP_BY_SPAN)}
-            step, steps = _over_time(connection.execute(_MINUTES, parameters).fetchall(), now)
+            minutes = connection.execute(_MINUTES, parameters).fetchall()
+            step, steps = _over_time(minutes, now)
             return OpenDeadLetters(groups, step // 1_000_000, steps)
 
         return query_tables(self._lake, read, TableSelection(("refused", "unjoined")))
@@ -120,11 +122,13 @@ def _over_time(minutes: Sequence[tuple[int, str, int]], now: int) -> tuple[int, 
     """Return the length of a step in µs, and the steps. `minutes` has the start, fault and count of each minute."""
     if not minutes:
         return MINUTE, []
+
     age = now - min(start for start, _, _ in minutes)
     span = next((span for span in _STEP_BY_SPAN if age <= span), max(_STEP_BY_SPAN))
     step = _STEP_BY_SPAN[span]
 
-    faults = {number: Counter[str]() for number in range((now - span) // step, now // step + 1)}
+    step_numbers = range((now - span) // step, now // step + 1)
+    faults = {number: Counter[str]() for number in step_numbers}
     for start, fault, count in minutes:
         faults[start // step][fault] += count
     return step, [DeadLetterStep(to_datetime(number * step), dict(counts)) for number, counts in faults.items()]

@@ -46,7 +46,9 @@ def find_early_traffic(
         rows = is_early & traffic.is_variation(name)
         if last_step:
             rows &= ~traffic.route.where(lambda *ran, route=contract.variations[name]: bool(route.drift(*ran)))
-        if (extent := traffic.extent(rows)) and has_eligible_users(reader, history, name, extent):
+
+        extent = traffic.extent(rows)
+        if extent and has_eligible_users(reader, history, name, extent):
             is_recent = bool(traffic.last.max() - extent.until < DAY)
             last_call = to_datetime(extent.until - 1)  # `until` is exclusive
             yield EarlyTraffic(name, int(traffic.calls[rows].sum()), last_call, is_recent)
@@ -55,7 +57,9 @@ def find_early_traffic(
 def has_eligible_users(reader: SnapshotReader, history: ExperimentHistory, variation: str, span: TimeSpan) -> bool:
     """Return whether a variation's calls in a span may include a user whom the flag file does not exclude."""
     contract = history.contract
-    if not (contract.exclusions or contract.eligible_segment) or span.since < history.traffic.events_since:
+    excludes_users = contract.exclusions or contract.eligible_segment
+    lacks_events = span.since < history.traffic.events_since
+    if not excludes_users or lacks_events:
         return True
     query = _ELIGIBLE_EXPOSURE.format(
         flag_key=literal(contract.flag_key),

@@ -78,8 +78,9 @@ def observe_snapshot(
     observed, population = _observe_experiment(reader, history, metadata, now, with_ids=with_ids)
 
     gates = current_results(storage, history.contract)
-    observed = replace(observed, gates=gates, early_traffic=[*find_early_traffic(reader, history)])
-    observed = replace(observed, pipeline_problem=HealthReader(storage).read(to_microseconds(now)).problem)
+    early_traffic = [*find_early_traffic(reader, history)]
+    pipeline_health = HealthReader(storage).read(to_microseconds(now))
+    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=pipeline_health.problem)
     if observed.is_superseded:
         releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
         by_key = {release.experiment_key: release for release in releases}
@@ -136,21 +137,22 @@ def _add_present_state(
 ) -> ObservedRelease:
     """Add what only a running experiment has: its release plan, the last hour, and the state of its rollbacks."""
     storage = open_storage(reader.whole.location)
+    contract = history.contract
     now = observed.as_of
+    now_us = to_microseconds(now)
     presences = [*read_presences(storage)]
     winner = None
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         winner = planned.winner
         plan = observe_plan(reader, history, planned, metadata.signals, now)
-        observed = replace(
-            observed, plan=plan, early_traffic=[*find_early_traffic(reader, history, planned.history.last_taken)]
-        )
+        early_traffic = [*find_early_traffic(reader, history, planned.history.last_taken)]
+        observed = replace(observed, plan=plan, early_traffic=early_traffic)
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
-    activity = ActivityReader(storage, history.contract).read(to_microseconds(now))
-    health = read_model_health(storage, history.contract, activity, metadata.reviews, to_microseconds(now), winner)
+    activity = ActivityReader(storage, contract).read(now_us)
+    health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
-    is_testing = not history.contract.states or history.contract.state_at(to_microseconds(now)) in _TESTING_STATES
+    is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
     if health and (winner or not is_testing):
         has_control = False
     return replace(
@@ -159,7 +161,7 @@ def _add_present_state(
         model_health=health,
         rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),
         protection=protection_of(
-            history.contract,
+            contract,
             presences,
             now,
             activity=activity,

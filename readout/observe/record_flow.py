@@ -19,6 +19,7 @@ def count_records(manifests: Sequence[Manifest]) -> RecordFlow:
 
     totals = sum((Counter(manifest.totals) for manifest in manifests), Counter[str]())
     totals["rerouted"] = totals.pop("refused.rerouted", 0)  # their copies count, so they need nobody
+
     by_reason = defaultdict[str, dict[str, int]](dict)
     for name, count in totals.most_common():
         fate, _, reason = name.partition(".")

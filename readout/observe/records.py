@@ -154,13 +154,17 @@ def lacks_deciding_data(population: ExperimentPopulation, entered: TimeSpan | No
     horizon = population.horizon
     history = population.history
     contract = history.contract
-    declared = (since for state, since in contract.states if state == population.phase)
-    start = next(declared, history.calendar.starts.get(contract.experiment_key or "", 0))
+
+    experiment_start = history.calendar.starts.get(contract.experiment_key or "", 0)
+    phase_starts = (since for state, since in contract.states if state == population.phase)
+    start = next(phase_starts, experiment_start)
     if max([start, *population.candidates.values()]) < horizon.facts_since:
         return True
 
+    if entered is None:
+        return False
     deciding = [part for metric in contract.all_metrics if metric.role != "other" for part in metric.parts]
-    return entered is not None and any(horizon.known_since(metric, history) > entered.since for metric in deciding)
+    return any(horizon.known_since(metric, history) > entered.since for metric in deciding)
 
 
 def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> Iterator[str]:
@@ -204,7 +208,9 @@ def _read_refused_of_phase(
     counts = read_refused(population.reader, contract.flag_key, spans)
     if since == ALL_TIME.since or all(reason != "no_exposure" for _, reason in counts):
         return counts
-    with population.reader.reopen(TimeSelection([(since - look_back(contract), until)])) as reader:
+
+    with_earlier_weeks = TimeSelection([(since - look_back(contract), until)])
+    with population.reader.reopen(with_earlier_weeks) as reader:
         return read_refused(reader, contract.flag_key, spans)
 
 

@@ -91,9 +91,11 @@ def observe_plan(
 
 def _candidate_seen_at(reader: SnapshotReader, history: ExperimentHistory, flag: PlannedFlag) -> datetime | None:
     """Return the time of the candidate's last exposure. Testers do not count while its start is pending."""
-    last_call = int(history.traffic.last[history.traffic.is_variation(flag.candidate)].max(initial=0))
-    start = None if flag.history.split.serves_candidate else flag.history.pending
-    if start and last_call > start.approved_us:
+    traffic = history.traffic
+    last_call = int(traffic.last[traffic.is_variation(flag.candidate)].max(initial=0))
+
+    start = flag.history.pending
+    if start and not flag.history.split.serves_candidate and last_call > start.approved_us:
         since_approval = TimeSpan(start.approved_us, last_call + 1)
         if not has_eligible_users(reader, history, flag.candidate, since_approval):
             return None

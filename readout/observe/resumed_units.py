@@ -49,7 +49,9 @@ def find_resumed(
     if step is None:
         return []
 
-    since = max(step.since_us, int(traffic.last.max(initial=0)) - HOUR)
+    last_call = int(traffic.last.max(initial=0))
+    since = max(step.since_us, last_call - HOUR)
+
     resumed = []
     for name in sorted(flag.former_variations.difference(served)):
         if traffic.last[traffic.is_variation(name)].max(initial=0) <= since:
@@ -81,7 +83,9 @@ def _are_older(reader: SnapshotReader, query: str, flag: PlannedFlag, step: Step
     """Return whether the query's latest units have had their variation since before a step, without a break."""
     for selection in earlier_days(reader, flag, step):
         with reader.reopen(selection) as with_past:
-            assigned_at = [time for _, time in sorted(with_past.query(query))[-_LATEST_UNITS:]]
+            latest_units = sorted(with_past.query(query))[-_LATEST_UNITS:]
+
+        assigned_at = [time for _, time in latest_units]
         if not assigned_at:
             return False
         if min(assigned_at) <= step.since_us and max(assigned_at) <= step.since_us + PROPAGATION:

@@ -33,7 +33,8 @@ def observe_signals(
     A signal from before the experiment is left out, unless it still holds the release, that is, blocks its next step.
     The loser of an earlier release holds nothing, also after it has left the flag file.
     """
-    removed = {name for version in history.contracts for name in version.flag.retired} - {*history.contract.variations}
+    ever_retired = {name for version in history.contracts for name in version.flag.retired}
+    removed = ever_retired - {*history.contract.variations}
     earlier_losers = {*history.contract.flag.retired, *removed} - {*history.contract.allocation}
     for signal in reversed(signals):
         if signal.time > min(now, history.span.until) or signal.variation in earlier_losers:

@@ -52,20 +52,28 @@ def read_kept_readout(storage: Storage, step: Step) -> BaseReadout | None:
 
 def read_release_readouts(storage: Storage, releases: Sequence[ReleaseSummary]) -> list[FullReadout | None]:
     """Return for each release the readout of its deciding step, or else of its last step that has figures."""
-    stored = {*storage.list(*{f"{_DIRECTORY}/{log_id(release.steps[0].flag_key)}" for release in releases})}
+    directories = {_directory_of(release.steps[0]) for release in releases}
+    stored = {*storage.list(*directories)}
 
     def read(release: ReleaseSummary) -> FullReadout | None:
-        for step in filter(None, [release.deciding_step, *reversed(release.steps)]):
-            if _file_name(step) in stored and isinstance(readout := read_kept_readout(storage, step), FullReadout):
+        for step in [release.deciding_step, *reversed(release.steps)]:
+            if step is None or _file_name(step) not in stored:
+                continue
+            readout = read_kept_readout(storage, step)
+            if isinstance(readout, FullReadout):
                 return readout
         return None
 
     return parallel_map(read, releases)
 
 
+def _directory_of(step: Step) -> str:
+    return f"{_DIRECTORY}/{log_id(step.flag_key)}"
+
+
 def _file_name(step: Step) -> str:
     """Return the name of a step's file. It has the time, since two approvals may compete for one number."""
-    return f"{_DIRECTORY}/{log_id(step.flag_key)}/{step.number:06d}-{to_microseconds(step.approved_at)}.json"
+    return f"{_directory_of(step)}/{step.number:06d}-{to_microseconds(step.approved_at)}.json"
 
 
 def _without_ids(node: object, field: str) -> object:

@@ -35,8 +35,10 @@ def read_model_health(  # noqa: PLR0913, PLR0917 - one argument for each source
     `planned` is the variation to which a release plan gives all users. It counts if the traffic shows none.
     """
     rule = next((rule for rule in detectors_of(contract) if isinstance(rule, GrossHarmDetector)), None)
-    accepted = [(signal, ack.time) for signal, ack in reviews.values() if ack and signal.unusual]
-    histories = with_accepted_changes(read_histories(storage, contract.flag_key), accepted) if rule else {}
+    histories: Mapping[str, RouteHistory] = {}
+    if rule:
+        accepted = [(signal, ack.time) for signal, ack in reviews.values() if ack and signal.unusual]
+        histories = with_accepted_changes(read_histories(storage, contract.flag_key), accepted)
 
     variation = _main_variation(activity) if activity.variations else _last_used(histories)
     variation = variation or planned
@@ -52,7 +54,9 @@ def read_model_health(  # noqa: PLR0913, PLR0917 - one argument for each source
             limit = rule.own_past(kind).limit(usual)
             low, typical, high = (getattr(part, shown) for part in (usual.best, usual.typical, usual.worst))
             figures[kind] = UsualFigure(low, typical, high, getattr(limit, shown), values)
-    return ModelHealth(variation, contract.variations[variation].model_route, rule.name if rule else None, figures)
+
+    model = contract.variations[variation].model_route
+    return ModelHealth(variation, model, rule.name if rule else None, figures)
 
 
 def _main_variation(activity: RecentActivity) -> str | None:

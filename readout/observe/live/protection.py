@@ -83,9 +83,10 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
     # Between tests, the rule for gross harm needs a history instead of a control.
     learning = []
     if has_workers and health and health.rule and not has_control:
-        active = {health.rule: contract.rollback_rules[health.rule]} | active
-        if not health.usual:
-            del active[health.rule]
+        if health.usual:
+            active = {health.rule: contract.rollback_rules[health.rule]} | active
+        else:
+            active.pop(health.rule, None)
             learning.append(health.rule)
 
     modes = [presence.mode_for(contract.flag_key) for presence in running_responders(presences, now)]
