@@ -29,9 +29,11 @@ class HistoryKeeper:
         state = contract.version, summarised_through(now)
         if self._updated_for.get(flag_key) != state:
             stored = read_histories(self._storage, flag_key)  # another worker may have had the rules meanwhile
-            histories = _extend(stored, contract, RouteTraffic(events or CallEvents.empty(contract), since), now)
+            traffic = RouteTraffic(events or CallEvents.empty(contract), since)
+            histories = _extend(stored, contract, traffic, now)
             if histories != stored:
                 write_histories(self._storage, flag_key, histories)
+
             self._histories[flag_key] = histories
             self._updated_for[flag_key] = state
         return self._histories[flag_key]

@@ -45,7 +45,9 @@ class ValueLog:
     @cached_property
     def visit_weights(self) -> Floats:
         """Weights that add up to 1 for each *visit*: a unit's requests within five minutes of the clock."""
-        return _equal_weights(self.time // _VISIT << 32 | self.unit)
+        period = self.time // _VISIT
+        visit = (period << 32) | self.unit  # one number for each pair of period and unit
+        return _equal_weights(visit)
 
     def mean(self, since: Integers, until: Integers) -> Floats:
         """Return the mean of the visits in each of these spans; NaN for a span without requests."""
@@ -89,14 +91,18 @@ class HarmLimit(NamedTuple):
     def of_unusable(cls, usual: UsualRange, min_margin: float) -> Self:
         """With 2% unusable answers as a rule and a limit of 30%, the share must be shown to be over 16%."""
         limit = usual.unusable_limit(min_margin)
-        return cls(limit, [ShareLimit(0, limit, 0, ordinary_share=(usual.typical.mean + limit) / 2)])
+        halfway = (usual.typical.mean + limit) / 2
+        return cls(mean=limit, shares=[ShareLimit(value=0, share=limit, ordinary_value=0, ordinary_share=halfway)])
 
     @classmethod
     def of_values(cls, usual: UsualRange, min_factor: float) -> Self:
         """Require a median or 90th percentile that is above its limit, and shown to be above half of that limit."""
         mean, *limits = usual.limits(min_factor)
-        tails = [1 - quantile for quantile in QUANTILES]
-        return cls(mean, [ShareLimit(limit, tail, limit / 2, tail) for limit, tail in zip(limits, tails, strict=True)])
+        shares = [
+            ShareLimit(value=limit, share=1 - quantile, ordinary_value=limit / 2, ordinary_share=1 - quantile)
+            for limit, quantile in zip(limits, QUANTILES, strict=True)
+        ]
+        return cls(mean, shares)
 
     @property
     def median(self) -> float:

@@ -79,7 +79,8 @@ class UsualRange(NamedTuple):
 
     def unusable_limit(self, min_margin: float) -> float:
         """Return the share of unusable answers above which harm is gross: 25 points above the worst ordinary share."""
-        return min(self.worst.mean + max(_UNUSABLE_MARGIN, min_margin), self.typical.mean + _MAX_UNUSABLE_MARGIN)
+        margin = max(_UNUSABLE_MARGIN, min_margin)
+        return min(self.worst.mean + margin, self.typical.mean + _MAX_UNUSABLE_MARGIN)
 
     def limits(self, min_factor: float) -> Figures:
         """Return the latency or cost above which harm is gross. It is at least `min_factor` times the typical value."""
@@ -111,4 +112,5 @@ class RouteHistory(msgspec.Struct, frozen=True):
 
     def usual_at(self, time: int, kind: HarmKind) -> UsualRange | None:
         """Return what counts as usual at a time; None without enough history."""
-        return UsualRange.of([hour for hour in self.hours_at(time, kind) if hour.start <= time - RECENT], kind)
+        counted_hours = [hour for hour in self.hours_at(time, kind) if hour.start <= time - RECENT]
+        return UsualRange.of(counted_hours, kind)
