@@ -82,9 +82,11 @@ class HealthReader:
         """Return the health at `now` (µs), or at most 15 seconds earlier."""
         if now >= self._next_read_at:
             self._next_read_at = now + _MAX_READ_INTERVAL  # also if the lake is unavailable
-            reports = self._reports = self._read_reports(now)
-            self._health = assess_health(reports, now)
-            self._next_read_at = now + min([_MAX_READ_INTERVAL, *(report.report_interval // 2 for report in reports)])
+            self._reports = self._read_reports(now)
+            self._health = assess_health(self._reports, now)
+
+            half_intervals = [report.report_interval // 2 for report in self._reports]
+            self._next_read_at = now + min([_MAX_READ_INTERVAL, *half_intervals])
         return self._health
 
     def read_problem(self, now: int) -> PipelineProblem | None:
@@ -123,23 +125,24 @@ def _assess_partition(reports: Sequence[WorkerReport], number: int, now: int) ->
     newest = reports[-1]
     through = complete_through(reports, number)
     owners = [report for report in reports if report.is_running(now) and number in report.owned]
+    owner = owners[-1] if owners else None
 
     status: HealthStatus
-    if newest.status == "finished" and not owners:
+    if newest.status == "finished" and owner is None:
         status = "finished"
     elif now - through <= newest.max_delay:
         status = "healthy"
-    elif not owners:
+    elif owner is None:
         status = "missing"
-    elif owners[-1].owned[number].problem:
+    elif owner.owned[number].problem:
         status = "stuck"
     else:
         status = "behind"
 
-    if not owners:
+    if owner is None:
         return PartitionHealth(number, status, to_datetime(through))
-    owned = owners[-1].owned[number]
-    return PartitionHealth(number, status, to_datetime(through), owners[-1].id, owned.lag, owned.problem)
+    owned = owner.owned[number]
+    return PartitionHealth(number, status, to_datetime(through), worker=owner.id, lag=owned.lag, problem=owned.problem)
 
 
 def _explain(status: HealthStatus, partitions: Sequence[PartitionHealth]) -> PipelineProblem | None:

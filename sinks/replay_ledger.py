@@ -110,10 +110,11 @@ class ReplayLedger:
     ) -> None:
         """Record that these letters are about to be sent, at a time in µs, and what was changed in them."""
         offsets = {topic: dict(topic_ends) for topic, topic_ends in ends.items()}
-        self._batch_number += 1
-        self._write(
-            _BEGUN, _LedgerFile([*letters.blocks()], offsets, self._replay_id, "replay", at, {**(changed or {})})
+        begun = _LedgerFile(
+            letters=[*letters.blocks()], ends=offsets, replay=self._replay_id, at=at, changed=dict(changed or {})
         )
+        self._batch_number += 1
+        self._write(_BEGUN, begun)
 
     def finish(self, letters: PositionSet) -> None:
         """Record the dead letters of the current batch whose records have reached Kafka."""
@@ -121,9 +122,10 @@ class ReplayLedger:
 
     def dismiss(self, letters: PositionSet, at: int, *, undo: bool = False) -> None:
         """Record that nobody will fix these letters. With `undo`, restore them."""
+        action: LedgerAction = "restore" if undo else "dismiss"
         self._batch_number += 1
         # Only the `done` file lists the letters, so an interrupted dismissal has no effect.
-        self._write(_BEGUN, _LedgerFile([], {}, self._replay_id, "restore" if undo else "dismiss", at))
+        self._write(_BEGUN, _LedgerFile(letters=[], ends={}, replay=self._replay_id, action=action, at=at))
         self.finish(letters)
 
     def _write(self, suffix: str, content: _LedgerFile) -> None:
