@@ -38,7 +38,9 @@ class ExperimentCalendar:
             written_at = self.changed_at.get(versions[0].version, 0)
             if written_at > previous_start:  # a copied file may have any time
                 times.add(written_at)
-            starts[key] = previous_start = min(times, default=previous_start)
+
+            starts[key] = min(times, default=previous_start)
+            previous_start = starts[key]
         return starts
 
     def span_of(self, key: str | None) -> TimeSpan:

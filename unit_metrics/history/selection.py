@@ -134,6 +134,10 @@ class _ExperimentDays:
 
 
 def _read_calendar(flag: LakePart, newer: Contract | None) -> ExperimentCalendar:
-    versions = [*flag.snapshot.contracts, *filter(None, [newer])]
+    versions = [*flag.snapshot.contracts]
+    if newer:
+        versions.append(newer)
+
     releases = releases_of(open_storage(flag.location), versions[0].flag_key)
-    return ExperimentCalendar(versions, {release.version: release.changed_at for release in reversed(releases)})
+    first_written_at = {release.version: release.changed_at for release in reversed(releases)}
+    return ExperimentCalendar(versions, first_written_at)

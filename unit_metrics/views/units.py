@@ -97,7 +97,9 @@ class _UnitView:
         with SnapshotReader.open(flag, LocalEngine, selection=selection, rows_per_part=ROWS_PER_SQL_PART) as reader:
             query = self._query(wanted, self._flagless_events(reader))
             is_divisible = not (self._joins_units or reader.has_row_versions())
-            for part in reader.parts if is_divisible else [reader.whole]:
+            parts = reader.parts if is_divisible else [reader.whole]
+
+            for part in parts:
                 with closing(connect_to_snapshot(part.select(None))) as connection:
                     rows = connection.sql(query).select(*map(quote_identifier, names))
                     yield from (batch.cast(schema) for batch in stream_batches(rows, BATCH_ROWS))
@@ -118,8 +120,8 @@ class _UnitView:
         if self._joins_units or any(experiment.tests is None for experiment in wanted):
             return None
         window = max((metric.window_us for metric in self._metrics.values()), default=DAY)
-        tests = [test for experiment in wanted for test in experiment.tests or ()]
-        return TimeSelection([(since - DAY, until + window) for since, until in tests], with_later_versions=True)
+        spans = [(since - DAY, until + window) for since, until in _tests_of(wanted)]
+        return TimeSelection(spans, with_later_versions=True)
 
     def _flagless_events(self, reader: SnapshotReader) -> Collection[EventName]:
         """Return the events that have come without a flag. A read of earlier checkpoints leaves their rows out."""
@@ -131,14 +133,17 @@ class _UnitView:
     def _days_before_tests(self, wanted: Sequence[_Experiment]) -> list[str]:
         """Return the dates on which a window may have begun that was still open at the start of a test."""
         fact_window = max(contract.window_us for contract in self.versions)
-        starts = [since for experiment in wanted for since, _ in experiment.tests or ()]
-        days = {day for start in starts for day in range((start - fact_window) // DAY, start // DAY + 1)}
+        days = set[int]()
+        for start, _ in _tests_of(wanted):
+            first_day = (start - fact_window) // DAY
+            days.update(range(first_day, start // DAY + 1))
         return [str(to_datetime(day * DAY).date()) for day in sorted(days)]
 
     def _query(self, wanted: Sequence[_Experiment], flagless_events: Collection[EventName]) -> str:
         sources = group_by_source(self._metrics, self.versions, flagless_events)
         keys = {experiment.key for experiment in wanted}
         by_title = {column.title: (column, source) for source in sources for column in source.columns}
+        event_sources = [source for source in sources if source.columns and not source.table]
         return render(
             "lake/units.sql",
             flag_key=self.flag_key,
@@ -147,14 +152,17 @@ class _UnitView:
             experiments=[*_experiments(self.versions)],
             days_before_tests=self._days_before_tests(wanted),
             skipped_versions=[version.version for version in self.versions if version.experiment_key not in keys],
-            longest_window=max(
-                (source.longest_window for source in sources if source.columns and not source.table), default=0
-            ),
+            longest_window=max((source.longest_window for source in event_sources), default=0),
         )
 
 
+def _tests_of(experiments: Sequence[_Experiment]) -> list[tuple[int, int]]:
+    return [test for experiment in experiments for test in experiment.tests or ()]
+
+
 def _experiments(versions: Sequence[Contract]) -> Iterator[_Experiment]:
-    for key, newest in {version.experiment_key: version for version in versions}.items():
+    newest_versions = {version.experiment_key: version for version in versions}
+    for key, newest in newest_versions.items():
         states = pairwise([*newest.states, (None, MAX_TIME)])
         tests = [(since, until) for (state, since), (_, until) in states if state == "ab"]
         excluded = newest.excluded_values
