@@ -29,7 +29,7 @@ def read_targeting(flag: PlannedFlag, variations: Sequence[Json], state: Json) -
         raise not_understood("its split belongs to an experiment or a rollout of LaunchDarkly; end that first")
     serves_off_variation = not state["on"] or state.get("prerequisites")  # users who fail a prerequisite get it
     default = None if state.get("offVariation") is None else names[state["offVariation"]]
-    if serves_off_variation and default == flag.candidate != flag.winner:
+    if serves_off_variation and default == flag.candidate and flag.winner != flag.candidate:
         raise not_understood(f"its off variation is {flag.candidate}; make it {flag.control}")
 
     rules = []

@@ -112,8 +112,10 @@ def confirmation(flag: PlannedFlag, now: datetime, *, by: str, why: str) -> Step
         raise StepNotPossible("the release has not begun; approve its first step with evidence release advance")
 
     kind: StepKind = history.stage or "stop"
-    if history.state in {"stopped", "finished"}:
-        kind = "stop" if history.state == "stopped" else "finish"
+    if history.state == "stopped":
+        kind = "stop"
+    elif history.state == "finished":
+        kind = "finish"
     step = replace(new_step(flag, kind, history.split, now, by=by, why=why), signal_id=None)
     return step.settled("applied" if step.stage else "verified", now, ADOPTED)
 

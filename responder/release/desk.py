@@ -46,7 +46,9 @@ class ReleaseDesk:
         has_target = last.rollback_target in file.variations and last.rollback_target not in file.flag.retired
         is_frozen = last.history.current and last.contract().states[0] in file.states
         is_replaced = last.candidate in file.flag.retired and not last.history.split.serves_candidate
-        return last if has_target and not is_frozen and not is_replaced else self.read()
+        if has_target and not is_frozen and not is_replaced:
+            return last
+        return self.read()
 
     def find(self) -> PlannedFlag | None:
         """Like `read`, but return None while the workers have no plan of this flag."""

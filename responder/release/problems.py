@@ -35,11 +35,21 @@ _CHECK_THE_SDK: Final = (
 
 def find_problems(situation: ReleaseSituation) -> list[ReleaseProblem]:
     """Return the problems of a release, the most urgent first. A text stays the same while its problem does."""
-    unapproved = [*filter(None, [_unapproved_candidate(situation)]), *_unapproved_routes(situation)]
-    difference = None if unapproved else _halt(situation) or _differing_traffic(situation)
-    delay = _overdue_step(situation) or _stalled_stage(situation)
-    urgent = [_failing_rollback(situation), _missing_stop(situation), *unapproved, *_replaced_models(situation)]
-    return [*filter(None, [*urgent, difference, delay, _withdrawal(situation)])]
+    unapproved = [_unapproved_candidate(situation), *_unapproved_routes(situation)]
+    difference = None
+    if not any(unapproved):
+        difference = _halt(situation) or _differing_traffic(situation)
+
+    problems = [
+        _failing_rollback(situation),
+        _missing_stop(situation),
+        *unapproved,
+        *_replaced_models(situation),
+        difference,
+        _overdue_step(situation) or _stalled_stage(situation),
+        _withdrawal(situation),
+    ]
+    return [problem for problem in problems if problem]
 
 
 def _missing_stop(situation: ReleaseSituation) -> ReleaseProblem | None:
@@ -157,7 +167,9 @@ def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
     since = situation.history.pending_since
     if step is None or since is None:
         return None
-    if situation.now < since + (REDUCTION_DEADLINE if step.kind in REDUCTIONS else STAGE_DEADLINE):
+
+    deadline = REDUCTION_DEADLINE if step.kind in REDUCTIONS else STAGE_DEADLINE
+    if situation.now < since + deadline:
         return None
     text = f"Step {step.position}, {step.kind}, was approved on {moment(step.approved_at)} UTC, and is not applied yet."
     return ReleaseProblem("overdue", text, _explain_delay(situation, step))

@@ -47,8 +47,9 @@ class ServiceReport(NamedTuple):
     @property
     def audiences(self) -> Mapping[str, Split] | None:
         """All variations that the flag needs, on or off; None if a rule with its own split may serve further ones."""
-        is_complete = self.targeting and all(rule.variation for rule in self.targeting.rules)
-        return self.targeting.audiences if self.targeting and is_complete else None
+        if self.targeting and all(rule.variation for rule in self.targeting.rules):
+            return self.targeting.audiences
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,8 +110,8 @@ class ReleaseSituation:
         unapproved = {name: audience for name, audience in served.items() if self._is_unapproved(name, audience)}
         if self.served:  # the release's own reading of the flag also knows the candidate's exclusions
             unapproved.pop(flag.candidate, None)
-        if self.served and self.service_exceeds:
-            unapproved[flag.candidate] = self.served
+            if self.service_exceeds:
+                unapproved[flag.candidate] = self.served
         return unapproved
 
     @property
@@ -150,9 +151,12 @@ class ReleaseSituation:
         progress = self.progress
         if progress is None:
             return None
+        if progress.ready:
+            return progress.ready
+
         finish = progress.finish
         is_due = finish and finish.status == "ready" and finish.due_at and finish.due_at <= self.timestamp
-        return progress.ready or (finish if is_due and not progress.pending else None)
+        return finish if is_due and not progress.pending else None
 
     def progress_through(self, step: Step) -> ReleaseProgress | None:
         """Return the release's progress, if its readout is recent and has all records up to a step's approval."""
@@ -168,17 +172,16 @@ class ReleaseSituation:
         service = self.service.split
         if service is None:
             return None
+
         history = self.history
         is_exclusion = history.pending and history.pending.kind == "exclude"
         before = history.allowed if is_exclusion else history.split  # an exclusion outlasts a new experiment key
         after = next_split or before
         if before.serves_candidate:
             applied_so_far = before.without({*after.excluded} & {*service.split.excluded})
-            return (
-                None
-                if service.serves(applied_so_far) or service.serves(after)
-                else f"the flag should serve the candidate to {before}, but {service}"
-            )
+            if service.serves(applied_so_far) or service.serves(after):
+                return None
+            return f"the flag should serve the candidate to {before}, but {service}"
 
         # A rollback that had to turn the flag off has left the candidate in its split.
         is_off_by_rollback = history.is_stopped and service.split.serves_candidate
@@ -197,9 +200,11 @@ class ReleaseSituation:
         allowed = flag.allowed.get(variation, NOBODY)
         if audience.share > allowed.share:
             return True
+
         is_pinned = variation in self.history.controls & flag.former_variations
         if allowed.serves_candidate or is_pinned:
             return False
+
         # A variation that the flag file lacks may only switch the feature off. Then it has no exposures.
         has_segment = variation in flag.file.variations and not {*audience.included} <= {*flag.exclusions}
         return has_segment or variation in self.traffic.seen

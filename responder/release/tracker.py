@@ -30,6 +30,7 @@ class ReleaseTracker:
         if may_have_steps and not released.planned:  # with a plan, the steps have just been read
             self.steps.refresh()
         self.released = released
+
         files = {flag_key: flag.file for flag_key, flag in released.planned.items()}
         for flag_key in self.steps.flag_keys() - files.keys():
             flag = last_plan(self._contracts, self.steps.known(flag_key))
@@ -43,15 +44,16 @@ class ReleaseTracker:
 
     def has_new_steps(self) -> bool:
         """Read only the steps, with one listing, and return whether they have changed."""
-        before = [*map(self.steps.known, sorted(self.steps.flag_keys()))]
+        before = self._known_steps()
         self.steps.refresh()
-        return before != [*map(self.steps.known, sorted(self.steps.flag_keys()))]
+        return self._known_steps() != before
 
     def flag(self, flag_key: str) -> PlannedFlag | None:
         """Return a flag with all known steps, including those that this process has just added."""
         file = self._files.get(flag_key)
         if file is None:
             return None
+
         flag = PlannedFlag(file, self.steps.known(flag_key))
         known = self._flags.get(flag_key)
         if known == flag:  # it has its history computed
@@ -69,10 +71,16 @@ class ReleaseTracker:
         file = self._files_of_stops.get(stop.version) if stop else None
         return PlannedFlag(file, flag.records) if file else flag
 
+    def _known_steps(self) -> list[tuple[Step, ...]]:
+        return [self.steps.known(flag_key) for flag_key in sorted(self.steps.flag_keys())]
+
 
 def last_plan(store: ContractStore, records: tuple[Step, ...]) -> PlannedFlag | None:
     """Return a flag with the file of its last step; None if it has no step, or the lake lacks that file."""
-    file = _file_of(store, max(records, key=lambda step: step.number)) if records else None
+    if not records:
+        return None
+    last_step = max(records, key=lambda step: step.number)
+    file = _file_of(store, last_step)
     return PlannedFlag(file, records) if file else None
 
 

@@ -51,6 +51,7 @@ class ReleaseTraffic:
         granted = _granted(flag)
         reduced = _reduced(self.granted, granted) | _reduced(self.served, served)
         counts_from = {**self.counts_from, **dict.fromkeys(reduced, now + grace)}
+
         stop = flag.history.stop
         if stop and flag.history.state == "stopping":  # its rollback watches that variation
             counts_from[stop.candidate] = max(counts_from.get(stop.candidate, 0), now + 1)
@@ -58,7 +59,8 @@ class ReleaseTraffic:
         excess = {}
         seen = set()
         replacements = {}
-        for name, _ in Counter(unit.variation for unit in units).most_common(_MAX_VARIATIONS):
+        unit_counts = Counter(unit.variation for unit in units)
+        for name, _ in unit_counts.most_common(_MAX_VARIATIONS):
             allowed = flag.allowed.get(name, NOBODY)
             since = max(counts_from.get(name, self.watched_since), now - HOUR)
             counted = [unit for unit in units if unit.began_at >= since]
@@ -97,8 +99,11 @@ def _reduced(before: Mapping[str, Split], after: Mapping[str, Split]) -> set[str
 
 
 def _failing_since_stop(flag: PlannedFlag, units: Sequence[UnitExposure], now: int) -> list[str]:
+    """Return the other variations that mostly fail, if the last step has stopped the candidate within a day."""
     stop = flag.history.last_taken
-    if stop is None or stop.kind != "stop" or stop.candidate != flag.candidate or now - stop.settled_us > DAY:
+    if stop is None or stop.kind != "stop":
+        return []
+    if stop.candidate != flag.candidate or now - stop.settled_us > DAY:
         return []
     since = max(stop.settled_us, now - HOUR)
     return find_failing(unit for unit in units if unit.began_at >= since and unit.variation != flag.candidate)

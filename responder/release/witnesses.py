@@ -46,7 +46,7 @@ class ReleaseWitnesses:
         self.signals = signals
         self._readouts = readouts
         self._stored_signals = SignalStore(storage)
-        self._shares: dict[str, ReleaseTraffic] = {}
+        self._traffic_by_flag: dict[str, ReleaseTraffic] = {}
         self._withdrawn: set[str] = set()
         self._refreshed_at = 0
 
@@ -71,16 +71,18 @@ class ReleaseWitnesses:
         served = service.served
         if served is not None and service.split:
             served = {**served, flag.candidate: service.split.served}
+
         grace = self.policy.grace
-        before = self._shares.get(flag_key) or ReleaseTraffic.at_start(flag, grace, now)
-        self._shares[flag_key] = before.updated(flag, served, self.traffic.units_of(flag_key), grace, now)
+        before = self._traffic_by_flag.get(flag_key) or ReleaseTraffic.at_start(flag, grace, now)
+        traffic = before.updated(flag, served, self.traffic.units_of(flag_key), grace, now)
+        self._traffic_by_flag[flag_key] = traffic
 
         failed_stops = [rollback.stop for rollback in rollbacks if rollback.stop and rollback.status == "still_exposed"]
         return ReleaseSituation(
             flag=flag,
             now=now,
             service=service,
-            traffic=self._shares[flag_key],
+            traffic=traffic,
             readout=self._readouts.newest.get(flag_key),
             sets_splits=self.policy.splits is not None,
             has_open_signal=self._has_open_signal(flag),
@@ -131,9 +133,10 @@ class ReleaseWitnesses:
             return ReadoutDemand(contract)
 
         # Only a readout can tell whether the users of a former variation are old conversations.
-        shares = self._shares.get(contract.flag_key)
-        excess_since = shares.excess_since if shares else {}
+        traffic = self._traffic_by_flag.get(contract.flag_key)
+        excess_since = traffic.excess_since if traffic else {}
         needed = [since for name, since in excess_since.items() if name in flag.former_variations]
+
         step = flag.history.pending or flag.history.current
         if step and step.is_pending and step.stage:
             needed.append(evidence_needed_through(step, now))
@@ -174,4 +177,7 @@ def ask_service(service: SplitService | None, flag: PlannedFlag) -> ServiceRepor
 def _awaits_last_values(contract: Contract, now: int) -> bool:
     """Return whether a test's last metric windows have just ended, so that the next records may decide it."""
     end = contract.decision_time
-    return end is not None and 0 <= now - end - contract.window.minimum < 15 * MINUTE
+    if end is None:
+        return False
+    last_window_end = end + contract.window.minimum
+    return last_window_end <= now < last_window_end + 15 * MINUTE

@@ -71,6 +71,7 @@ class ResponderProcess:
         self.notifier = world.notifier
         self.signals = SignalFeed(world.open_reader(), settings.signals_topic, world.publish)
         self.readouts = ReadoutSchedule(settings, world.open_reader(), world.compute, readout_interval)
+
         traffic = TrafficWatch(settings, world.open_reader())
         release_policy = replace(policy, service=world.release_service)
         self._witnesses = ReleaseWitnesses(storage, release_policy, self.readouts, traffic, self.signals)
@@ -79,13 +80,16 @@ class ResponderProcess:
         reports = RollbackReports(storage, policy, world.notifier, world.show)
         self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags)
         self.conductor = ReleaseConductor(self._witnesses, lambda: self.rollbacks.followed, world.notifier, world.show)
+
         self._announcer = None
         if announces_readouts:
             self._announcer = NextStepAnnouncer(storage, world.notifier, policy.pages_url, world.show)
+
         self.access = None
         if policy.service:
             outbox = Outbox(storage, world.notifier)
             self.access = AccessChecks(policy.service, lambda: self.rollbacks.book, outbox, policy.pages_url)
+
         self.pipeline = PipelineWatch(storage, self.readouts.health, world.notifier, policy.pages_url, self.clock())
         self._last_presence: object = None
 
@@ -98,6 +102,7 @@ class ResponderProcess:
         """Respond until `stop` is set. Only the first read raises KafkaError, where it suggests a wrong setting."""
         self.signals.read(self.clock())
         self.rollbacks.step(self.clock)
+
         repeat_in_background("the signals", lambda: self.signals.read(self.clock()), 2, stop)
         repeat_in_background("the copies of stops", self.copy_stops, 1, stop)
         repeat_in_background("the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
@@ -105,6 +110,7 @@ class ResponderProcess:
         repeat_in_background("the readouts", self.update_readouts, 1, stop)
         repeat_in_background("the workers' reports", lambda: self.pipeline.step(self.clock()), 2, stop)
         repeat_in_background("the routine checks", self._check, 2, stop)
+
         while not stop.is_set():
             self.signals.has_news.wait(1)
             self.rollbacks.step(self.clock)
@@ -122,7 +128,8 @@ class ResponderProcess:
         """Compute the readout that is needed most, and tell people if its next step is new."""
         demands = self._witnesses.readout_demands(self.clock())
         if self._announcer is None:
-            self.readouts.step({key: demand for key, demand in demands.items() if demand.has_plan}, self.clock)
+            with_plan = {flag_key: demand for flag_key, demand in demands.items() if demand.has_plan}
+            self.readouts.step(with_plan, self.clock)
             return
         self._announcer.outbox.flush(self.clock())
         if readout := self.readouts.step(demands, self.clock):

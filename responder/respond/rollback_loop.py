@@ -70,13 +70,7 @@ class RollbackLoop:
             self._policy.service.poll()
         self._take_signals(self._witnesses.signals.take(), clock())
         self._take_stops(clock())
-
-        # First writes come before retries, and a new signal waits for one retry at most.
-        for index, rollback in sorted(enumerate(self.followed), key=lambda entry: entry[1].retry_at):
-            must_yield = rollback.retry_at and self._witnesses.signals.has_news.is_set()
-            if rollback.is_due(clock()) and not must_yield:
-                with self._errors.catching(f"the rollback of {rollback.flag_key}"):
-                    self.followed[index] = self._attempt(rollback, clock).paused(clock())
+        self._attempt_due(clock)
 
         self.followed = [self._verify(rollback, clock()) for rollback in self.followed]
         for rollback in self.followed:
@@ -129,16 +123,28 @@ class RollbackLoop:
     def _take_stops(self, now: int) -> None:
         """Give each rollback its stop as the log has it now, and open a rollback for each other stop."""
         rollbacks = [rollback.with_stop(self._stop_of(rollback), now) for rollback in self.followed]
-        followed = [rollback.stop for rollback in rollbacks]
+        followed_stops = [rollback.stop for rollback in rollbacks]
         for flag in self._tracker.flags():
             stop = stops.stop_in_force(flag)
+            if stop is None or stop in followed_stops:
+                continue
+
             # A command may have verified the stop, or a responder that crashed before it told anybody.
-            may_be_untold = stop and now - stop.settled_us < HOUR
-            if stop and stop not in followed and (stop.status != "verified" or may_be_untold):
+            may_be_untold = now - stop.settled_us < HOUR
+            if stop.status != "verified" or may_be_untold:
                 recommendation = self._witnesses.recommendation(stop.flag_key)
                 rollback = stops.open_rollback(self._tracker.as_stopped(flag), stop, recommendation)
                 rollbacks.append(rollback.with_stop(stop, now))
+
         self.followed = [rollback for rollback in rollbacks if rollback.stop or rollback.signals]
+
+    def _attempt_due(self, clock: Callable[[], int]) -> None:
+        """Attempt each due rollback. First writes come before retries, and a new signal waits for one retry at most."""
+        for index, rollback in sorted(enumerate(self.followed), key=lambda entry: entry[1].retry_at):
+            must_yield = rollback.retry_at and self._witnesses.signals.has_news.is_set()
+            if rollback.is_due(clock()) and not must_yield:
+                with self._errors.catching(f"the rollback of {rollback.flag_key}"):
+                    self.followed[index] = self._attempt(rollback, clock).paused(clock())
 
     def _attempt(self, rollback: Rollback, clock: Callable[[], int]) -> Rollback:
         """Call the flag service for a rollback that is due, and return its new state."""
@@ -155,10 +161,17 @@ class RollbackLoop:
         if objection := self._objection(signal, rollback.target, clock()):
             return rollback.given_up(objection, clock())
 
-        steps = stops.own_changes(flag.history, clock()) if flag else ()
-        changes = [*self._own_changes.get(signal.flag_key, ()), *steps]
-        contract = self._contract(signal.flag_key)
-        request = RollbackRequest(signal, rollback.target, self._policy.apply, contract, changes, flag is not None)
+        own_changes = [*self._own_changes.get(signal.flag_key, ())]
+        if flag:
+            own_changes += stops.own_changes(flag.history, clock())
+        request = RollbackRequest(
+            signal,
+            rollback.target,
+            apply=self._policy.apply,
+            contract=self._contract(signal.flag_key),
+            own_changes=own_changes,
+            may_restart=flag is not None,
+        )
         return self._write(rollback, request, clock)
 
     def _enforce_stop(self, rollback: Rollback, flag: PlannedFlag, stop: Step, clock: Callable[[], int]) -> Rollback:
@@ -169,6 +182,7 @@ class RollbackLoop:
             rollback = replace(rollback, is_served=self._is_served(flag))
         if not rollback.needs_write(self._evidence(rollback), clock()):
             return rollback
+
         self._refresh_lake()
         if self._stop_of(rollback) != stop:  # another responder has written it, or a restart was approved
             return rollback
@@ -178,6 +192,7 @@ class RollbackLoop:
             payload, rollback.target, apply=True, contract=flag.roles, own_changes=[(0, MAX_TIME)], may_restart=True
         )
         written = self._write(rollback, request, clock)
+
         is_served = self._is_served(flag)
         if is_served and written.change:
             problem = "the flag service has accepted the change, but still serves the candidate"

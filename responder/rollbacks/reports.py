@@ -64,6 +64,7 @@ class RollbackReports:
         status = rollback.status
         if status == "due":
             return
+
         new_ids = [order for order in rollback.order_ids if (order, rollback.opened_at, status) not in self._reported]
         self._reported.update((order, rollback.opened_at, status) for order in new_ids)
         for signal in rollback.signals:
@@ -141,6 +142,7 @@ class RollbackReports:
 
 
 def _first_order(rollback: Rollback, now: int) -> Signal:
+    """Return the rollback's first signal, or else its stop in the form of a signal."""
     if rollback.stop and not rollback.signals:
         return stop_payload(rollback.stop, rollback.variation, now)
     return rollback.signals[0]

@@ -74,6 +74,7 @@ class SignalFeed:
             is_evident = rollback.is_served is False or (rollback.change and rollback.signals)
             if stop is None or is_evident or not rollback.retry_at:
                 continue
+
             time = stop.approved_us - stop.approved_us % 1_000  # signals have milliseconds
             is_paused = now < self._copied_at.get((stop.flag_key, time), 0) + MINUTE
             if time > self.stopped_at.get(stop.flag_key, 0) and not is_paused:

@@ -84,7 +84,9 @@ class Rollback:
 
     def is_due(self, now: int) -> bool:
         """Return whether to call the flag service. A stop keeps checking the flag after its write."""
-        return not self.closed_at and now >= self.retry_at and (not self.change or self.stop is not None)
+        if self.closed_at or now < self.retry_at:
+            return False
+        return not self.change or self.stop is not None
 
     def needs_write(self, evidence: RollbackEvidence, now: int) -> bool:
         """Return whether to change the flag: for the first time, or again because a stopped candidate has users."""
@@ -114,7 +116,9 @@ class Rollback:
             return False
         if not self.closed_at:
             return now - self.opened_at < DAY
-        return bool(self.change) and now - self.closed_at < HOUR and evidence.harmful_began_at <= self.closed_at
+
+        is_served_again = evidence.harmful_began_at > self.closed_at
+        return bool(self.change) and now - self.closed_at < HOUR and not is_served_again
 
     def paused(self, now: int) -> Self:
         """Schedule the next call to the flag service, with exponential backoff."""
@@ -164,7 +168,8 @@ class Rollback:
             return self.verified(f"No exposures for {duration(silence)}", now)
 
         # A readout tolerates stray users and old conversations. After harm, they must have stopped too.
-        if evidence.is_shown_by_readout and not self.is_served and (not self.signals or silence >= policy.quiet):
+        is_quiet_enough = not self.signals or silence >= policy.quiet
+        if evidence.is_shown_by_readout and is_quiet_enough and not self.is_served:
             return self.verified("The traffic shows it", now)
 
         if not self.change or has_moved:

@@ -43,6 +43,7 @@ class TrafficWatch:
             self._exposures = None
             self._heartbeats.pause()
             return
+
         needs_all = any(rollback.needs_all_exposures(now) for rollback in rollbacks)
         if now - self._read_at < _INTERVAL and not needs_all:
             return
@@ -51,13 +52,21 @@ class TrafficWatch:
             self._heartbeats.update(now)
         else:
             self._heartbeats.pause()
-        exposures = self._exposures = self._exposures or RecentExposures(self._reader, self._settings)
+
+        if self._exposures is None:
+            self._exposures = RecentExposures(self._reader, self._settings)
+        exposures = self._exposures
         exposures.update(book, now, may_skip=not needs_all)
 
         self._read_at = now
         self._samples = {
-            flag: _Sample(now, exposures.units_of(flag), exposures.of(flag, key), self._heartbeats.of(flag, key))
-            for flag, key in experiment_keys.items()
+            flag_key: _Sample(
+                read_at=now,
+                units=exposures.units_of(flag_key),
+                exposures=exposures.of(flag_key, experiment_key),
+                heartbeats=self._heartbeats.of(flag_key, experiment_key),
+            )
+            for flag_key, experiment_key in experiment_keys.items()
         }
 
     def units_of(self, flag_key: str) -> Sequence[UnitExposure]:

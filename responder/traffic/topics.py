@@ -93,14 +93,18 @@ class RecentExposures:
         """Return a copy of the traffic of a flag, by variation."""
         # Refused exposures of an unknown flag may be listed under their experiment key.
         by_experiment = self._traffic[experiment_key] if experiment_key else {}
-        return {name: copy(traffic) for name, traffic in (by_experiment | self._traffic[flag_key]).items()}
+        by_variation = by_experiment | self._traffic[flag_key]
+        return {name: copy(traffic) for name, traffic in by_variation.items()}
 
     def units_of(self, flag_key: str) -> list[UnitExposure]:
         """Return the last exposure of each of a flag's latest units."""
         units = []
         for unit in self._units[flag_key].values():
-            is_beside_own_model = unit.began_at < self._own_model_at.get((flag_key, unit.variation), 0) + _MODEL_SILENCE
-            units.append(unit._replace(other_model=None) if unit.other_model and is_beside_own_model else unit)
+            own_model_at = self._own_model_at.get((flag_key, unit.variation), 0)
+            if unit.other_model and unit.began_at < own_model_at + _MODEL_SILENCE:
+                units.append(unit._replace(other_model=None))
+            else:
+                units.append(unit)
         return units
 
     def _add(self, exposure: _Exposure, arrived_at: int) -> None:
@@ -204,8 +208,10 @@ class RecentHeartbeats:
 def _refused_exposure(record: Record, book: ContractBook) -> _Exposure:
     """Return what can be read of a refused exposure, such as that of a variation which the flag file lacks."""
     names = extract_names(record, book)
-    contract = book.flags.get(names.flag or "") or book.experiments.get(names.flag or "")
-    exposure = _Exposure(contract.flag_key if contract else names.flag, names.variation, record_time(record.timestamp))
+    flag_or_experiment = names.flag or ""
+    contract = book.flags.get(flag_or_experiment) or book.experiments.get(flag_or_experiment)
+    flag_key = contract.flag_key if contract else names.flag
+    exposure = _Exposure(flag_key, names.variation, record_time(record.timestamp))
     try:
         fields = msgspec.json.decode(replace_half_pairs(record.value or b""), type=dict)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
@@ -226,10 +232,11 @@ def _names_exclusion(fields: dict[str, Any], contract: Contract) -> bool:
     segments = fields.get("segments")
     if isinstance(segments, list) and any(name in segments for name in contract.excluded_segments):
         return True
+
     attributes = fields.get("attributes")
-    return isinstance(attributes, dict) and any(
-        as_text(attributes.get(excluded.attribute)) == excluded.value for excluded in contract.excluded_values
-    )
+    if not isinstance(attributes, dict):
+        return False
+    return any(as_text(attributes.get(excluded.attribute)) == excluded.value for excluded in contract.excluded_values)
 
 
 def _heartbeat_route(record: Record) -> ReportedRoute | None:
