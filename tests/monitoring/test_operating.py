@@ -67,7 +67,7 @@ def test_documented_queries_run(line: str, tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_commands_print_what_the_page_shows(own_apache: ApacheKafka, tmp_path: Path) -> None:
-    """From an empty cluster to a fact; then the dead letters of a release that breaks the contract."""
+    """From an empty cluster to a fact; then what on-call sees of a service that breaks the contract."""
     replaced = {"localhost:9092": own_apache.bootstrap, "build/demo/flags": "examples"}
     terminal = Terminal(tmp_path, replaced=replaced)
     chapters = ("Exposures", "Outcomes", "Guardrails")
@@ -80,7 +80,8 @@ def test_commands_print_what_the_page_shows(own_apache: ApacheKafka, tmp_path: P
     wrong = {"flagKey": events[0]["flagKey"], "unitId": None}
     publish(terminal, [("outcomes", wrong)] * REFUSED, key=events[0]["unitId"])
     terminal.type("evidence worker --stop-at-end")
-    rehearse(terminal, exchanges("", docs("dead-letters")))
+    status, *_ = exchanges("", docs("operating"))
+    rehearse(terminal, [status, *exchanges("", docs("doctor", "dead-letters"))])
 
 
 def publish(terminal: Terminal, events: Iterable[tuple[str, object]], key: str | None = None) -> None:
