@@ -27,8 +27,9 @@ def test_each_page_of_a_path_leads_to_the_next() -> None:
 
 
 @pytest.mark.slow
-def test_the_page_on_flag_files_shows_the_file_of_evidence_init(tmp_path: Path) -> None:
-    rehearse(Terminal(tmp_path), exchanges("", docs("flag-files")))
+def test_the_pages_show_the_file_of_evidence_init_and_its_plan(tmp_path: Path) -> None:
+    session = [*exchanges("", docs("flag-files")), *exchanges("Before there is traffic", docs("planning"))]
+    rehearse(Terminal(tmp_path), session)
 
 
 @pytest.mark.slow
@@ -55,6 +56,23 @@ def test_the_suggested_edits_of_that_flag_file_are_valid() -> None:
     content["experiment"] |= yaml.safe_load(automatic.text)["experiment"]
     content["experiment"]["rollbackWhen"] |= yaml.safe_load("\n".join(further_rules))
     load_contract(yaml.safe_dump(content), "answer.yaml")
+
+
+def test_the_states_of_a_release_by_hand_are_valid() -> None:
+    content = yaml.safe_load(flag_file())
+    [by_hand] = blocks("", "yaml", docs("releasing"))
+
+    del content["experiment"]["release"]
+    content["experiment"] |= yaml.safe_load(by_hand.text)["experiment"]
+    load_contract(yaml.safe_dump(content), "answer.yaml")
+
+
+def test_the_page_on_the_gate_quotes_its_example() -> None:
+    example = ROOT / "examples" / "gate"
+    results, margins, _ = blocks("Run the gate", page=docs("offline-gate"))
+
+    assert (example / "results.csv").read_text().startswith(results.text)
+    assert margins.text.removeprefix("experiment:\n") in (example / "answer_model.yaml").read_text()
 
 
 @pytest.mark.slow
