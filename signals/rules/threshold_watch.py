@@ -18,12 +18,13 @@ from signals.rules.detector import (
 from signals.rules.threshold_windows import ThresholdWindows
 from signals.rules.thresholds import ThresholdDetector
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog, TimeSpan
+from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.rollbacks import is_rolled_back, last_pause
 from signals.statistics.target import TargetComparison, target_of
 from signals.statistics.threshold_significance import is_outage
 from signals.unit_values.observations import Observations
 from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.kernel.spans import TimeSpan
 
 _LONGEST_RECENT_SPAN: Final = int(RECENT_SPANS[-1])
 
@@ -251,7 +252,8 @@ class ThresholdWatch:
 def watch_variations(
     detector: ThresholdDetector[Any], observations: Observations, time_range: TimeRange
 ) -> list[ThresholdWatch]:
-    """Return a watch for each variation; none if no sliding window ends in the range."""
+    """Return a watch for each variation in use; none if no sliding window ends in the range."""
     windows = ThresholdWindows(detector, observations, time_range)
-    variations = range(len(detector.contract.variations)) if len(windows.ends) else ()
-    return [ThresholdWatch(windows, variation) for variation in variations]
+    names = sorted(detector.contract.variations) if len(windows.ends) else ()
+    idle = detector.idle_variations(observations, time_range)
+    return [ThresholdWatch(windows, number) for number, name in enumerate(names) if name not in idle]

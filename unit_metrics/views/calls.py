@@ -4,7 +4,7 @@
 import glob
 import hashlib
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from datetime import date, timedelta
@@ -29,9 +29,9 @@ from sinks.time_selection import TimeSelection
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK
 from unit_metrics.files.session import configure_for_entries, limit_memory, open_database
 from unit_metrics.history.calendar import look_back
-from unit_metrics.history.traffic import ALL_TIME
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.requests import Ending
+from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.lake.flag_views import metric_columns
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
@@ -57,7 +57,7 @@ _COLUMNS: Final = {
     "failed": "failed IS TRUE",
     "cancelled": "cancelled IS TRUE",
     "trace_id": "trace_id",
-    "attributes": "coalesce(map_from_entries(attributes), MAP {})",
+    "attributes": "map_from_entries(attributes)",
     "outcomes": "coalesce(outcomes, 0)",
     "settings": "settings",
 }
@@ -153,6 +153,32 @@ class CallFiles:
 
     def write(self, days: Iterable[date], file: Path) -> None:
         """Write the calls of some days as one Parquet file, oldest first. All such files have the same columns."""
+        if len(runs := [*self._group_days(days)]) == 1:
+            self._write_sorted(runs[0], file)
+            return
+
+        with translate_temporary_file_errors(), TemporaryDirectory(dir=process_directory()) as directory:
+            pieces = [Path(directory, f"{number}.parquet") for number in range(len(runs))]
+            for run, piece in zip(runs, pieces, strict=True):
+                self._write_sorted(run, piece)
+            with closing(open_database()) as connection:
+                connection.execute("SET threads = 1")  # further threads would buffer rows to keep their order
+                rows = connection.read_parquet([glob.escape(str(piece)) for piece in pieces], hive_partitioning=False)
+                rows.write_parquet(str(file), compression="zstd")
+
+    def _group_days(self, days: Iterable[date]) -> Iterator[list[date]]:
+        """Yield consecutive days whose calls can be sorted together in little memory; always at least one list."""
+        run: list[date] = []
+        rows = 0
+        for day in sorted(days):
+            if run and rows + self.days[day].rows > ROWS_PER_SQL_PART:
+                yield run
+                run, rows = [], 0
+            run.append(day)
+            rows += self.days[day].rows
+        yield run
+
+    def _write_sorted(self, days: Iterable[date], file: Path) -> None:
         files = [*self._schemas, *(name for day in days for name in self._files[day])]
         values = [f"{_part_column(value)} AS {quote_identifier(name)}" for value, name in self._columns.items()]
         field_names = {name.lower() for name in self._columns.values()}  # users' queries already rely on these
@@ -199,10 +225,11 @@ def _read_part(contract: Contract, since: int, records: LakeRecords) -> PartCall
     selected = [*(f"{expression} AS {name}" for name, expression in _COLUMNS.items()), *map(_part_column, values)]
 
     # The hash is of the outcomes, since the last digit of their sum depends on the order in which they are added.
+    # Null attributes become empty when the window closes, and both have the same hash.
     connection.execute(f"""
         CREATE OR REPLACE TEMP TABLE calls AS
         SELECT {", ".join([*selected, *_LAST_COLUMNS])},
-            hash({", ".join([*_COLUMNS.values(), *_LAST_COLUMNS])}, outcomes_hash) AS call_hash
+            hash({", ".join([*_COLUMNS.values(), *_LAST_COLUMNS])}, attributes IS NULL, outcomes_hash) AS call_hash
         FROM flag_exposures
         LEFT JOIN (SELECT call, {", ".join(totals)} FROM call_outcomes GROUP BY call) ON call = flag_exposures.rowid
         LEFT JOIN requests ON last_attempt = flag_exposures.rowid
