@@ -18,7 +18,7 @@ from sinks.committing.step_store import STEPS_DIRECTORY, StepStore
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.formats.file_index import flag_tag
 from sinks.storage import DAMAGED_FILE_FIX, Storage
-from sinks.storage.bundles import read_files, update_bundle
+from sinks.storage.bundles import update_bundle
 from sinks.storage.directory_cache import DirectoryCache
 
 _TEXTS: Final = "contracts"
@@ -138,7 +138,7 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
     files = dict(sorted(storage.versions(_TEXTS).items()))
     if flag is not None:
         files = {name: files[name] for name in files if tags.get(PurePosixPath(name).stem) in {None, flag_tag(flag)}}
-    contracts = starmap(stored_contract, read_files(storage, files).items())
+    contracts = starmap(stored_contract, storage.read_listed(files).items())
     wanted = [contract for contract in contracts if flag in {None, contract.flag_key}]
     return sorted(
         wanted, key=lambda contract: (release_numbers.get(contract.version, -1), last_offsets.get(contract.version, -1))
@@ -150,7 +150,7 @@ def releases_of(storage: Storage, flag: str) -> list[ContractRelease]:
     listed = storage.versions(_RELEASES)
     entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage, sorted(listed)))
     names = [f"{_RELEASES}/{number}.json" for number, tag, _ in entries if tag == flag_tag(flag)]
-    contents = read_files(storage, {name: listed[name] for name in names})
+    contents = storage.read_listed({name: listed[name] for name in names})
     return [release for release in starmap(_parse_release, contents.items()) if release.flag_key == flag]
 
 

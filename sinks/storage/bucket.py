@@ -20,6 +20,7 @@ from obstore.store import AzureStore, from_url
 
 from contracts.errors import SettingsError, StorageUnavailable
 from sinks.extras import install_hint
+from sinks.storage.bundles import read_files
 from sinks.storage.file_cache import cache_of
 from sinks.storage.protocol import (
     ChecksummedWriter,
@@ -172,6 +173,19 @@ class BucketStorage:
     def versions(self, directory: str) -> dict[str, str]:
         return {name: file.version for name, file in self._listing(directory).items()}
 
+    def read_listed(self, versions: Mapping[str, str]) -> dict[str, bytes]:
+        """See `Storage.read_listed`. Within `sharing_reads`, a bundle is downloaded only if the cache lacks files."""
+        if current_scope().reads is None:
+            return read_files(self, versions)
+
+        cached = {name: self._cached_version(name, version) for name, version in versions.items()}
+        contents = {name: content for name, content in cached.items() if content is not None}
+        missing = {name: version for name, version in versions.items() if name not in contents}
+        for name, content in read_files(self, missing).items():
+            self._keep_version(name, versions[name], content)
+            contents[name] = content
+        return {name: contents[name] for name in versions}
+
     def copy(self, sources: Mapping[str, str]) -> None:
         def copy(name: str) -> None:
             source = validate_name(sources[name])
@@ -217,12 +231,20 @@ class BucketStorage:
             return {entry["path"]: _Listed(entry["e_tag"], str(entry["last_modified"])) for entry in entries}
 
     def _read_version(self, name: str, version: str) -> bytes:
-        """Return a listed file. The cache has one copy per name, with the version in its first line."""
-        cached_version, _, content = (self._small_files.piece(name, "") or b"").partition(b"\n")
-        if cached_version != version.encode():
+        """Return a listed file, from the cache if possible."""
+        content = self._cached_version(name, version)
+        if content is None:
             content = self._download_listed(name)
-            self._small_files.add_piece(name, "", f"{version}\n".encode() + content)
+            self._keep_version(name, version, content)
         return content
+
+    def _cached_version(self, name: str, version: str) -> bytes | None:
+        cached_version, _, content = (self._small_files.piece(name, "") or b"").partition(b"\n")
+        return content if cached_version == version.encode() else None
+
+    def _keep_version(self, name: str, version: str, content: bytes) -> None:
+        """Add a file to the cache, which has one copy per name, with the version in its first line."""
+        self._small_files.add_piece(name, "", f"{version}\n".encode() + content)
 
     def _read_once(self, name: str, refresh_id: str) -> bytes:
         """Return a file as a refresh has first read it. The refresh also remembers that a file is missing."""

@@ -4,7 +4,6 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Generic, TypeVar
 
-from sinks.storage.bundles import read_files
 from sinks.storage.protocol import Storage
 
 _T = TypeVar("_T")
@@ -30,7 +29,7 @@ class DirectoryCache(Generic[_T]):
         with self._lock:  # an older listing must not replace a newer listing
             versions = self._storage.versions(directory)
             changed = [name for name in versions if name not in self.files or versions[name] != self._versions[name]]
-            read = read_files(self._storage, {name: versions[name] for name in changed})
+            read = self._storage.read_listed({name: versions[name] for name in changed})
             contents = {name: self._parse(name, content) for name, content in read.items()}
 
             removed = {name for name in self.files if name.startswith(f"{directory}/")} - versions.keys()

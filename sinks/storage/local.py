@@ -143,6 +143,9 @@ class LocalStorage:
                     names += [prefix + name for name in files if not name.startswith(".")]
         return sorted(names)
 
+    def read_listed(self, versions: Mapping[str, str]) -> dict[str, bytes]:
+        return {name: self.read(name) for name in versions}
+
     def versions(self, directory: str) -> dict[str, str]:
         versions = {}
         for name in self.list(directory):

@@ -127,6 +127,9 @@ class Storage(Protocol):
     def versions(self, directory: str) -> dict[str, str]:
         """Like `list`, with a text for each name that changes when another file gets that name."""
 
+    def read_listed(self, versions: Mapping[str, str]) -> dict[str, bytes]:
+        """Return the contents of files below one top-level directory, given their entries in `versions`."""
+
     def copy(self, sources: Mapping[str, str]) -> None:
         """Copy files. `sources` maps each new name to the file that it copies.
 

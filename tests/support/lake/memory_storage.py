@@ -15,6 +15,7 @@ from tempfile import mkdtemp
 
 from contracts.errors import StorageUnavailable
 from sinks.storage import StoredFile
+from sinks.storage.bundles import read_files
 from sinks.storage.protocol import ChecksummedWriter, check_content, last_of_each_directory, validate_name
 
 
@@ -103,6 +104,9 @@ class MemoryStorage:
 
     def versions(self, directory: str) -> dict[str, str]:
         return {name: str(hash(self._files.get(name))) for name in self.list(directory)}
+
+    def read_listed(self, versions: Mapping[str, str]) -> dict[str, bytes]:
+        return read_files(self, versions)
 
     def copy(self, sources: Mapping[str, str]) -> None:
         for name, source in sources.items():
