@@ -264,7 +264,7 @@ class LiveTraffic:
         harm = self._harm_to(factory, variation, now_us)
         body = factory.exposure(unit, variation, now_us)
         body["traceId"] = hashlib.blake2b(unit.encode(), digest_size=16).hexdigest()
-        body["userRequestId"] = f"{unit}-{now_us}"
+        body["userRequestId"] = body["eventId"]  # as with the clients, the exposure is a whole request
         if harm == "failures" and self._rng.random() < _HARMED_SHARE:
             return body | {"failed": True}
         if harm == "fallbacks" and self._rng.random() < _HARMED_SHARE:

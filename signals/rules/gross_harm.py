@@ -7,9 +7,10 @@ from typing import Any, Final, Self
 
 import numpy as np
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, SECOND
 from contracts.flag_files import GrossHarmRule
 from contracts.formatting import amount, duration, in_unit
+from contracts.times import format_time
 from signals.rules.detector import (
     ChartScale,
     Detector,
@@ -130,7 +131,12 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         return by_variation_sql(self.harm_sql(signal)[0], "count(*) AS requests, sum(value)::INTEGER AS harmed")
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
-        return self.units_sql(signal, *harmed_requests_sql(signal)), "nullif(value, 0)"
+        """Select the requests of the incident, which may end before the signal's window does."""
+        is_harmed, conditions = harmed_requests_sql(signal)
+        if minutes := signal.evidence.numbers.get("incident_minutes"):
+            end = signal.evidence.since + int(minutes * MINUTE) + SECOND  # the stored number is rounded
+            conditions = f"AND event_time < '{format_time(end)}' {conditions}"
+        return self.units_sql(signal, is_harmed, conditions), "nullif(value, 0)"
 
     def _watches(self, observations: CallEvents, time_range: TimeRange) -> list["_Watch"]:
         windows = time_range.window_ends()

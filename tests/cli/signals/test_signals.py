@@ -66,6 +66,7 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
         assert candidate[0]["share"] == pytest.approx(signal.evidence.numbers["share"], rel=1e-5)
     elif rule == "gross_harm":
         assert candidate[0]["harmed"] == signal.evidence.numbers["harmed"]
+        assert candidate[0]["requests"] == signal.evidence.numbers["requests"]
     elif harm == "unsafe":
         assert [row["guardrail"] for row in rows] == ["unsafe_answer"]
     else:
