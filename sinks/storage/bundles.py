@@ -24,8 +24,14 @@ class _Copy(NamedTuple):
 
 def read_files(storage: Storage, versions: Mapping[str, str]) -> dict[str, bytes]:
     """Return the contents of files below one top-level directory, given their entries in `Storage.versions`."""
-    bundle = _read_bundle(storage, next(iter(versions)).partition("/")[0]) if len(versions) > 1 else {}
-    return {name: copy.content for name, copy in _current_copies(storage, versions, bundle).items()}
+    bundle: Mapping[str, _Copy] = {}
+    if len(versions) > 1:  # a bundle saves no request for a single file
+        any_name = next(iter(versions))
+        directory, _, _ = any_name.partition("/")
+        bundle = _read_bundle(storage, directory)
+
+    copies = _current_copies(storage, versions, bundle)
+    return {name: copy.content for name, copy in copies.items()}
 
 
 def update_bundle(storage: Storage, directory: str) -> None:
@@ -41,9 +47,12 @@ def update_bundle(storage: Storage, directory: str) -> None:
 
 def _current_copies(storage: Storage, versions: Mapping[str, str], bundle: Mapping[str, _Copy]) -> dict[str, _Copy]:
     """Return a copy of each listed file, from the bundle or else from the file itself."""
-    changed = [name for name, version in versions.items() if name not in bundle or bundle[name].version != version]
-    contents = dict(zip(changed, parallel_map(storage.read, changed), strict=True))
-    return {name: _Copy(versions[name], contents[name]) if name in contents else bundle[name] for name in versions}
+    copies = {name: copy for name, copy in bundle.items() if copy.version == versions.get(name)}
+
+    missing = [name for name in versions if name not in copies]
+    for name, content in zip(missing, parallel_map(storage.read, missing), strict=True):
+        copies[name] = _Copy(versions[name], content)
+    return {name: copies[name] for name in versions}  # in the order of the listing
 
 
 def _read_bundle(storage: Storage, directory: str) -> dict[str, _Copy]:
