@@ -309,6 +309,7 @@ class ObservedSignal:
     """When the harm was over; None if it continues."""
     is_severe_issue: bool = False
     """Whether the signal reports a single unacceptable answer, rather than a rate."""
+    is_acknowledged: bool = False
     holds: bool = False
     """Whether the signal is open, or awaits an acknowledgement."""
     rule: str | None = None

@@ -88,9 +88,8 @@ def acknowledge(
     if selected.unusual:
         print_result("The signal ends within minutes. The rule then needs about five hours to learn what is usual now.")
     elif selected.ended is None:
-        print_result(
-            "The signal stays open until 30 minutes after the last report. A later report needs a new acknowledgement."
-        )
+        print_result("The signal stays open, and blocks the release, until 30 minutes after the last report.")
+        print_result("A later report needs a new acknowledgement.")
 
 
 def backtest(

@@ -249,6 +249,10 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "{count} severe issues block {candidate} until its route changes, or until you run: evidence signals ack {id} "
         "--why TEXT.",
     ),
+    "acknowledged_issue": CauseWording(
+        "rollback_rule",
+        "An acknowledged severe issue blocks {candidate} until its signal ends, 30 minutes after the last report.",
+    ),
     "rule_fired": CauseWording("rollback_rule", "A rollback rule has fired for {candidate}."),
     "telemetry": CauseWording("rollback_rule", "Telemetry is missing: see evidence signals."),
     "threshold": CauseWording(

@@ -39,10 +39,9 @@ def observe_signals(
     for signal in reversed(signals):
         if signal.time > min(now, history.span.until) or signal.variation in earlier_losers:
             continue
-        holds = signal.is_open(now)
-        if review := reviews.get(signal.id):  # a severe issue holds until it is acknowledged, or its route is replaced
-            is_of_present_route = signal.variation is None or history.had_current_route(signal.variation, signal.time)
-            holds = review.acknowledgement is None and is_of_present_route
+
+        review = reviews.get(signal.id)
+        holds = _holds_release(signal, review, history, now)
         if holds or signal.time >= history.span.since:
             yield ObservedSignal(
                 id=signal.id,
@@ -52,11 +51,28 @@ def observe_signals(
                 summary=signal.summary,
                 ended=None if signal.is_open(now) else to_second(to_datetime(signal.ended or 0)),
                 is_severe_issue=signal.kind == "severe_issue",
+                is_acknowledged=review is not None and review.acknowledgement is not None,
                 holds=holds,
                 rule=signal.rule,
                 unusual=signal.unusual,
                 subject=_subject(history.contract.rollback_rules.get(signal.rule)),
             )
+
+
+def _holds_release(signal: Signal, review: IssueReview | None, history: ExperimentHistory, now: int) -> bool:
+    """Return whether a signal blocks the next step of its release.
+
+    Most signals do so while they are open. A signal with a review does so until it is acknowledged, or until its route
+    is replaced. An acknowledged severe issue must also have ended, because further reports join an open signal: only
+    its end shows whether the acknowledgement has covered them all.
+    """
+    if review is None:
+        return signal.is_open(now)
+    if signal.variation is not None and not history.had_current_route(signal.variation, signal.time):
+        return False
+    if review.acknowledgement is None:
+        return True
+    return signal.kind == "severe_issue" and signal.is_open(now)
 
 
 def _subject(rule: RollbackRule | None) -> str | None:

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.times import to_microseconds
-from signals.store import Acknowledgement, SignalStore
+from signals.store import QUIET_PERIOD, Acknowledgement, SignalStore
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, said, status
 from tests.support.readout.scenarios import better, guarded
 from tests.support.signals.example import SIGNAL
@@ -253,3 +253,22 @@ def test_a_severe_issue_blocks_the_release_long_after_its_signal(tmp_path, remed
         play.edit(prompt="p2")
         play.traffic(5, 8, 1_500, gain=0.2)
     assert play.read().proposal == "expand"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("last_report", "proposal"), [(4.0, "expand"), (4.5, "pause")])
+def test_an_acknowledged_issue_blocks_until_its_end_shows_that_no_report_has_followed(tmp_path, last_report, proposal):
+    play = Play(tmp_path)
+    play.traffic(0, 5, 1_500, gain=0.2)
+    store = SignalStore(play.storage)
+    issue = SIGNAL.model_copy(update={"flag_key": "route", "kind": "severe_issue", "time": to_microseconds(at(4))})
+    store.add(issue)
+    store.acknowledge(issue, Acknowledgement(time=to_microseconds(at(4.01)), why="a mistake", by="me"))
+
+    while_open = play.read()
+    assert while_open.proposal == "pause"
+    assert "until its signal ends" in said(while_open)
+    assert "evidence signals ack" not in said(while_open)
+
+    store.end(issue.model_copy(update={"ended": to_microseconds(at(last_report)) + QUIET_PERIOD}))
+    assert play.read().proposal == proposal

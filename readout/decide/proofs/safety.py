@@ -111,11 +111,17 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     """Yield objections for the signals that block the candidate: severe issues, fired rules and missing telemetry."""
     name = assessment.names.candidate
     signals = [signal for signal in assessment.observed.signals if _blocks(signal, name)]
-    if issues := [signal for signal in signals if signal.is_severe_issue]:
-        cause = "severe_issue" if len(issues) == 1 else "severe_issues"
-        yield assessment.objection(cause, count=len(issues), id=issues[0].id[:8], stops_rollout=True)
+
+    issues = [signal for signal in signals if signal.is_severe_issue]
+    if unacknowledged := [issue for issue in issues if not issue.is_acknowledged]:
+        cause = "severe_issue" if len(unacknowledged) == 1 else "severe_issues"
+        yield assessment.objection(cause, count=len(unacknowledged), id=unacknowledged[0].id[:8], stops_rollout=True)
+    elif issues:
+        yield assessment.objection("acknowledged_issue", stops_rollout=True)
+
     if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
         yield assessment.objection("rule_fired", stops_rollout=True)
+
     # A warning about latency or cost says nothing against the comparison. It holds only the step `finish`.
     warnings = [signal for signal in signals if signal.severity != "severe" and not signal.unusual]
     # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
