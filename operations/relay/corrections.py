@@ -23,10 +23,10 @@ from pipeline.runtime.settings import Settings
 log = logging.getLogger(__name__)
 
 SOURCE_HEADER: Final = "evidence.source"
-"""The header with the ID of the source record of a relayed outcome."""
+"""The header with the ID of the source record of a relayed event. Up to 0.7.0, only outcomes have it."""
 
 _TABLES: Final = """
-    CREATE TABLE published (subject, id, stem, source, value, is_retried DEFAULT 0, PRIMARY KEY (subject, id));
+    CREATE TABLE published (subject, id, stem, source, kind, value, is_retried DEFAULT 0, PRIMARY KEY (subject, id));
     CREATE INDEX stems ON published (subject, stem);
     CREATE TABLE retried (source PRIMARY KEY);
 """
@@ -80,11 +80,15 @@ class RetryCorrections:
         self._database.execute("INSERT OR IGNORE INTO retried VALUES (?)", [record_id])
 
     def retractions(self) -> Iterator[MappedEvent]:
-        """Yield a deletion for each published outcome that its source record no longer maps to."""
-        query = "SELECT value FROM published JOIN retried USING (source) WHERE NOT is_retried"
-        for (value,) in self._database.execute(query):
-            event = MappedEvent("outcome", msgspec.json.decode(value))
-            if event.flag:  # only outcomes without a flag can be deleted
+        """Yield a deletion for each published outcome that its source record no longer maps to.
+
+        Only outcomes without a flag can be deleted. Any other leftover event is counted in `uncorrected`, such as the
+        exposure of a wrong unit after the mapping of `unitId` was fixed.
+        """
+        query = "SELECT kind, value FROM published JOIN retried USING (source) WHERE NOT is_retried"
+        for kind, value in self._database.execute(query):
+            event = MappedEvent(kind, msgspec.json.decode(value))
+            if kind != "outcome" or event.flag:
                 self.uncorrected += 1
             elif DELETED_MARKER not in event.fields:
                 # A change of a database row keeps its version, so that later changes of that row still win.
@@ -104,8 +108,8 @@ class RetryCorrections:
         source = (dict(message.headers() or ()).get(SOURCE_HEADER) or b"").decode(errors="replace")
         stem = None if source else _NUMBERED.sub("", event_id)  # the ID without the `#2` of version 0.3.0
         conflict = "REPLACE" if VERSION_MARKER in event.fields else "IGNORE"
-        row = (_id_scope(event), event_id, stem, source, message.value())
-        self._database.execute(f"INSERT OR {conflict} INTO published VALUES (?, ?, ?, ?, ?, 0)", row)  # noqa: S608 - our own word
+        row = (_id_scope(event), event_id, stem, source, kind, message.value())
+        self._database.execute(f"INSERT OR {conflict} INTO published VALUES (?, ?, ?, ?, ?, ?, 0)", row)  # noqa: S608 - our own word
 
     def _published_versions(self, event: MappedEvent) -> Iterator[tuple[int, str, bytes, int]]:
         """Yield row ID, event ID, JSON and `is_retried` of each already published version of an event.
@@ -131,7 +135,7 @@ class RetryCorrections:
             return
         if event.kind == "outcome":
             event.fields[VERSION_MARKER] = self._now
-        # Events with a flag are deduplicated only within one metric window.
+        # Events with a flag are deduplicated only within one fact window.
         may_change_window = event.flag and fields["timestamp"] != earlier.get("timestamp")
         if event.kind != "outcome" or may_change_window:
             self.uncorrected += 1

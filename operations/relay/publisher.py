@@ -94,6 +94,7 @@ class RelayPublisher:
         """
         outgoing: list[_Outgoing] = []
         for message, mapped, tally in records:
+            source = record_id(message)
             problem = mapped.problem
             lost = mapped.lost
             for event in mapped.events:
@@ -104,15 +105,14 @@ class RelayPublisher:
             if corrections:
                 corrections.revise(mapped.events)
                 if problem is None:
-                    corrections.note_complete(record_id(message))
+                    corrections.note_complete(source)
 
             for event in mapped.events:
-                kind = event.kind
-                if fault := self._encode(event, record_id(message) if kind == "outcome" else None, outgoing):
+                if fault := self._encode(event, source, outgoing):
                     problem = fault
                     lost += (event.as_lost(),)
                 else:
-                    tally.events[kind] += 1
+                    tally.events[event.kind] += 1
 
             tally.records += 1
             if problem is not None:
@@ -127,10 +127,10 @@ class RelayPublisher:
         self._encode(deletion, "retry", outgoing)
         self._produce(outgoing)
 
-    def _encode(self, event: MappedEvent, source: str | None, outgoing: list[_Outgoing]) -> str | None:
+    def _encode(self, event: MappedEvent, source: str, outgoing: list[_Outgoing]) -> str | None:
         """Add an event to `outgoing`, or return why that is not possible.
 
-        `source` is the ID of an outcome's source record. A retry finds the outcomes that it must delete by this ID.
+        `source` is the ID of the event's source record. By this ID, a retry finds the events that a record gave before.
         """
         fields = event.fields
         try:
@@ -139,9 +139,7 @@ class RelayPublisher:
             return "a mapped text is not valid Unicode"
         if len(value) > self._max_event_bytes:
             return f"an event has more than {self._max_event_bytes:,} bytes; map fewer fields"
-        outgoing.append(
-            (self._topics[event.kind], value, fields["unitId"], [(SOURCE_HEADER, source)] if source else None)
-        )
+        outgoing.append((self._topics[event.kind], value, fields["unitId"], [(SOURCE_HEADER, source)]))
         return None
 
     def _refuse_record(self, message: Message, problem: str, lost: Iterable[LostEvent]) -> None:

@@ -119,6 +119,24 @@ def test_unrelayed_records_count_as_lost_until_a_retry_and_then_count_once(shop,
     assert observed(shop).losses.unrelayed == 0
 
 
+@pytest.mark.parametrize(
+    ("edit", "uncorrected"),
+    [
+        (("unitId: user", "unitId: [user, id]"), 0),
+        (("unitId: user", "unitId: id"), 6),
+        (("    set:", "    where: {arm: control}\n    set:"), 3),
+    ],
+    ids=["the same events", "another unit", "fewer records"],
+)
+def test_a_retry_reports_the_exposures_that_it_cannot_take_back(shop, edit, uncorrected):
+    shop.relay_to_end()
+    shop.source("assigned", ASSIGNED.replace(*edit))
+
+    retry = RelayRetry(shop.settings)
+    retry.since(0)
+    assert retry.corrections.uncorrected == uncorrected
+
+
 def test_the_last_version_of_a_row_from_debezium_counts(shop):
     shipped = (ROOT / "examples" / "sources" / "debezium.yaml").read_text().partition("shop.public.orders\n")[2]
     topic = shop.source("orders", shipped, 1)
