@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal
 import typer
 
 from cli.console import ExitCode, JsonOption, enable_lossless_output, print_result
-from contracts.changes import EFFECTS, ChangeEffect, ContractChange, changes
+from contracts.changes import ChangeEffect, ContractChange, changes
 from contracts.checklist import RULES, Severity, find_violations, secret_lines
 from contracts.durations import DAY
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnreadableTable
@@ -136,9 +136,11 @@ def _read_endings(files: ContractBook) -> dict[str, bool]:
 
 def _has_effect(change: ContractChange, effect: Literal["epoch", "restart", "breaking"]) -> bool:
     """Return whether a change has this effect, or a worse one."""
-    if effect == "restart":
-        return change.restarts or change.effect == "breaking"
-    return EFFECTS.index(change.effect) >= EFFECTS.index(effect)
+    if change.effect == "breaking":
+        return True
+    if change.restarts:
+        return effect != "breaking"
+    return change.effect == effect
 
 
 @contracts_app.command("schema")

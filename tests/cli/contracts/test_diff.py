@@ -38,6 +38,9 @@ def diff(contracts: Run) -> Run:
         (["support_model_b", "support_model_c"], "epoch", ExitCode.WRONG),
         (["[locale, plan]", "[plan]"], "breaking", ExitCode.WRONG),
         (["[locale, plan]", "[plan]"], "epoch", ExitCode.WRONG),
+        (["from: 2026-06-05", "from: 2026-06-08"], "epoch", ExitCode.WRONG),
+        (["from: 2026-06-05", "from: 2026-06-08"], "restart", ExitCode.WRONG),
+        (["from: 2026-06-05", "from: 2026-06-08"], "breaking", ExitCode.FINE),
     ],
 )
 def test_fail_on_sets_which_changes_are_an_error(
