@@ -136,11 +136,15 @@ def _describe_goal(flag: PlannedFlag) -> str:
         return "It must pass the canary. Without an A/B test, neither a gain nor a small loss is measured."
     if experiment is None or experiment.primary_metric is None:
         return f"Its test lasts up to {format_duration(plan.test)}, but cannot judge it without a primaryMetric."
+
     primary = flag.file.metric(experiment.primary_metric)
-    goal = (
-        f"be as good on {primary.name}, within a margin of {primary.margin},"
-        if experiment.goal == "as_good"
-        else "be better"
-    )
+    as_good = f"as good on {primary.name}, within a margin of {primary.margin},"
+    if experiment.goal == "as_good":
+        goal = f"be {as_good}"
+    elif primary.margin is not None:  # perhaps from an earlier release with the goal as_good
+        goal = f"be better on {primary.name}, or {as_good} and better on another metric,"
+    else:
+        goal = "be better"
+
     unproven = " If it is undecided then, it may pass unproven." if plan.at_deadline == "expand" else ""
     return f"It must {goal} in a test of up to {format_duration(plan.test)}.{unproven}"

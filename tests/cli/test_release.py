@@ -148,6 +148,24 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     assert "ada Verified. Adopted from the flag. Reason: the old model ends today." in history
 
 
+@pytest.mark.parametrize(
+    ("margin", "goal"),
+    [
+        ("", "It must be better in a test"),
+        (", margin: 0.03", "or as good on solved, within a margin of 0.03, and better on another metric"),
+    ],
+)
+def test_the_next_plan_says_if_a_margin_lets_a_candidate_win_without_a_gain(release, margin, goal):
+    release.edit("goal: increase", f"goal: increase{margin}")
+    run(release, "advance", "--yes")
+    release.respond(1)
+    release.stop()
+    release.respond()
+
+    said = run(release, "next", "--candidate", "newer", "--goal", "better")
+    assert goal in " ".join(said.split())
+
+
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_an_edit_of_control_can_be_adopted(release, is_stopped):
     run(release, "advance", "--yes")
