@@ -80,7 +80,10 @@ bench: venv ## measure speed and memory for benchmarks/README.md; run it on an i
 	$(BIN)/python -m benchmarks.client_latency 5
 	$(BIN)/python -m benchmarks.relay --records 200000
 	$(BIN)/python -m benchmarks.importing 200000
+	$(BIN)/python -m benchmarks.bad_deploy
+	$(BIN)/python -m benchmarks.deployment --events 50000 --minutes 3
 	$(BIN)/python -m benchmarks.readout_size 300-users 30000-users 300000-users
+	$(BIN)/python -m benchmarks.flag_age
 	$(BIN)/python -m benchmarks.many_flags
 	$(BIN)/python -m benchmarks.planned_flags
 
@@ -91,6 +94,7 @@ bench-small: venv ## check in a few minutes that the main benchmarks still run; 
 	$(BIN)/python -m benchmarks.client_latency 1
 	$(BIN)/python -m benchmarks.relay --records 5000
 	$(BIN)/python -m benchmarks.importing 5000
+	$(BIN)/python -m benchmarks.bad_deploy --records 5000
 	$(BIN)/python -m benchmarks.readout_size 300-users
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C

@@ -10,15 +10,14 @@ import re
 import shutil
 import signal
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 from urllib.request import urlopen
 
-from benchmarks.testbed import Run, Usage, child_of, start_testbed
+from benchmarks.testbed import Usage, child_of, run_evidence, running, start_testbed
 from benchmarks.weekly_releases import FLAG, AgingFlag
 from contracts.columns import KINDS
 from operations.demo.broker import free_port
@@ -110,7 +109,7 @@ def measure_live(flag: AgingFlag, minutes: float) -> None:
     """Run worker, responder and server under live traffic, and open the flag's page once a minute."""
     port = free_port()
     commands = [["worker"], ["respond"], ["serve", "--port", str(port)]]
-    with _programs(flag.settings) as programs:
+    with running(flag.settings) as programs:
         for arguments in commands:
             programs.start("evidence_pipeline", *arguments)
         began = time.monotonic()
@@ -158,20 +157,8 @@ def _bucket_totals(minio: Minio) -> tuple[float, float]:
     return requests, sent
 
 
-@contextmanager
-def _programs(settings: Mapping[str, str]) -> Iterator[Run]:
-    with TemporaryDirectory() as home:
-        programs = Run(Path(home), settings)
-        try:
-            yield programs
-        finally:
-            programs.kill()
-
-
 def _run(settings: Mapping[str, str], arguments: Sequence[str]) -> Usage:
-    with _programs(settings) as programs:
-        programs.start("evidence_pipeline", *arguments)
-        return programs.wait(exit_codes=_EXIT_CODES)[0]
+    return run_evidence(settings, *arguments, exit_codes=_EXIT_CODES)
 
 
 def _print_usage(title: str, usage: Usage) -> None:

@@ -150,6 +150,24 @@ class Testbed:
                 programs.kill()
 
 
+@contextmanager
+def running(settings: Mapping[str, str]) -> Iterator[Run]:
+    """Give a run on the lake that the settings name. Its programs are killed when the block ends."""
+    with TemporaryDirectory() as home:
+        programs = Run(Path(home), settings)
+        try:
+            yield programs
+        finally:
+            programs.kill()
+
+
+def run_evidence(settings: Mapping[str, str], *arguments: str, exit_codes: Collection[int] = (0,)) -> Usage:
+    """Run one `evidence` command to its end, and return what it needed."""
+    with running(settings) as programs:
+        programs.start("evidence_pipeline", *arguments)
+        return programs.wait(exit_codes)[0]
+
+
 def child_of(pid: int) -> int | None:
     """Return the first child process, or None if there is none yet."""
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8").split()
