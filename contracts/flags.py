@@ -48,7 +48,7 @@ from contracts.windows import MetricWindow
 from contracts.wire_forms import as_text
 from contracts.yaml_lines import read_yaml
 
-DEFAULT_WINDOW: Final = DAY  # the metric window of a flag without metrics
+DEFAULT_WINDOW: Final = DAY  # the fact window of a flag without metrics
 ALLOWED_EARLINESS: Final = 10_000_000
 """How long before the start of a metric window an outcome or guardrail still belongs to it, in µs.
 
@@ -456,6 +456,10 @@ class ContractBook:
         self.flags: Mapping[str, Contract] = MappingProxyType(flags)
         self.experiments: Mapping[str, Contract] = MappingProxyType(experiments)
         self.versions: Mapping[str, Contract] = MappingProxyType({c.version: c for c in flags.values()})
+
+    def find(self, *, flag_key: str | None, experiment_key: str | None) -> Contract | None:
+        """Return the contract of a flag, or else that of an experiment; None if both keys are unknown."""
+        return self.flags.get(flag_key or "") or self.experiments.get(experiment_key or "")
 
     def __iter__(self) -> Iterator[Contract]:
         return iter(self.flags.values())

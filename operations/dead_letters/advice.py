@@ -166,7 +166,10 @@ class DeadLetterAdviser:
         if not is_moved or not isinstance(event, Exposure) or event.fallback_used:
             return False
 
-        contract = self.book.flags.get(event.flag_key or "") or self.book.experiments[event.experiment_key or ""]
+        contract = self.book.find(flag_key=event.flag_key, experiment_key=event.experiment_key)
+        if contract is None:
+            return False
+
         route = contract.variations[event.variation]
         return bool(route.drift(event.model_route, event.prompt_version, event.retrieval_profile))
 
@@ -227,7 +230,7 @@ class DeadLetterAdviser:
 
     def _likely_values(self, field_name: str, value: str, sent: "_SentRecord") -> list[str]:
         """Return the likely right values for a field, from the flag files. `value` is empty if the field is missing."""
-        contract = self.book.flags.get(sent.text("flagKey")) or self.book.experiments.get(sent.text("experimentKey"))
+        contract = self.book.find(flag_key=sent.text("flagKey"), experiment_key=sent.text("experimentKey"))
         choices: Sequence[str | None] = ()
         if field_name == "flagKey" and value:
             choices = [closest_name(value, self.book.flags)]

@@ -269,9 +269,7 @@ def _open_insight(kind: Kind, value: bytes, book: ContractBook) -> EnvelopeConte
         raise invalid_field("schema_violation", (name,), text, "featbit")
     properties = _properties(user)
     event = (_to_exposure if kind == "exposure" else _to_outcome)(entry, properties)
-    contract = book.flags.get(str(event.get("flagKey", ""))) or book.experiments.get(
-        str(event.get("experimentKey", ""))
-    )
+    contract = book.find(flag_key=str(event.get("flagKey", "")), experiment_key=str(event.get("experimentKey", "")))
     attributes = {name: value for name, value in properties.items() if name not in FIELD_PROPERTIES}
     event |= {
         "variation": _resolve_variation(event.get("variation"), contract),

@@ -208,8 +208,7 @@ class RecentHeartbeats:
 def _refused_exposure(record: Record, book: ContractBook) -> _Exposure:
     """Return what can be read of a refused exposure, such as that of a variation which the flag file lacks."""
     names = extract_names(record, book)
-    flag_or_experiment = names.flag or ""
-    contract = book.flags.get(flag_or_experiment) or book.experiments.get(flag_or_experiment)
+    contract = book.find(flag_key=names.flag, experiment_key=names.flag)  # the name may be either key
     flag_key = contract.flag_key if contract else names.flag
     exposure = _Exposure(flag_key, names.variation, record_time(record.timestamp))
     try:
