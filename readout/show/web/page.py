@@ -10,6 +10,7 @@ from jinja2 import Environment, FunctionLoader, StrictUndefined
 from markupsafe import Markup
 
 from contracts.flags import ROUTE_DIMENSIONS
+from contracts.formatting import count_of, noun_for
 from readout import format as figures
 from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.observed import INCIDENTS
@@ -81,13 +82,15 @@ def from_template(template: str, **values: object) -> str:
 
 @cache
 def _environment() -> Environment:
-    return Environment(
+    environment = Environment(
         loader=FunctionLoader(_read_resource),
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
     )
+    environment.filters.update(count_of=count_of, noun_for=noun_for)
+    return environment
 
 
 def _read_resource(name: str) -> str:
