@@ -154,5 +154,5 @@ def _describe_gap(gap: Gap) -> str:
 
 
 def _contracts(settings: Settings) -> ContractBook:
-    """Return the flags that workers know. Their metric windows determine the retention that the topics need."""
+    """Return the flags that workers know. Their fact windows determine the retention that the topics need."""
     return known_flags(settings.flags, open_storage(settings.lake)).usable_contracts()

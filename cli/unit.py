@@ -29,7 +29,7 @@ _FIXED_COLUMNS_WIDTH: Final = 48  # the width of a timeline without its details 
 _MIN_DETAILS_WIDTH: Final = 30
 _STYLES: Final = {"joined": "green", "by unit": "green", "open": "cyan", "unjoined": "yellow", "refused": "red"}
 _BRACKET_CONTINUATIONS: Final = str.maketrans("┌└", "│ ")
-"""Continues the brackets that mark metric windows when the details wrap onto further lines."""
+"""Continues the brackets that mark fact windows when the details wrap onto further lines."""
 
 
 def unit(

@@ -94,9 +94,9 @@ _MAX_WINDOW_BY_UNIT: Final = {
     "workflow": 30 * DAY,
     "task": 30 * DAY,
 }
-"""The longest sensible metric window for each kind of unit, in µs. Later outcomes hardly relate to the unit."""
+"""The longest sensible fact window for each kind of unit, in µs. Later outcomes hardly relate to the unit."""
 _MIN_WINDOW_BY_UNIT: Final = {"user": HOUR, "account": DAY, "organization": DAY, "tenant": DAY}
-"""The shortest sensible metric window, in µs. With a shorter window, a returning unit has several facts per day."""
+"""The shortest sensible fact window, in µs. With a shorter window, a returning unit has several facts per day."""
 
 _MIN_RULE_WINDOW: Final = MINUTE
 _TELEMETRY_LOOKBACK_FACTOR: Final = 4

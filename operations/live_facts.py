@@ -1,4 +1,4 @@
-"""The view `live_facts`: all facts, and a provisional fact for each metric window that is still open.
+"""The view `live_facts`: all facts, and a provisional fact for each fact window that is still open.
 
 A query runs the worker's own join on the open events, one partition at a time, and writes nothing. So a provisional
 fact is the fact that its window gets if no further event arrives.

@@ -49,7 +49,7 @@ class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UnitWindow(msgspec.Struct, frozen=True, kw_only=True):
-    """A metric window, either closed as a fact or still open."""
+    """A fact window, either closed as a fact or still open."""
 
     variation: str
     start: datetime

@@ -57,7 +57,7 @@ class Evidence:
 
         An exposure that differs from a recent exposure only in time, ID and trace is not published again within
         `repeat_s` seconds, even if the first was queued and then lost; 0 publishes all. The last `repeat_entries`
-        exposures are remembered. Keep `repeat_s` far below the metric windows, or the first exposure of a new window
+        exposures are remembered. Keep `repeat_s` far below the fact windows, or the first exposure of a new window
         may count as a repetition. `clock` returns seconds since the epoch.
         """
         self._publisher = publisher

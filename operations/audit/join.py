@@ -21,7 +21,7 @@ _NEVER: Final = 2**62
 
 
 class FlagClose(NamedTuple):
-    """A checkpoint that closed metric windows in a partition, with the event-time limits that applied to one flag."""
+    """A checkpoint that closed fact windows in a partition, with the event-time limits that applied to one flag."""
 
     checkpoint: int
     cutoff: int
@@ -29,15 +29,15 @@ class FlagClose(NamedTuple):
     max_cutoff: int
     """The greatest `cutoff` of this close and all earlier closes."""
     everything: bool
-    """Whether this close ignores `cutoff`: it closes all metric windows, and gives every open event its fate."""
+    """Whether this close ignores `cutoff`: it closes all fact windows, and gives every open event its fate."""
     next_full_close: int
     """The index of the next close that closes all windows, which may be this close."""
     longest_window: int
-    """The longest metric window of any contract version in use; 0 if there is none yet."""
+    """The longest fact window of any contract version in use; 0 if there is none yet."""
     earliness: int
     """How long before the start of a window an outcome or guardrail may happen and still join it."""
     strict_through: int
-    """`earliness` applies only to metric windows that end after this time.
+    """`earliness` applies only to fact windows that end after this time.
 
     Earlier windows were closed without that tolerance.
     """
@@ -61,7 +61,7 @@ class DecidedRows:
 
 @dataclass(slots=True, eq=False)
 class AuditedWindow:
-    """A metric window `[start, end)` of one variation."""
+    """A fact window `[start, end)` of one variation."""
 
     variation: str
     start: int
@@ -86,7 +86,7 @@ def closes_of(
     """Return the closes of a partition, with their time limits for one flag.
 
     `windows` has a pair for each contract version of the flag: the index of the first close that saw an event of that
-    version, and the version's longest metric window.
+    version, and the version's longest fact window.
     """
     flag_closes = []
     watermark, decided_through, strict_through = start
@@ -188,7 +188,7 @@ class UnitJoin:
                 self.next_end = min(self.next_end, self._window_end_of(event))
 
     def close(self, close: FlagClose) -> None:
-        """Turn ended metric windows into facts, and mark events that can no longer join a window as unjoined."""
+        """Turn ended fact windows into facts, and mark events that can no longer join a window as unjoined."""
         self.waiting.sort(key=_sort_key)
         self._update_open_windows()
         events_by_window: dict[AuditedWindow, list[AuditedEvent]] = {}

@@ -37,7 +37,7 @@ _copied_cells: Final = attrgetter(*_COPIED_COLUMNS)
 def joined_row(event: AuditedEvent, opener: AuditedEvent, partition: int, contract: Contract) -> TableRow:
     """Return an event's row in the table `events`.
 
-    `opener` is the exposure that opened the metric window, and `contract` is the version that applies to `event`.
+    `opener` is the exposure that opened the fact window, and `contract` is the version that applies to `event`.
     """
     return {
         **_event_columns(event),

@@ -147,7 +147,7 @@ def _allow_known_differences(
     joined: DecidedRows, unit_rows: dict[str, Any], contracts: Mapping[str, Contract], *, have_windows_grown: bool
 ) -> None:
     """Change a unit's expected and stored rows in place, so that differences that are no faults disappear."""
-    # The metric windows were made longer. By then the worker may have discarded its record of a closed window,
+    # The fact windows were made longer. By then the worker may have discarded its record of a closed window,
     # and so have given an unjoined event another reason than the audit does.
     if have_windows_grown:
         joined.unjoined = _as_outside_window(joined.unjoined)

@@ -64,7 +64,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "counted": "its exposure is in the lake by now, so it needs no replay",
     "removed": "forgotten, or deleted by retention",
     "superseded": "never committed before the topics changed; the next generation reads it again",
-    "unjoined": "in the lake already; it counts once it falls into a metric window of its unit",
+    "unjoined": "in the lake already; it counts once it falls into a fact window of its unit",
     "undecided": "not decided by the lake yet; run this again after the next checkpoint",
     "truncated": "only part of its value was kept; its service has to publish it again",
     "clock": "has the time of a wrong clock; correct it",

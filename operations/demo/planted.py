@@ -267,7 +267,7 @@ def _employee(script: _Script) -> None:
 
 
 def _returning(script: _Script) -> None:
-    """Send two conversations of one unit, more than a day apart, so that they get a metric window each."""
+    """Send two conversations of one unit, more than a day apart, so that they get a fact window each."""
     conversation = script.start_conversation(latest=script.end - 2 * DAY)
     script.finish(conversation)
     again = conversation.at + script.time_between(DAY + MINUTE, 2 * DAY - 2 * _MAX_DURATION)
@@ -310,7 +310,7 @@ def _crossover(script: _Script) -> None:
 
 
 def _late(script: _Script) -> None:
-    """Send an old conversation, and hold back its outcome until its metric window has closed."""
+    """Send an old conversation, and hold back its outcome until its fact window has closed."""
     script.send_outcome(
         script.start_conversation(latest=script.second_part - DAY - 2 * _MAX_DURATION), "late", held_back=True
     )
@@ -334,7 +334,7 @@ def _no_exposure(script: _Script) -> None:
 
 
 def _outside_window(script: _Script) -> None:
-    """Send a conversation whose outcome happens after its metric window of one day."""
+    """Send a conversation whose outcome happens after its fact window of one day."""
     conversation = script.start_conversation(latest=script.end - DAY - 2 * _MAX_DURATION)
     script.send_outcome(
         conversation, "outside_window", at=conversation.at + DAY + script.time_between(MINUTE, _MAX_DURATION)
@@ -348,7 +348,7 @@ def _wrong_partition(script: _Script) -> None:
         wrong_partition = crc32_partition(unit.encode(), script.partitions)
         if wrong_partition != murmur2_partition([unit], script.partitions)[0]:
             break
-    # Use a recent conversation, so that its metric window is still open when the rerouted outcome is read.
+    # Use a recent conversation, so that its fact window is still open when the rerouted outcome is read.
     start = script.time_between(script.second_part - 20 * HOUR, script.second_part - _MAX_DURATION)
     script.send_outcome(
         script.expose(_Conversation(unit, script.draw_variation(start), start)), "rerouted", partition=wrong_partition
@@ -403,7 +403,7 @@ STORIES: Final[Sequence[tuple[float, Callable[[_Script], None]]]] = (
     (0.005, _duplicate),
     # A service publishes outcomes but no exposures.
     (0.002, _no_exposure),
-    # A customer answers the next day, after the metric window.
+    # A customer answers the next day, after the fact window.
     (0.0015, _outside_window),
     # A producer partitions by CRC32 instead of murmur2, so its record is in the wrong partition.
     (0.003, _wrong_partition),

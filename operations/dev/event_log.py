@@ -59,7 +59,7 @@ class EventLog:
         age = to_microseconds(event["record_time"]) - to_microseconds(event["event_time"])
         if age >= self.book.flags[event["flag_key"]].window_us:
             subject += f", dated {event['event_time']:%Y-%m-%d}"
-            return f"{subject}. Their metric window has ended, so outcomes without a timestamp do not join them."
+            return f"{subject}. Their fact window has ended, so outcomes without a timestamp do not join them."
         if event["failed"] or event["cancelled"]:
             return f"{subject}, {'failed' if event['failed'] else 'cancelled'}."
 

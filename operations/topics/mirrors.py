@@ -70,7 +70,7 @@ class MirrorSearch:
         self._oldest_time = MAX_TIME  # the earliest event time or record time in the new topics
         self._expired_before = max(manifest.expired_before for manifest in manifests)
 
-        # Retention deletes events by the start date of their metric window, which may be earlier than the event's date.
+        # Retention deletes events by the start date of their fact window, which may be earlier than the event's date.
         self._expired_events = defaultdict[str, int](int)
         for manifest in manifests:
             for flag, horizon in manifest.horizons.items():

@@ -2,7 +2,7 @@
 
 1. `parts` selects the units that may have events to decide, and divides them by unit hash.
 2. `fates` reads their events as arrays of numbers, and applies the rules of docs/joining.md to all units at once.
-   `windows` finds the metric window of each event.
+   `windows` finds the fact window of each event.
 3. `facts` computes the counts, marks and metrics of each closed window.
 
 A close uses no clock and no Kafka, and reads only the files in its `CloseInput`.

@@ -44,7 +44,7 @@ class FactBuilder:
     def __init__(
         self, contract: DictionaryColumn, variation: DictionaryColumn, start: Integers, end: Integers, crosses: Booleans
     ) -> None:
-        """Take each metric window's contract and variation, its start and end in µs, and whether it is a crossover."""
+        """Take each fact window's contract and variation, its start and end in µs, and whether it is a crossover."""
         self._contract = contract
         self._start = start
         self._end = end

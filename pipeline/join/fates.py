@@ -1,4 +1,4 @@
-"""The fate of each event: which metric window it belongs to, and whether it joins, waits or comes too late.
+"""The fate of each event: which fact window it belongs to, and whether it joins, waits or comes too late.
 
 `decide_fates` applies the rules of docs/joining.md to all units at once, on arrays with one entry per event or per
 window. Units are numbered, and so are *assignments*: pairs of a unit and a variation. Times are µs since the epoch, and

@@ -41,7 +41,7 @@ class CloseInput:
     watermark: int
     allowed_lateness: int
     horizons: Mapping[str, "Horizon"]
-    """By flag key: the flag's longest metric window, and the time up to which its events are decided."""
+    """By flag key: the flag's longest fact window, and the time up to which its events are decided."""
     contracts: Mapping[str, "Contract"]
     """Every contract version that the events refer to. No version's window exceeds its flag's `longest_window`."""
     old: Sequence[SegmentReader]

@@ -1,4 +1,4 @@
-"""Metric windows: which exposures open a window, and which window contains an instant.
+"""Fact windows: which exposures open a window, and which window contains an instant.
 
 All units are handled at once, in `n log n` steps, whether there are many small ones or a single large one. Units are
 numbers, and so are assignments: a unit with one of its variations. Times are µs since the epoch, intervals half-open.
@@ -51,7 +51,7 @@ class GroupedInstants:
 
 @dataclass(frozen=True, slots=True)
 class JoinWindows:
-    """Metric windows `[start, end)`, sorted by assignment and start. The windows of one assignment do not overlap."""
+    """Fact windows `[start, end)`, sorted by assignment and start. The windows of one assignment do not overlap."""
 
     unit: Integers
     assignment: Integers

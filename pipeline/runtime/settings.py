@@ -278,7 +278,7 @@ class Settings(BaseModel):
             ):
                 return (
                     f"{PREFIX}{name.upper()} is too short for the flag {longest.flag_key}: rows would be deleted "
-                    f"before its metric windows have closed; set at least {-(-needed // DAY)}d"
+                    f"before its fact windows have closed; set at least {-(-needed // DAY)}d"
                 )
         return None
 

@@ -21,8 +21,8 @@ from pipeline.runtime.kafka.producer import OutgoingRecord
 from sinks.committing.manifest import PartitionLog
 
 _CLOSE_MESSAGES: Final = {
-    "late": "it came after its metric window was closed; readouts count it, but its fact does not",
-    "no_exposure": "its time is not within the metric window of any exposure of its unit",
+    "late": "it came after its fact window was closed; readouts count it, but its fact does not",
+    "no_exposure": "its time is not within the fact window of any exposure of its unit",
 }
 
 CUT_BYTES: Final = 65_536

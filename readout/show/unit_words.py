@@ -1,6 +1,6 @@
 """The texts about a unit, the same on the terminal and on the page.
 
-They say whether the unit counts in the readout, and list its records and the ends of its metric windows by time.
+They say whether the unit counts in the readout, and list its records and the ends of its fact windows by time.
 """
 
 from collections import Counter
@@ -104,7 +104,7 @@ class _Bracket(NamedTuple):
 def _brackets(
     entries: Sequence[tuple[datetime, RecordOfUnit | UnitWindow]], windows: Sequence[UnitWindow]
 ) -> Iterator[str]:
-    """Yield for each line of the timeline the bracket characters that show the extent of the metric windows.
+    """Yield for each line of the timeline the bracket characters that show the extent of the fact windows.
 
     Overlapping windows are drawn in separate columns.
     """

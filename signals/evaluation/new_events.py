@@ -42,7 +42,7 @@ class EventFilter(NamedTuple):
     columns: Collection[str]
     flags: Collection[str]
     windows: Mapping[str, int]
-    """The flags whose events are also read from the lake's tables, each with the length of its metric window in µs."""
+    """The flags whose events are also read from the lake's tables, each with the length of its fact window in µs."""
 
     def may_match(self, segment: SegmentRef) -> bool:
         recent_flags = {flag for flag, latest in segment.flags.items() if latest >= self.since}

@@ -38,7 +38,7 @@ _OUT_OF_ORDER: Final = 10 * MINUTE
 _REPORTS: Final = """\
 SELECT DISTINCT ON (event_time, unit_id, guardrail)
   event_time, variation, unit_id, guardrail, severity, values::VARCHAR AS report
-FROM (FROM all_events UNION ALL BY NAME FROM unjoined)  -- also those after the metric window of their unit
+FROM (FROM all_events UNION ALL BY NAME FROM unjoined)  -- also those after the fact window of their unit
 WHERE flag_key = {flag} AND variation = {variation} AND guardrail IN ({guardrails}){confirmed}
   AND severity <> 'info' AND abs(map_values(values)[1]) >= 0.5  -- less than a half says no
   AND event_time >= '{since}'{until}

@@ -206,7 +206,7 @@ class Horizon(_Part):
     """The time limits of a flag's data: how far its events are decided, and how much retention has deleted."""
 
     longest_window: int
-    """The longest metric window of all contract versions so far, in µs."""
+    """The longest fact window of all contract versions so far, in µs."""
     decided_through: int = 0
     """Every event up to this event time is decided, if a close has seen it; 0 before the first close."""
     events_since: int = 0

@@ -1,4 +1,4 @@
-"""Open metric windows can be queried at once, and show the facts that they will get."""
+"""Open fact windows can be queried at once, and show the facts that they will get."""
 
 import random
 

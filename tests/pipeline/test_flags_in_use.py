@@ -51,7 +51,7 @@ def workers(tmp_path: Path) -> Workers:
 
 
 def windows(book: ContractBook | None) -> dict[str, int]:
-    """Return the metric window of each flag, in hours."""
+    """Return the fact window of each flag, in hours."""
     assert book is not None
     return {flag: contract.window_us // 3_600_000_000 for flag, contract in book.flags.items()}
 

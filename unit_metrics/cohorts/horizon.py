@@ -122,7 +122,7 @@ def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory) -
         [watermarks.get(partition, slowest) for partition in range(max(watermarks, default=0) + 2)]
     )
 
-    # A worker with --close-windows closes metric windows before the watermark reaches their end. The data of these
+    # A worker with --close-windows closes fact windows before the watermark reaches their end. The data of these
     # windows counts as complete, unless newer calls have arrived since.
     closed = history.survey.closed
     if closed and max(windows.last_call for windows in closed) >= history.traffic.last.max(initial=0):

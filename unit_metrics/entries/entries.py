@@ -1,6 +1,6 @@
 """Entries as arrays: units at their first exposure in a scope, with their calls and metrics. Only tasks hold them.
 
-A unit enters at its first exposure, regardless of the metric windows that the join has formed. It stays in that
+A unit enters at its first exposure, regardless of the fact windows that the join has formed. It stays in that
 variation (intention to treat), and keeps the events of every variation it was exposed to.
 """
 

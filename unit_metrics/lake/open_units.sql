@@ -1,6 +1,6 @@
-{# The query of metric windows that have no fact, given the relation that has their exposures. #}
+{# The query of fact windows that have no fact, given the relation that has their exposures. #}
 {% macro open_units(events, per_experiment=false) %}
--- A row is a unit of a flag with an open metric window. It describes the earliest such window, in the columns of a fact.
+-- A row is a unit of a flag with an open fact window. It describes the earliest such window, in the columns of a fact.
 -- The marks have the same meaning as in facts. variation_mismatch is only set when the window closes.
 WITH models AS (
     -- A row is a distinct model name with its settings. Checking every exposure is slow: DuckDB compiles the pattern per row.

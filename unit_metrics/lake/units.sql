@@ -116,7 +116,7 @@ revised AS (
     {% endfor %}
 ),
 windows AS (
-    -- A row is a metric window.
+    -- A row is a fact window.
     SELECT
         epoch, unit_id, variation, window_start AS entered_at, state, flags, fallbacks, failures,
         -- A metric may outlast its fact, because of `factWindow`.

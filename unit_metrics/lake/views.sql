@@ -156,7 +156,7 @@ SELECT
     END AS copy
 FROM every_record;
 
--- A row is an exposure whose metric window is still open.
+-- A row is an exposure whose fact window is still open.
 CREATE VIEW exposures_open WITH (defer_binding) AS
 SELECT
     flag_key, unit_id, variation, event_time, topic, partition, "offset", event, event_id, assignment_unit, model_route,
@@ -165,7 +165,7 @@ SELECT
 FROM open_events
 WHERE kind = 'exposure';
 
--- A row is a unit whose metric window is open.
+-- A row is a unit whose fact window is open.
 CREATE VIEW open_units WITH (defer_binding) AS
 SELECT * REPLACE (coalesce(map_from_entries(attributes), MAP {}) AS attributes)
 FROM ($open_units);

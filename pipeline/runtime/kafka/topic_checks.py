@@ -148,7 +148,7 @@ def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProb
     if retention_ms is not None and retention_ms <= needed_ms:
         message = (
             f"keeps records for {_format_hours(retention_ms)}, "
-            f"but the longest metric window with the allowed lateness takes {needed}"
+            f"but the longest fact window with the allowed lateness takes {needed}"
         )
         yield TopicProblem("error", name, message, f"set retention.ms above {needed_ms} on {name}", "retention.ms")
     if topic.config_number("retention.bytes", -1) >= 0:

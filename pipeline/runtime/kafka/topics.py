@@ -404,7 +404,7 @@ def _all_topic_names(settings: Settings) -> list[str]:
 
 
 def _required_retention_ms(settings: Settings, contracts: Iterable[Contract]) -> int:
-    """Return how long a record must be kept: for the longest metric window and the allowed lateness."""
+    """Return how long a record must be kept: for the longest fact window and the allowed lateness."""
     longest_us = max((contract.window_us for contract in contracts), default=0)
     return math.ceil((longest_us + settings.allowed_lateness) / 1_000)
 

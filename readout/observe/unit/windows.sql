@@ -1,4 +1,4 @@
--- A row is a metric window of the unit $unit: a fact, or an open window. An open window's end follows from its contract.
+-- A row is a fact window of the unit $unit: a fact, or an open window. An open window's end follows from its contract.
 SELECT
     flag_key, variation, state, window_start AS start, window_end AS "end", flags AS marks, epoch, metrics,
     contract_version, false AS is_open

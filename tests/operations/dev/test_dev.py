@@ -120,7 +120,7 @@ def test_a_broker_port_that_is_in_use_is_refused(contract, tmp_path):
 
 def test_an_exposure_that_is_older_than_its_window_is_named(contract):
     [line] = describe(contract, "exposure", exposure("u", 0, timestamp="2026-01-01T00:00:00Z"))
-    assert line.startswith("route: exposures of control, dated 2026-01-01. Their metric window has ended")
+    assert line.startswith("route: exposures of control, dated 2026-01-01. Their fact window has ended")
 
 
 def test_init_takes_names_and_a_goal(tmp_path):

@@ -1,6 +1,6 @@
 """The rules of a close, one by one.
 
-Times are in hours. The metric window is 24 hours and the allowed lateness 1 hour, unless a test sets others. The value
+Times are in hours. The fact window is 24 hours and the allowed lateness 1 hour, unless a test sets others. The value
 of an event is its name in `Chain.decided`.
 """
 
@@ -195,7 +195,7 @@ def spans(chain: Chain) -> list[tuple[str, float, float]]:
     return [(fact["variation"], hour(fact["window_start"]), hour(fact["window_end"])) for fact in chain.facts]
 
 
-# ── Metric windows ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Fact windows ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def test_a_window_opens_at_the_first_exposure_and_is_as_long_as_the_longest_metric_window() -> None:

@@ -1,4 +1,4 @@
-"""Metric windows: which exposures open them, and which events they contain. Plain loops give the expected results."""
+"""Fact windows: which exposures open them, and which events they contain. Plain loops give the expected results."""
 
 from collections.abc import Sequence
 from itertools import pairwise
