@@ -165,7 +165,9 @@ class Exposure(_Event):
     retrieval_profile: Name | None = Field(None, description="The retrieval that ran; absent if it is not known.")
     fallback_used: bool = Field(description="Whether a fallback ran instead of the assigned route.")
     failed: bool | None = Field(None, description="Whether the request failed and the user got no answer.")
-    cancelled: bool | None = Field(None, description="Whether the request was cancelled before any answer.")
+    cancelled: bool | None = Field(
+        None, description="Whether the request was cancelled before its answer was complete."
+    )
     reason: Annotated[str, StringConstraints(max_length=1024)] | None = Field(
         None, description="Why the flag chose this variation."
     )

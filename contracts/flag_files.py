@@ -341,9 +341,7 @@ class FailureRule(_Block):
     """Roll back when too many requests failed."""
 
     failed: Literal[True] = Field(description="Always `true`: the rule is about exposures with `failed`.")
-    cancelled: bool = Field(
-        default=False, description="Whether calls that were cancelled before any answer count as failed."
-    )
+    cancelled: bool = Field(default=False, description="Whether cancelled requests count as failed.")
     above: Share = Field(description="Share of failed requests, from 0 to 1.")
     window: RuleWindow
     minimum_units: RuleUnits = 1
@@ -474,7 +472,7 @@ class Experiment(_Block):
     minimum_units: UnitCount | None = Field(None, description="Units that each variation needs for a result.")
     minimum_days: Annotated[int, Field(ge=1, le=90)] | None = Field(
         None,
-        description="Minimum days of enrolment with complete data for the primary metric, before a candidate wins.",
+        description="Minimum days of traffic with complete data for the primary metric, before a candidate wins.",
     )
     attributes: tuple[Name, ...] | None = Field(
         None,

@@ -40,7 +40,7 @@ class Run:
 
     | called in the block | it ends normally | it is cancelled | it raises an error |
     |---|---|---|---|
-    | nothing | none, `not_executed` | the assigned route, `cancelled` | the assigned route, `failed` |
+    | no method | no exposure; logs `not_executed` | the assigned route, `cancelled` | the assigned route, `failed` |
     | `answered`, `cached` or `executed` | what ran | what ran; `cancelled` if unfinished | what ran, `failed` |
     | `fell_back`, before or after those | the fallback | the fallback | the fallback, `failed` |
 

@@ -141,7 +141,11 @@ def test_the_numbers_in_the_readme_match_the_code(readme: str) -> None:
 
 
 def test_the_readme_and_the_docstring_have_the_same_table_of_runs(readme: str) -> None:
-    coded = re.findall(r"^\| (?:nothing|`\w+`.*?) \| (.+) \| (.+) \|$", str(inspect.getdoc(Run)), re.MULTILINE)
+    coded = re.findall(
+        r"^\| (?:no method|`\w+`.*?) \| (.+) \| (.+) \|$", str(inspect.getdoc(Run)), re.MULTILINE
+    )
     assert len(coded) == 3
-    documented = re.findall(r"^\| (?:nothing|`\w+`.*?) \| (.+) \| (.+) \|$", readme, re.MULTILINE)[: len(coded)]
-    assert [[cell.replace("nothing", "none") for cell in row] for row in documented] == [list(row) for row in coded]
+    documented = re.findall(r"^\| (?:no method|`\w+`.*?) \| (.+) \| (.+) \|$", readme, re.MULTILINE)[
+        : len(coded)
+    ]
+    assert documented == coded
