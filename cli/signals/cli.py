@@ -67,6 +67,8 @@ def acknowledge(
 ) -> None:
     """Acknowledge a severe issue or an intended change of a model, so that it no longer blocks the release.
 
+    A severe issue still blocks the release until its signal has ended.
+
     The lake keeps the reason, the time and your user name. Do not put personal data into the reason.
     """
     if not why.strip():

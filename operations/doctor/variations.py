@@ -104,7 +104,7 @@ def _check_exposures(flag: FlagSample) -> CheckResult:
         - flag.first_exposures.keys()
         - {refused.unit for refused in topic.refused}
     )
-    # An outcome is assumed to be sent within two metric windows of its exposure.
+    # An outcome is assumed to be sent within two fact windows of its exposure.
     certain_since = topic.complete_since + 2 * flag.contract.window_us if topic.is_read_to_end else math.inf
     shares = shares_by_variation(
         flag, (event for event in flag.outcomes if event.record_time >= certain_since), unexposed_units

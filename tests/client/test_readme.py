@@ -141,11 +141,8 @@ def test_the_numbers_in_the_readme_match_the_code(readme: str) -> None:
 
 
 def test_the_readme_and_the_docstring_have_the_same_table_of_runs(readme: str) -> None:
-    coded = re.findall(
-        r"^\| (?:no method|`\w+`.*?) \| (.+) \| (.+) \|$", str(inspect.getdoc(Run)), re.MULTILINE
-    )
+    row = re.compile(r"^\| (?:no method|`\w+`.*?) \| (.+) \| (.+) \|$", re.MULTILINE)
+    coded = row.findall(str(inspect.getdoc(Run)))
     assert len(coded) == 3
-    documented = re.findall(r"^\| (?:no method|`\w+`.*?) \| (.+) \| (.+) \|$", readme, re.MULTILINE)[
-        : len(coded)
-    ]
+    documented = row.findall(readme)[: len(coded)]
     assert documented == coded

@@ -28,7 +28,7 @@ def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
         WITHDRAWN: observed.is_withdrawn,
         "The traffic does not show yet that all users have the candidate.": not is_shown,
         f"{explanation.headline(readout)}. {explanation.brief(readout)}": has_new_harm and not has_signal,
-        "A signal must end or be acknowledged first: see evidence signals.": has_signal,
+        "A signal blocks the release: see evidence signals.": has_signal,
     }
     waits_for = " ".join(reason for reason, applies in obstacles.items() if applies)
     return ProposedStep(
