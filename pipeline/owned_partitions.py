@@ -8,6 +8,7 @@ not committed.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from importlib.metadata import version
 from typing import Final
@@ -178,7 +179,7 @@ class OwnedPartitions:
             for number in self.owned.keys() - numbers:
                 log.info("partition %d: given up", number)
                 del self.owned[number]
-            states = await asyncio.to_thread(topic_offsets, self.settings)
+            states = await self._read_topic_states()
             partition_count(states)
             for owned in self.owned.values():  # checked first, because a recreated topic would also fail the next check
                 check_continuity(owned.base, states, self.lake_id)
@@ -207,7 +208,7 @@ class OwnedPartitions:
         if self.owned.get(number) is not owned:
             return
         del self.owned[number]
-        states = await asyncio.to_thread(topic_offsets, self.settings)
+        states = await self._read_topic_states()
         async with self._assignment_lock:
             if not any(tp.partition == number for tp in self.app.consumer.assignment()):
                 return
@@ -241,7 +242,7 @@ class OwnedPartitions:
         number = owned.partition.number
         next_offset = owned.partition.next_offsets[topic]
         if missing == next_offset:
-            state = (await asyncio.to_thread(topic_offsets, self.settings))[topic]
+            state = (await self._read_topic_states())[topic]
             first = state.first[number]
             end = state.end[number]
             if not first <= next_offset <= end:
@@ -267,6 +268,16 @@ class OwnedPartitions:
             self._tombstones = self._tombstones or tombstones
         else:
             await asyncio.to_thread(self._tombstones.refresh)
+
+    async def _read_topic_states(self) -> Mapping[str, TopicOffsets]:
+        """Return the offsets of the three topics. Raises KafkaUnavailable if two requests in a row get no answer.
+
+        A request also times out if this process was paused meanwhile, which is when it must recover its partitions. So
+        only a second request shows that the brokers are down.
+        """
+        with suppress(KafkaUnavailable):
+            return await asyncio.to_thread(topic_offsets, self.settings)
+        return await asyncio.to_thread(topic_offsets, self.settings)
 
     async def _resume_partition(self, number: int, states: Mapping[str, TopicOffsets]) -> None:
         """Start reading a partition from its newest manifest, unless this worker's state is already up to date."""
