@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 
 from benchmarks.stream import EXAMPLE, PLAIN, Stream
 from benchmarks.testbed import Usage, run_evidence, start_testbed
+from contracts.times import format_time
 from operations.publishing import SyntheticMessage
 from tests.support.commands import run
 
@@ -55,6 +56,7 @@ def repair(settings: Mapping[str, str]) -> dict[str, Usage]:
 def exposures(count: int, unit_field: str) -> Iterator[SyntheticMessage]:
     """Yield four exposures per conversation, with the conversation's ID in the field `unit_field`."""
     now_ms = time.time_ns() // 1_000_000
+    timestamp = format_time(now_ms * 1_000)
     for number in range(count):
         conversation = number // 4
         unit_id = f"conv_{conversation}"
@@ -68,7 +70,7 @@ def exposures(count: int, unit_field: str) -> Iterator[SyntheticMessage]:
             unit_field: unit_id,
             "variation": variation,
             "modelRoute": model,
-            "timestamp": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_ms / 1_000)),
+            "timestamp": timestamp,
         }
         yield SyntheticMessage("exposure", unit_id.encode(), json.dumps(exposure).encode(), now_ms)
 

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Final, Self
 
 from benchmarks.stream import Stream
 from benchmarks.watched import BLOCKED, readings
@@ -94,7 +94,10 @@ class Run:
                 print(self.log(number), file=sys.stderr)
         return usages
 
-    def kill(self) -> None:
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
         """Kill the programs that still run."""
         for process in self.processes:
             if process.poll() is None:
@@ -143,22 +146,15 @@ class Testbed:
         """Give a run with a lake and a group of its own; its files exist until the block ends."""
         with TemporaryDirectory(prefix="run-", dir=self.home) as home:
             own = {"EVIDENCE_LAKE": f"{home}/lake", "EVIDENCE_GROUP": Path(home).name, "EVIDENCE_WEB_PORT": "0"}
-            programs = Run(Path(home), {**own, **settings})
-            try:
+            with Run(Path(home), {**own, **settings}) as programs:
                 yield programs
-            finally:
-                programs.kill()
 
 
 @contextmanager
 def running(settings: Mapping[str, str]) -> Iterator[Run]:
     """Give a run on the lake that the settings name. Its programs are killed when the block ends."""
-    with TemporaryDirectory() as home:
-        programs = Run(Path(home), settings)
-        try:
-            yield programs
-        finally:
-            programs.kill()
+    with TemporaryDirectory() as home, Run(Path(home), settings) as programs:
+        yield programs
 
 
 def run_evidence(settings: Mapping[str, str], *arguments: str, exit_codes: Collection[int] = (0,)) -> Usage:

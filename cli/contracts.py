@@ -136,11 +136,10 @@ def _read_endings(files: ContractBook) -> dict[str, bool]:
 
 def _has_effect(change: ContractChange, effect: Literal["epoch", "restart", "breaking"]) -> bool:
     """Return whether a change has this effect, or a worse one."""
-    if change.effect == "breaking":
-        return True
-    if change.restarts:
-        return effect != "breaking"
-    return change.effect == effect
+    at_least_breaking = change.effect == "breaking"
+    at_least_restart = at_least_breaking or change.restarts
+    at_least_epoch = at_least_restart or change.effect == "epoch"
+    return {"breaking": at_least_breaking, "restart": at_least_restart, "epoch": at_least_epoch}[effect]
 
 
 @contracts_app.command("schema")

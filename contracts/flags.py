@@ -459,7 +459,9 @@ class ContractBook:
 
     def find(self, *, flag_key: str | None, experiment_key: str | None) -> Contract | None:
         """Return the contract of a flag, or else that of an experiment; None if both keys are unknown."""
-        return self.flags.get(flag_key or "") or self.experiments.get(experiment_key or "")
+        by_flag = self.flags.get(flag_key or "")
+        by_experiment = self.experiments.get(experiment_key or "")
+        return by_flag or by_experiment
 
     def __iter__(self) -> Iterator[Contract]:
         return iter(self.flags.values())

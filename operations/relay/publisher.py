@@ -94,7 +94,6 @@ class RelayPublisher:
         """
         outgoing: list[_Outgoing] = []
         for message, mapped, tally in records:
-            source = record_id(message)
             problem = mapped.problem
             lost = mapped.lost
             for event in mapped.events:
@@ -105,10 +104,10 @@ class RelayPublisher:
             if corrections:
                 corrections.revise(mapped.events)
                 if problem is None:
-                    corrections.note_complete(source)
+                    corrections.note_complete(record_id(message))
 
             for event in mapped.events:
-                if fault := self._encode(event, source, outgoing):
+                if fault := self._encode(event, record_id(message), outgoing):
                     problem = fault
                     lost += (event.as_lost(),)
                 else:
