@@ -4,6 +4,7 @@ import itertools
 import logging
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -75,6 +76,8 @@ _SEND_AGAIN: Final = {
     ClientError._INVALID_DIFFERENT_RECORD,  # noqa: SLF001 - another record of its batch was refused
     ClientError._PURGE_QUEUE,  # noqa: SLF001 - its producer was replaced
     ClientError._PURGE_INFLIGHT,  # noqa: SLF001 - likewise
+    ClientError._DESTROY,  # noqa: SLF001 - its partition was deleted while it was queued
+    ClientError._DESTROY_BROKER,  # noqa: SLF001 - its broker left the cluster
 }
 
 
@@ -179,6 +182,7 @@ class RetryingProducer:
         self._waiting_bytes = 0
         self._retry_at: dict[int, float] = {}  # by number, monotonic
         self._refusals: dict[str, str] = {}  # by topic, until the topic accepts a record
+        self._logged_fixes: defaultdict[str, set[str]] = defaultdict(set)  # likewise
         self._is_silent = False
         self._answered_at = 0.0  # monotonic
         self._clock_trusted_at = 0.0  # monotonic
@@ -314,6 +318,7 @@ class RetryingProducer:
             del self._waiting[number]
             self._waiting_bytes -= delivery.memory
             self._refusals.pop(delivery.record.topic, None)
+            self._logged_fixes.pop(delivery.record.topic, None)
             self._answered_at = time.monotonic()
 
     def _on_refusal(self, number: int, error: ClientError) -> None:
@@ -325,14 +330,23 @@ class RetryingProducer:
             self._retry_after(number, 0)
             return
 
-        topic = delivery.record.topic
-        reason = f"{topic} rejects a record ({error.str()}); {_FIXES.get(error.code(), _CHECK_TOPICS)}"
-        with self._lock:
-            is_new = topic not in self._refusals
-            self._refusals[topic] = reason
-        if is_new:
-            log.error("checkpoints wait until the record is accepted: %s", reason)
+        self._report_refusal(delivery.record.topic, error)
         self._retry_after(number, RETRY_S)
+
+    def _report_refusal(self, topic: str, error: ClientError) -> None:
+        """Keep the refusal for `waiting_reason`, and log each fix once until the topic accepts a record.
+
+        For example, a missing topic is created, and then lacks a permission. The log names both fixes.
+        """
+        fix = _FIXES.get(error.code(), _CHECK_TOPICS)
+        reason = f"{topic} rejects a record ({error.str()}); {fix}"
+        with self._lock:
+            self._refusals[topic] = reason
+            is_logged = fix in self._logged_fixes[topic]
+            self._logged_fixes[topic].add(fix)
+
+        if not is_logged:
+            log.error("checkpoints wait until the record is accepted: %s", reason)
 
 
 def deliver(

@@ -141,6 +141,30 @@ def test_several_threads_may_wait_for_a_refused_letter(outbox: Callable[..., Ret
     assert taken == [0]
 
 
+def test_each_fix_is_logged_once_if_the_refusal_changes(outbox, caplog):
+    refusals = [KafkaError.POLICY_VIOLATION, KafkaError.POLICY_VIOLATION, KafkaError.TOPIC_AUTHORIZATION_FAILED]
+    with mock_brokers(["t"], refusals, 0) as address:
+        box = outbox(address)
+        box.send(letter("t"))
+        box.flush(never)
+
+    fixes = [message.rpartition("; ")[2] for message in caplog.messages if "rejects a record" in message]
+    assert fixes == ["run: evidence topics check", "give this user Write on the topic"]
+
+
+@pytest.mark.parametrize("code", ["_DESTROY", "_DESTROY_BROKER"])
+def test_a_record_that_the_client_dropped_is_sent_again_without_an_error(outbox, caplog, code):
+    """Librdkafka drops the records that are queued for a partition or a broker that no longer exists."""
+    taken = []
+    with mock_brokers(["t"], [getattr(KafkaError, code)], 0) as address:
+        box = outbox(address, lambda _, offset: taken.append(offset))
+        box.send(letter("t"))
+        box.flush(never)
+
+    assert taken == [0]
+    assert "rejects a record" not in caplog.text
+
+
 def test_the_error_after_giving_up_counts_the_unacknowledged_letters(outbox: Callable[..., RetryingProducer]) -> None:
     box = outbox("127.0.0.1:1")
     box.send(letter("somewhere"))
