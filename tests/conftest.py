@@ -31,6 +31,9 @@ BROKER_MARKS = {"embedded", "kafka"}
 TOOL_FIXTURES = {"browser", "node", "start_apache"}
 """A test with one of these marks or fixtures is slow: it waits for a broker, or needs more than Python."""
 
+SLOW_FILE = re.compile(r"^pytestmark = \[?pytest\.mark\.slow\b", re.MULTILINE)
+"""Matches the line that marks all tests of a file as slow."""
+
 LONG_FILES = (
     "tests/chaos/test_killed.py",
     "tests/chaos/test_shipped.py",
@@ -50,6 +53,14 @@ UNTIMED = hypothesis.settings(deadline=None, suppress_health_check=[hypothesis.H
 hypothesis.settings.register_profile("dev", UNTIMED, max_examples=50)
 hypothesis.settings.register_profile("ci", UNTIMED, max_examples=20, derandomize=True, print_blob=True)
 hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if CI else "dev"))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import files of slow tests for a quick run. Some need large SDKs: Anthropic's has 3,800 modules."""
+    is_quick_run = config.getoption("markexpr") == "not slow"
+    if is_quick_run and collection_path.match("test_*.py") and SLOW_FILE.search(collection_path.read_text("utf-8")):
+        return True
+    return None  # other plugins decide
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -129,6 +129,7 @@ def test_status_reports_an_invalid_flag_file() -> None:
     assert problem.fix.endswith("evidence contracts check flags/a.yaml")
 
 
+@pytest.mark.slow
 def test_refused_records_are_named_by_flag_owner_and_reason(tmp_path: Path) -> None:
     lab = lab_on_disk(tmp_path / "lake")
     writer = lab.writer()
@@ -201,6 +202,7 @@ def test_a_problem_comes_first_with_the_command_that_fixes_it(manifest: Manifest
     ]
 
 
+@pytest.mark.slow
 def test_an_open_severe_signal_is_shown_first_and_makes_the_status_unhealthy(
     manifest: Manifest, tmp_path: Path
 ) -> None:

@@ -14,6 +14,8 @@ from evidence_client import Evidence, MemoryPublisher, Route
 from examples.rollback_loop.model_server import DATED, WORDS, chat, messages, model_server
 from tests.support.client.assignments import assigned
 
+pytestmark = pytest.mark.slow
+
 ASSIGNMENT = assigned(promised=Route("gpt-4.1", "p1", "r1"))
 PROMPT = [{"role": "user", "content": "Where is my parcel?"}]
 GPT = {"model": "gpt-4.1", "messages": PROMPT}

@@ -2,8 +2,6 @@
 
 import genai_prices
 import pytest
-from anthropic.types.beta import BetaMessage
-from openai.types.chat import ChatCompletion
 
 from evidence_client import Evidence, MemoryPublisher
 from evidence_client.rates import Rates
@@ -31,6 +29,7 @@ HOUR = {"cache_creation_input_tokens": 20_000, "cache_creation": {"ephemeral_1h_
 REASONING = {"total_tokens": 22_500, "completion_tokens_details": {"reasoning_tokens": 2000}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("vendor", "body", "context"),
     [
@@ -47,6 +46,9 @@ REASONING = {"total_tokens": 22_500, "completion_tokens_details": {"reasoning_to
     ],
 )
 def test_the_list_price_covers_what_was_billed(vendor, body, context):
+    from anthropic.types.beta import BetaMessage  # noqa: PLC0415 - the quick tests do without the SDKs
+    from openai.types.chat import ChatCompletion  # noqa: PLC0415
+
     flavor, parsed = ("default", BetaMessage) if vendor == "anthropic" else ("chat", ChatCompletion)
     usage = genai_prices.extract_usage(body, provider_id=vendor, api_flavor=flavor).usage
     price = genai_prices.calc_price(usage, body["model"], provider_id=vendor, price_context=context).total_price

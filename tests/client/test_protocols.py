@@ -13,6 +13,8 @@ import requests
 from examples.rollback_loop.model_server import chat, messages, responses
 from tests.support.client.responses import GPT_CALL, ending_with
 
+pytestmark = pytest.mark.slow
+
 GPT = {"model": "gpt-4.1", "messages": []}
 CLAUDE = {"model": "claude-haiku-4-5", "messages": [], "max_tokens": 50}
 ERROR = {"code": 502, "message": "the provider is down"}

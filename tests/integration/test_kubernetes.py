@@ -65,6 +65,7 @@ def test_the_documented_command_makes_a_valid_resource_of_the_alerts(checkout: P
     assert rules["spec"] == yaml.safe_load((checkout / "monitoring" / "prometheus" / "alerts.yml").read_text())
 
 
+@pytest.mark.slow
 def test_the_responder_is_probed_and_scraped_as_its_alerts_expect(manifests: Path) -> None:
     (deployment,) = documents((manifests / "respond.yaml").read_text())
     _, monitor = documents((manifests / "monitoring.yaml").read_text())

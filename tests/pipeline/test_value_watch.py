@@ -99,6 +99,7 @@ def test_a_warning_needs_a_lasting_loss(service, values, step, warns, batch):
     assert len(service.open_signals()) == warns
 
 
+@pytest.mark.slow
 def test_a_worker_without_time_to_spare_still_sees_the_newest_batch(service):
     service.restart_worker(cpu_share=0)
     for _ in range(300):

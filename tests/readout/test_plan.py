@@ -160,6 +160,7 @@ def test_a_running_test_is_planned_from_the_lake(tmp_path: Path) -> None:
     assert resolved["units"] > 2_000
 
 
+@pytest.mark.slow
 def test_the_plan_of_a_new_release_reads_points_and_includes_the_canary(tmp_path):
     StarterFlag("answer", "a", "b", plan={"canary": "5%", "test": "28d"}).save(tmp_path, datetime.now(UTC))
     environment = {"EVIDENCE_FLAGS": str(tmp_path), "EVIDENCE_LAKE": str(tmp_path / "lake")}

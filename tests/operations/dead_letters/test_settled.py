@@ -1,5 +1,7 @@
 """A dead letter is a record that needs a person. Commands and pages agree on which records those are."""
 
+import pytest
+
 from contracts.dead_letters import DeadLetter
 from contracts.positions import PositionSet
 from operations.dead_letters.decisions import TOO_LATE_FOR_FACTS, replay_headers
@@ -25,6 +27,7 @@ def open_reasons(lab):
     return listed
 
 
+@pytest.mark.slow
 def test_a_late_replay_settles_its_records_and_the_outcomes_that_waited(tmp_path):
     lab = lab_on_disk(tmp_path)
     lab.publish("exposures", exposure("ada", 0).replace(b"control", b"old"), exposure("today", 100))

@@ -141,6 +141,7 @@ def test_several_threads_may_wait_for_a_refused_letter(outbox: Callable[..., Ret
     assert taken == [0]
 
 
+@pytest.mark.slow
 def test_each_fix_is_logged_once_if_the_refusal_changes(outbox, caplog):
     refusals = [KafkaError.POLICY_VIOLATION, KafkaError.POLICY_VIOLATION, KafkaError.TOPIC_AUTHORIZATION_FAILED]
     with mock_brokers(["t"], refusals, 0) as address:
