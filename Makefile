@@ -27,7 +27,7 @@ venv: .venv/has-dev ## build .venv from the locks, with the project and all that
 demo: .venv/has-demo ## run a sample A/B test on an embedded broker, and check the result
 	$(BIN)/evidence demo
 
-test: venv ## lint and the quick tests; needs only Python, and takes about five minutes on two cores
+test: venv ## lint and the quick tests; needs only Python, and takes four to six minutes on two cores
 	@$(MAKE) --no-print-directory --jobs 2 lint quick
 
 quick: venv ## the tests of `make test`, without lint
