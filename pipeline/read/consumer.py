@@ -9,8 +9,8 @@ upgrade moves one:
 - `faust.transport.drivers.aiokafka.AIOKafkaConsumerThread`: `_create_worker_consumer`, `_fetch_records`,
   `_ensure_consumer`, `call_thread`
 - `faust.transport.drivers.aiokafka.Transport.Consumer`
-- `aiokafka.AIOKafkaConsumer._subscription`, and of its partition states: `has_valid_position`, `position`, `highwater`,
-  `lso`, `timestamp`
+- `aiokafka.AIOKafkaConsumer._subscription`: `reassignment_in_progress`, and of its partition states:
+  `has_valid_position`, `position`, `highwater`, `lso`, `timestamp`
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from aiokafka.errors import (
     GroupAuthorizationFailedError,
     NoOffsetForPartitionError,
     OffsetOutOfRangeError,
+    RebalanceInProgressError,
     TopicAuthorizationFailedError,
 )
 from aiokafka.structs import OffsetAndMetadata, TopicPartition
@@ -173,8 +174,15 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
         self._reported[tp] = _Report(offset, 0, at_end=False, state=state)
 
     async def commit_with_metadata(self, offsets: Mapping[TP, int], metadata: str) -> None:
-        """Commit the offsets to the group, each with `metadata`."""
+        """Commit the offsets to the group, each with `metadata`. Raises RebalanceInProgressError during a rebalance.
+
+        A commit would wait behind the request to join, and then be rejected for its outdated generation. aiokafka would
+        react by joining again, so each partition's checkpoint could cause a further rebalance.
+        """
         consumer = self._ensure_consumer()
+        if consumer._subscription.reassignment_in_progress:  # noqa: SLF001
+            raise RebalanceInProgressError
+
         owned = consumer.assignment()
         owned_offsets = {
             TopicPartition(tp.topic, tp.partition): OffsetAndMetadata(offset, metadata)

@@ -59,6 +59,26 @@ def test_a_worker_that_hung_is_fenced(apache: ApacheKafka, deploy: Callable[...,
     _assert_complete(deployment, units)
 
 
+def test_a_checkpoint_during_a_rebalance_causes_no_further_rebalance(apache, deploy):
+    """One worker leaves while the group still waits for a killed worker, so the rebalance outlasts a checkpoint."""
+    intervals = {"session_timeout": "10s", "checkpoint_interval": "4s", "close_interval": "1h"}
+    deployment = deploy(apache.bootstrap, partitions=3, out_of_orderness=OUT_OF_ORDERNESS, **intervals)
+    with (
+        _traffic(deployment) as units,
+        deployment.worker() as killed,
+        deployment.worker() as leaving,
+        deployment.worker() as last,
+    ):
+        last.until(lambda: all(_count_owned(worker) == 1 for worker in (killed, leaving, last)), "a partition each")
+        killed.process.kill()
+        _end(leaving)
+        last.until(lambda: _count_owned(last) == 3, "all partitions")
+        _end(last)
+
+    assert not re.search("IllegalGeneration|UnknownMemberId", last.output()), last.output()
+    _assert_complete(deployment, units)
+
+
 @contextmanager
 def _traffic(deployment: Deployment) -> Iterator[list[str]]:
     """Publish exposures and outcomes of new units until the end of the block; give the units."""
@@ -84,6 +104,11 @@ def _traffic(deployment: Deployment) -> Iterator[list[str]]:
 def _owns_all(worker: RunningWorker) -> None:
     for number in range(2):
         worker.wait_for(f"partition {number}: checkpoint")
+
+
+def _count_owned(worker: RunningWorker) -> int:
+    last_changes = dict(re.findall(r"partition (\d): (continuing|given up)", worker.output()))
+    return [*last_changes.values()].count("continuing")
 
 
 def _takes_over(worker: RunningWorker) -> int:

@@ -78,7 +78,7 @@ def test_faust_drops_messages_of_another_generation_and_earlier_offsets() -> Non
 async def test_the_app_makes_a_consumer_that_starts_at_offsets_of_the_lake() -> None:
     app = make_app(Settings(bootstrap_servers="127.0.0.1:1"), no_offsets, ignore, print)
     consumer = app.new_consumer()
-    assert consumer._subscription is not None
+    assert consumer._subscription.reassignment_in_progress
     assert (consumer._auto_offset_reset, consumer._isolation_level) == ("none", "read_committed")
     await consumer.stop()
 
