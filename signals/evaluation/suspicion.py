@@ -15,8 +15,8 @@ from contracts.flags import Contract
 from signals.rules.detector import OutageDetector, columns_of_all, published_at
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
-from signals.unit_values.observations import Observations, concatenate
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from unit_metrics.kernel.call_events import CallEvents
 
 _MAX_PENDING_ROWS: Final = 100_000
 _MAX_ROWS_PER_VARIATION: Final = 2_000
@@ -28,7 +28,7 @@ class RequestSample:
 
     def __init__(self) -> None:
         self._detectors: list[OutageDetector[Any]] = []
-        self._observations: dict[object, Observations] = {}
+        self._observations: dict[object, CallEvents] = {}
         """By `outcomes_key`, which the rules of a flag usually share."""
         self._kinds: set[Kind] = set()
         self._columns: list[str] = []
@@ -43,8 +43,10 @@ class RequestSample:
         self._observe_pending()
         detectors = (detector for contract in contracts for detector in detectors_of(contract))
         self._detectors = [detector for detector in detectors if isinstance(detector, OutageDetector)]
-        keys = {detector.outcomes_key for detector in self._detectors}
-        self._observations = {key: self._observations.get(key, concatenate([])) for key in keys}
+        contracts_by_key = {detector.outcomes_key: detector.contract for detector in self._detectors}
+        self._observations = {
+            key: self._observations.get(key) or CallEvents.empty(contract) for key, contract in contracts_by_key.items()
+        }
         self._kinds = {kind for detector in self._detectors for kind in detector.observes}
         self._columns = ["flag_key", "unit_hash", *columns_of_all(self._detectors) - {"unit_id"}]
 
@@ -82,7 +84,7 @@ class RequestSample:
             rows = np.flatnonzero(flags.where(detector.contract.flag_key.__eq__))
             if len(rows):
                 latest = events.take(rows[_is_latest(variations[rows], times[rows])])
-                kept = concatenate([self._observations[key], detector.observe(latest)])
+                kept = self._observations[key].followed_by(detector.observe(latest))
                 self._observations[key] = kept.at(_is_latest(kept.variation, kept.arrival))
 
 

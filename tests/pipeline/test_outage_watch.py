@@ -69,3 +69,18 @@ def test_refusals_raise_a_suspicion_among_many_requests(ending, suspects):
         keys = pa.repeat("answer", len(table))
         sample.add(kind, *table.drop_columns("flag_key").append_column("flag_key", keys).to_batches())
     assert [scope.variation for scope in sample.find_suspects(ZERO + 20 * SECOND, [])] == suspects
+
+
+def test_a_flag_whose_first_events_are_no_calls_hides_no_outage():
+    """For example, a worker's first event of a flag is a rating, or the exposure of an unknown variation."""
+    exposures = with_unit_hashes(arrived(requests(1, per_second=4, usual=0), 0, START + (ONSET + 40) * SECOND))
+    column = exposures.column_names.index("variation")
+    unknown = exposures.slice(0, 1).set_column(column, "variation", pa.array(["unknown"], exposures[column].type))
+    sample = RequestSample()
+    sample.set_contracts([CONTRACT])
+
+    sample.add("exposure", *unknown.to_batches())
+    assert sample.find_suspects(START + ONSET * SECOND, []) == []
+
+    sample.add("exposure", *exposures.to_batches())
+    assert {scope.variation for scope in sample.find_suspects(START + (ONSET + 40) * SECOND, [])} == {"candidate"}
