@@ -5,7 +5,7 @@ A suspicion raises no signal. It only brings the next checkpoints and evaluation
 
 from collections import deque
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -16,7 +16,9 @@ from signals.rules.detector import OutageDetector, columns_of_all, published_at
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
-from unit_metrics.kernel.call_events import CallEvents
+
+if TYPE_CHECKING:
+    from unit_metrics.kernel.call_events import CallEvents
 
 _MAX_PENDING_ROWS: Final = 100_000
 _MAX_ROWS_PER_VARIATION: Final = 2_000
@@ -43,10 +45,8 @@ class RequestSample:
         self._observe_pending()
         detectors = (detector for contract in contracts for detector in detectors_of(contract))
         self._detectors = [detector for detector in detectors if isinstance(detector, OutageDetector)]
-        contracts_by_key = {detector.outcomes_key: detector.contract for detector in self._detectors}
-        self._observations = {
-            key: self._observations.get(key) or CallEvents.empty(contract) for key, contract in contracts_by_key.items()
-        }
+        keys = {detector.outcomes_key for detector in self._detectors}
+        self._observations = {key: calls for key, calls in self._observations.items() if key in keys}
         self._kinds = {kind for detector in self._detectors for kind in detector.observes}
         self._columns = ["flag_key", "unit_hash", *columns_of_all(self._detectors) - {"unit_id"}]
 
@@ -65,7 +65,7 @@ class RequestSample:
         return [
             scope
             for detector in self._detectors
-            if len(self._observations[detector.outcomes_key])
+            if self._observations.get(detector.outcomes_key)
             for scope in detector.find_suspects(self._observations[detector.outcomes_key], now, latest_signals)
         ]
 
@@ -84,8 +84,10 @@ class RequestSample:
             rows = np.flatnonzero(flags.where(detector.contract.flag_key.__eq__))
             if len(rows):
                 latest = events.take(rows[_is_latest(variations[rows], times[rows])])
-                kept = self._observations[key].followed_by(detector.observe(latest))
-                self._observations[key] = kept.at(_is_latest(kept.variation, kept.arrival))
+                calls = detector.observe(latest)
+                if earlier := self._observations.get(key):
+                    calls = earlier.followed_by(calls)
+                self._observations[key] = calls.at(_is_latest(calls.variation, calls.arrival))
 
 
 def _is_latest(variations: Integers, times: Integers) -> Booleans:
