@@ -12,6 +12,7 @@ from pipeline.runtime.kafka.topics import out_of_range
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import LAKE_FILE, Lineage, newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
+from sinks.folders import Folder
 from sinks.storage import Storage, damaged_file_fix
 
 
@@ -94,7 +95,7 @@ def _check_ends(settings: Settings, manifests: Sequence[Manifest], topics: Mappi
 
 
 def _check_segments(storage: Storage, manifests: Sequence[Manifest]) -> None:
-    existing = set(storage.list("segments"))
+    existing = set(storage.list(Folder.SEGMENTS))
     for manifest in manifests:
         missing = manifest.state_file_names() - existing
         if missing and Lineage(storage, manifest.partition).seqs()[-1] <= manifest.seq:

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from responder.flag_services.rollback import FlagService
 from responder.flag_services.splits import SplitService
+from sinks.folders import Folder
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,4 +27,4 @@ class ResponsePolicy:
     @property
     def directory(self) -> str:
         """Where the lake records what was done and said. A dry run must not silence a real responder."""
-        return "responses" if self.apply else "responses/dry-run"
+        return Folder.RESPONSES if self.apply else f"{Folder.RESPONSES}/dry-run"

@@ -3,14 +3,12 @@
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import Final, Literal
+from typing import Literal
 
 import msgspec
 
+from sinks.folders import Folder
 from sinks.storage import Storage
-
-_ROLLBACKS: Final = "rollbacks"
-_RESPONDERS: Final = "responders"
 
 RollbackStatus = Literal["changed", "unverified", "still_exposed", "rolled_back"]
 
@@ -30,7 +28,8 @@ class RollbackRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def file_name(self) -> str:
-        return f"{_ROLLBACKS}/{self.status_at:%Y%m%dT%H%M%S%f}-{self.signal_id.encode().hex()[:64]}-{self.status}.json"
+        signal = self.signal_id.encode().hex()[:64]
+        return f"{Folder.ROLLBACKS}/{self.status_at:%Y%m%dT%H%M%S%f}-{signal}-{self.status}.json"
 
 
 class ResponderPresence(msgspec.Struct, frozen=True):
@@ -57,7 +56,7 @@ class RollbackReader:
 
     def read(self) -> dict[str, RollbackRecord]:
         """Return the newest record of each signal, by the signal's ID."""
-        for name in {*self._storage.list(_ROLLBACKS)} - self._records.keys():
+        for name in {*self._storage.list(Folder.ROLLBACKS)} - self._records.keys():
             with suppress(FileNotFoundError, msgspec.DecodeError):
                 self._records[name] = msgspec.json.decode(self._storage.read(name), type=RollbackRecord)
 
@@ -71,10 +70,10 @@ class RollbackReader:
 
 def write_presence(storage: Storage, presence: ResponderPresence) -> None:
     """Write the responder's presence. Each mode has its own file, so a dry run cannot hide a real responder."""
-    storage.replace(f"{_RESPONDERS}/{presence.mode}.json", msgspec.json.encode(presence))
+    storage.replace(f"{Folder.RESPONDERS}/{presence.mode}.json", msgspec.json.encode(presence))
 
 
 def read_presences(storage: Storage) -> Iterator[ResponderPresence]:
-    for name in storage.list(_RESPONDERS):
+    for name in storage.list(Folder.RESPONDERS):
         with suppress(FileNotFoundError, msgspec.DecodeError):
             yield msgspec.json.decode(storage.read(name), type=ResponderPresence)

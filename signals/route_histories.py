@@ -2,18 +2,17 @@
 
 import logging
 from collections.abc import Iterable, Mapping
-from typing import Final
 
 import msgspec
 
 from signals.signal import Signal
 from signals.statistics.usual import RouteHistory
 from sinks.committing.step_store import log_id
+from sinks.folders import Folder
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
 
-HISTORIES_DIRECTORY: Final = "route-histories"
 
 RouteHistories = Mapping[str, RouteHistory]
 """By variation."""
@@ -45,4 +44,4 @@ def with_accepted_changes(histories: RouteHistories, accepted: Iterable[tuple[Si
 
 
 def _file_name(flag_key: str) -> str:
-    return f"{HISTORIES_DIRECTORY}/{log_id(flag_key)}.json"
+    return f"{Folder.ROUTE_HISTORIES}/{log_id(flag_key)}.json"

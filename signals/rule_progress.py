@@ -20,6 +20,7 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flags import Contract
+from sinks.folders import Folder
 from sinks.storage import Storage
 
 RuleGroup = Literal["window", "segment"]
@@ -27,8 +28,6 @@ RuleGroup = Literal["window", "segment"]
 
 MAX_RULE_LAG: Final[Mapping[RuleGroup, int]] = {"window": 10 * MINUTE, "segment": 3 * HOUR}
 """The lag from which rules count as behind, in µs; the alert EvidenceRulesBehind has the same thresholds."""
-
-_DIRECTORY: Final = "rule-progress"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,13 +69,13 @@ def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int)
 
     The previous file is kept, because another process may have listed the directory and be about to read that file.
     """
-    storage.create_once(f"{_DIRECTORY}/{now:016d}.json", msgspec.json.encode([*progress]))
-    storage.delete(*storage.list(_DIRECTORY)[:-2])
+    storage.create_once(f"{Folder.RULE_PROGRESS}/{now:016d}.json", msgspec.json.encode([*progress]))
+    storage.delete(*storage.list(Folder.RULE_PROGRESS)[:-2])
 
 
 def read_progress(storage: Storage) -> list[RuleProgress]:
     """Return the newest readable progress record, or an empty list if no worker has written any."""
-    for name in reversed(storage.list(_DIRECTORY)):
+    for name in reversed(storage.list(Folder.RULE_PROGRESS)):
         with suppress(FileNotFoundError, ValueError):
             return msgspec.json.decode(storage.read(name), type=list[RuleProgress])
     return []

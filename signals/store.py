@@ -19,21 +19,21 @@ from pydantic import BaseModel, ValidationError
 from contracts.durations import DAY, MINUTE
 from contracts.errors import DamagedFile
 from signals.signal import Signal, SignalScope, Time
+from sinks.folders import Folder
 from sinks.formats.file_index import flag_tag
 from sinks.storage import Storage
 
 QUIET_PERIOD: Final = 30 * MINUTE
 """Reports of a severe issue that are less than this apart belong to one signal, in µs."""
 
-_DIRECTORY: Final = "signals"
-_EVALUATED: Final = "signals/judged"
+_EVALUATED: Final = f"{Folder.SIGNALS}/judged"
 _SENT: Final = ".sent"
 _SUFFIX: Final = ".json"
 _ENDED: Final = ".ended"
 _HELD: Final = ".held"
 _ACKNOWLEDGED: Final = ".acknowledged"
 
-_TAGGED: Final = re.compile(rf"{_DIRECTORY}/([0-9a-f]+)_")
+_TAGGED: Final = re.compile(rf"{Folder.SIGNALS}/([0-9a-f]+)_")
 """Since 0.2.0, file names begin with the tag of their flag, so that a reader can skip the files of other flags."""
 
 _LEGACY_DURATION: Final = DAY
@@ -148,7 +148,7 @@ class SignalStore:
 
     def unsent(self) -> list[Signal]:
         """Return the signals whose start or end is not marked as published, oldest first. Raises DamagedFile."""
-        names = self._storage.list(_DIRECTORY)
+        names = self._storage.list(Folder.SIGNALS)
         self._read(names)
         sent = {name.removesuffix(_SENT) for name in names if name.endswith(_SENT)}
         waiting = [signal for name, signal in self._files.copy().items() if name not in sent]
@@ -177,7 +177,7 @@ class SignalStore:
     def _list(self, flag_key: str | None) -> list[str]:
         """Return the names of the files that may be about a flag. Forget signals that a restore has removed."""
         known_versions = self._versions
-        versions = self._versions = self._storage.versions(_DIRECTORY)
+        versions = self._versions = self._storage.versions(Folder.SIGNALS)
         for name, version in known_versions.items():
             if versions.get(name) != version:
                 self._files.pop(name.removesuffix(_SUFFIX), None)
@@ -227,7 +227,7 @@ class SignalStore:
 
     def _next_name(self, scope: SignalScope) -> str:
         digest = hashlib.sha256(json.dumps(scope.key).encode()).hexdigest()[:16]
-        prefix = f"{_DIRECTORY}/{flag_tag(scope.flag_key)}_{digest}-"
+        prefix = f"{Folder.SIGNALS}/{flag_tag(scope.flag_key)}_{digest}-"
         names = [*self._files]  # another thread may add to them
         numbers = [int(name[len(prefix) :]) for name in names if name.startswith(prefix) and name[-1].isdigit()]
         return f"{prefix}{max(numbers, default=0) + 1:06d}"

@@ -1,14 +1,13 @@
 """The history of `evidence import --local` in a lake: the files, the options, and any unresolved questions."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from contracts.errors import DamagedFile
+from sinks.folders import Folder
 from sinks.storage import Storage
-
-DIRECTORY: Final = "imports"
 
 
 class ImportFindings(msgspec.Struct, frozen=True):
@@ -44,7 +43,7 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
 def read_imports(storage: Storage) -> list[ImportRecord]:
     """Return all imports, the oldest first. Raises DamagedFile."""
     records = []
-    for name in storage.list(DIRECTORY):
+    for name in storage.list(Folder.IMPORTS):
         try:
             records.append(msgspec.json.decode(storage.read(name), type=ImportRecord))
         except ValueError:
@@ -53,8 +52,8 @@ def read_imports(storage: Storage) -> list[ImportRecord]:
 
 
 def write_import(storage: Storage, record: ImportRecord) -> None:
-    number = len(storage.list(DIRECTORY))
-    while not storage.create_once(f"{DIRECTORY}/{number:06d}.json", msgspec.json.encode(record)):
+    number = len(storage.list(Folder.IMPORTS))
+    while not storage.create_once(f"{Folder.IMPORTS}/{number:06d}.json", msgspec.json.encode(record)):
         number += 1
 
 

@@ -7,9 +7,10 @@ import msgspec
 
 from contracts.errors import DamagedFile
 from contracts.mapping import LostEvent
+from sinks.folders import Folder
 from sinks.storage import Storage
 
-_FILE: Final = "relay/losses.json"
+_FILE: Final = f"{Folder.RELAY}/losses.json"
 
 
 class RelayLetter(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ import msgspec
 
 from contracts.errors import DamagedFile, EvidenceError
 from contracts.positions import PositionBlock, PositionSet, parse_position
+from sinks.folders import Folder
 from sinks.storage import Storage
 
 EndOffsets = Mapping[str, Mapping[int, int]]
@@ -19,7 +20,6 @@ EndOffsets = Mapping[str, Mapping[int, int]]
 
 LedgerAction = Literal["replay", "dismiss", "restore"]
 
-LEDGER_DIRECTORY: Final = "replays"
 _BEGUN: Final = ".begun.json"
 _DONE: Final = ".done.json"
 
@@ -76,7 +76,7 @@ class ReplayLedger:
         for replayed records. With `settle`, the result is written to the ledger. Raises DamagedFile if a ledger file
         was changed.
         """
-        names = {*self._storage.list(LEDGER_DIRECTORY)}
+        names = {*self._storage.list(Folder.REPLAYS)}
         batches = sorted(name.removesuffix(_BEGUN) for name in names if name.endswith(_BEGUN))
 
         sent = PositionSet()
@@ -130,7 +130,7 @@ class ReplayLedger:
 
     def _write(self, suffix: str, content: _LedgerFile) -> None:
         """Create the current batch's `begun` or `done` file. Raises EvidenceError if another replay was first."""
-        name = f"{LEDGER_DIRECTORY}/{self._batch_number:09d}{suffix}"
+        name = f"{Folder.REPLAYS}/{self._batch_number:09d}{suffix}"
         if not self._storage.create_once(name, msgspec.json.encode(content)):
             raise EvidenceError("another replay is running on this lake; run this again when it has ended")
 

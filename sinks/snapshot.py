@@ -20,6 +20,7 @@ from sinks.committing.contract_store import stored_contracts
 from sinks.committing.first_windows import merge_first_windows, read_first_windows
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, PartitionLog, SegmentRef
+from sinks.folders import Folder
 from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.parquet import writer_partition
 from sinks.formats.tables import day_of
@@ -159,7 +160,7 @@ def locate_files(storage: Storage, snapshot: LakeSnapshot) -> LakeSnapshot:
     # Readouts of a young lake are frequent, and one request lists all its tables.
     is_young = all(not manifest.archives for manifest in snapshot.manifests)
     if is_young and sum(len(manifest.files) for manifest in snapshot.manifests) < _NAMES_PER_REQUEST:
-        existing = frozenset(storage.list("segments", "tables"))
+        existing = frozenset(storage.list(Folder.SEGMENTS, Folder.TABLES))
     else:
         existing = _list_existing(storage, snapshot.files)
     if lost := [segment.name for _, segment in snapshot.segments if segment.name not in existing]:
@@ -368,8 +369,8 @@ def _may_overlap(file: FileRef, since: int, until: int) -> bool:
 def _list_existing(storage: Storage, files: Iterable[FileRef]) -> frozenset[str]:
     directories = {file.name.rpartition("/")[0] for file in files}
     if len(directories) > _MAX_LISTINGS:
-        directories = {"tables"}
-    return frozenset(storage.list("segments", *directories))
+        directories = {Folder.TABLES}
+    return frozenset(storage.list(Folder.SEGMENTS, *directories))
 
 
 def _locate(

@@ -6,9 +6,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from sinks.folders import Folder
 from sinks.storage import Storage
-
-_DIRECTORY: Final = "workers"
 
 _MIN_INTERVAL: Final = 6_000_000  # closing windows and restarts take seconds, however short the checkpoint interval is
 
@@ -69,7 +68,7 @@ def delete_reports(storage: Storage, reports: Iterable[WorkerReport]) -> None:
 def read_reports(storage: Storage) -> list[WorkerReport]:
     """Return the report of each worker, the newest last."""
     reports = []
-    for name in storage.list(_DIRECTORY):
+    for name in storage.list(Folder.WORKERS):
         with suppress(FileNotFoundError, msgspec.DecodeError):
             reports.append(msgspec.json.decode(storage.read(name), type=WorkerReport))
     return sorted(reports, key=lambda report: report.seen_at)
@@ -81,4 +80,4 @@ def complete_through(reports: Iterable[WorkerReport], partition: int) -> int:
 
 
 def _file_name(report: WorkerReport) -> str:
-    return f"{_DIRECTORY}/{report.id}.json"
+    return f"{Folder.WORKERS}/{report.id}.json"

@@ -23,6 +23,7 @@ from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.exports import export_destinations
+from sinks.folders import Folder
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
 
@@ -128,7 +129,7 @@ def copies_outside(
         yield ExternalCopy(f"records in the source topics {', '.join(sources)}", remedy)
     for place in export_destinations(storage):
         yield ExternalCopy(f"the results in {place}", f"run: evidence export results --to {shlex.quote(place)}")
-    if any("/_delta_log/" in name for name in storage.list("tables")):
+    if any("/_delta_log/" in name for name in storage.list(Folder.TABLES)):
         yield ExternalCopy(
             "the Delta log", "run: evidence export delta; delete the units where its tables were copied to"
         )

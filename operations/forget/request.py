@@ -26,6 +26,7 @@ from operations.forget.subjects import Attribute, units_with_attributes
 from sinks.committing.commit import detect_fencing
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import Lineage, lineages, newest_manifests, read_lake_id
+from sinks.folders import Folder
 from sinks.maintenance.forgetting import UnitMatches, UnitRemover
 from sinks.maintenance.mentions import MIN_SEARCHED_ID_LENGTH, IdMention, MentionEraser
 from sinks.maintenance.side_files import erase_in_histories, unreachable_files
@@ -33,7 +34,6 @@ from sinks.maintenance.tombstones import TombstoneCutoff, TombstoneStore, attrib
 from sinks.storage import open_storage
 from sinks.storage.temporary import process_directory
 
-_JOURNALS: Final = "forgetting"
 _MAX_HINTS: Final = 10
 
 
@@ -93,7 +93,7 @@ class ErasureRequest:
         self._attributes = {*self.attributes, *((name, unit) for name in unit_attributes for unit in self.ids)}
 
         request = msgspec.json.encode([lake_id, sorted(self.ids), sorted(self.attributes)])
-        self._journal_name = f"{_JOURNALS}/{hashlib.sha256(request).hexdigest()[:32]}.json"
+        self._journal_name = f"{Folder.FORGETTING}/{hashlib.sha256(request).hexdigest()[:32]}.json"
         self._journal = _Journal(secrets.token_bytes(32), set())
         with suppress(FileNotFoundError):
             self._journal = msgspec.json.decode(self._storage.read(self._journal_name), type=_Journal)
@@ -244,7 +244,7 @@ class ErasureRequest:
                     "list it under attributes; look the units up in your own systems, and forget them by ID"
                 )
 
-        for name in set(self._storage.list(_JOURNALS)) - {self._journal_name}:
+        for name in set(self._storage.list(Folder.FORGETTING)) - {self._journal_name}:
             with suppress(FileNotFoundError):
                 if mentions.in_text(self._storage.read(name).decode()):
                     yield f"{name} is the journal of an unfinished evidence forget; run that command again"

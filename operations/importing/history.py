@@ -10,6 +10,7 @@ import msgspec
 from contracts.errors import SettingsError, UnreadableTable
 from operations.importing.choices import ImportChoices
 from operations.importing.spool import ImportOverlap
+from sinks.folders import Folder
 from sinks.imports import ImportRecord
 from sinks.storage import is_bucket
 from unit_metrics.files.listing import DataFile, find_files
@@ -80,7 +81,7 @@ class ImportHistory:
             return "the lake is in a bucket"
         if not self.records[0].began_lake:
             return "an earlier version has written to the lake"
-        if Path(self.lake, "forgotten").exists():
+        if Path(self.lake, Folder.FORGOTTEN).exists():
             return "units were forgotten, and would come back"
         for record in self.records:
             if record in outdated:

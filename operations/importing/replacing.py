@@ -7,16 +7,17 @@ from pathlib import Path
 from typing import Final
 
 from contracts.errors import StorageUnavailable
-from sinks import imports
 from sinks.committing.lineage import LAKE_FILE
+from sinks.folders import Folder
 from sinks.formats.tables import TABLES
 from sinks.storage import is_bucket
 
 _BUILDING: Final = ".building"
 _BUILT: Final = ".built"
 _IMPORT_DIRECTORIES: Final = (
-    *("manifests", "segments", "staging", "archives", "contracts", "releases", "release-index", imports.DIRECTORY),
-    *(f"tables/{name}" for name in TABLES),
+    *(Folder.MANIFESTS, Folder.SEGMENTS, Folder.STAGING, Folder.ARCHIVES),
+    *(Folder.CONTRACTS, Folder.RELEASES, Folder.RELEASE_INDEX, Folder.IMPORTS),
+    *(f"{Folder.TABLES}/{name}" for name in TABLES),
 )
 """The directories that imports write. Everything else, such as the tables of metrics, belongs to the user."""
 

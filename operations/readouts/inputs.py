@@ -11,14 +11,15 @@ from typing import Final
 
 from contracts.durations import HOUR
 from contracts.flags import Contract
-from readout.observe.gate_results import GATES_DIRECTORY, gate_directory
-from readout.observe.release_checks import CHECKS_DIRECTORY, check_name
+from readout.observe.gate_results import gate_directory
+from readout.observe.release_checks import check_name
 from signals.responses import RollbackReader
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
+from sinks.folders import Folder
 from sinks.pipeline_health import HealthReader
 from sinks.storage import open_storage
 
@@ -75,7 +76,7 @@ class ReadoutInputsReader:
         whole_lake_records = records[None]
         signals = self._read_signals(now)
         has_gates = any(contract.offline_gate for contract in contracts)
-        gate_results = self._storage.list(GATES_DIRECTORY) if has_gates else []
+        gate_results = self._storage.list(Folder.GATES) if has_gates else []
         plans = self._read_plans(now)
         problem = self.health.read(now).problem
 
@@ -106,7 +107,7 @@ class ReadoutInputsReader:
         steps = self._contracts.steps
         steps.refresh()
         withdrawn = self._contracts.withdrawals.withdrawn(now)
-        checks = self._storage.versions(CHECKS_DIRECTORY)
+        checks = self._storage.versions(Folder.RELEASE_CHECKS)
         return {
             flag: (version, version in withdrawn, steps.known(flag), checks.get(check_name(flag)))
             for flag, version in plans.items()

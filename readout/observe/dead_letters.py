@@ -16,8 +16,9 @@ from readout.observe.orphans import letters_with_exposure
 from readout.observe.relay import may_affect_flag
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
+from sinks.folders import Folder
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses
-from sinks.replay_ledger import LEDGER_DIRECTORY, replayed_or_dismissed
+from sinks.replay_ledger import replayed_or_dismissed
 from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
 from unit_metrics.views import query_tables
@@ -72,7 +73,7 @@ class DeadLetterCounter:
 
     def count(self, now: int) -> OpenDeadLetters:
         """Return the open letters of all flags at `now` (µs). Raises the errors of `query_tables`."""
-        ledger_files = self._storage.list(LEDGER_DIRECTORY)
+        ledger_files = self._storage.list(Folder.REPLAYS)
         if ledger_files != self._ledger_files:
             self._in_ledger = replayed_or_dismissed(self._storage)
             self._ledger_files = ledger_files

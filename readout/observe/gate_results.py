@@ -1,6 +1,5 @@
 """Stores the results of the offline gate in the lake, and reads the current results."""
 
-from typing import Final
 from uuid import uuid4
 
 import msgspec
@@ -11,10 +10,9 @@ from contracts.flags import Contract
 from contracts.times import to_microseconds
 from readout.decide.gate.results import is_current
 from readout.result import GateResult
+from sinks.folders import Folder
 from sinks.formats.file_index import flag_tag
 from sinks.storage import Storage
-
-GATES_DIRECTORY: Final = "gates"
 
 
 def record_result(storage: Storage, result: GateResult) -> None:
@@ -48,4 +46,4 @@ def current_results(storage: Storage, contract: Contract) -> list[GateResult]:
 
 def gate_directory(flag_key: str) -> str:
     """Return the lake's directory for the gate results of a flag."""
-    return f"{GATES_DIRECTORY}/{flag_tag(flag_key)}"
+    return f"{Folder.GATES}/{flag_tag(flag_key)}"

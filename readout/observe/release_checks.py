@@ -1,18 +1,15 @@
 """Stores in the lake what a responder has found out about each release, for readouts and for `release adopt`."""
 
-from typing import Final
-
 import msgspec
 
 from readout.release_result import ReleaseCheck
 from sinks.committing.step_store import log_id
+from sinks.folders import Folder
 from sinks.storage import Storage
-
-CHECKS_DIRECTORY: Final = "release-checks"
 
 
 def check_name(flag_key: str) -> str:
-    return f"{CHECKS_DIRECTORY}/{log_id(flag_key)}.json"
+    return f"{Folder.RELEASE_CHECKS}/{log_id(flag_key)}.json"
 
 
 def read_check(storage: Storage, flag_key: str) -> ReleaseCheck:

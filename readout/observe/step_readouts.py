@@ -16,9 +16,8 @@ from contracts.release_summaries import ReleaseSummary
 from contracts.times import to_microseconds
 from readout.result import BaseReadout, FullReadout
 from sinks.committing.step_store import log_id
+from sinks.folders import Folder
 from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
-
-_DIRECTORY: Final = "step-readouts"
 
 _SENTENCE_FIELDS: Final = frozenset({"notes", "text", "problem"})
 _QUOTED: Final = re.compile(r"""(?<!\w)(['"])(?:\\.|(?!\1)[^\\])*\1""")
@@ -68,7 +67,7 @@ def read_release_readouts(storage: Storage, releases: Sequence[ReleaseSummary]) 
 
 
 def _directory_of(step: Step) -> str:
-    return f"{_DIRECTORY}/{log_id(step.flag_key)}"
+    return f"{Folder.STEP_READOUTS}/{log_id(step.flag_key)}"
 
 
 def _file_name(step: Step) -> str:

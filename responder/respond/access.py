@@ -23,6 +23,7 @@ from responder.notifications.notifier import Notification
 from responder.notifications.outbox import Outbox
 from signals.signal import Evidence, Signal
 from sinks.committing.step_store import log_id
+from sinks.folders import Folder
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +70,7 @@ class AccessChecks:
 
     def _notify(self, flag_key: str, problem: str, now: int) -> None:
         """Notify people that a rollback would fail, at most once a day for the same problem."""
-        name = f"responses/access/{log_id(problem)}-{now // DAY}"  # an expired token is one problem for all flags
+        name = f"{Folder.RESPONSES}/access/{log_id(problem)}-{now // DAY}"  # one expired token affects all flags
         lines = [f"A routine check has failed: {problem}.", "This is no report of harm. The flag is unchanged."]
         link = f"{self.pages_url.rstrip('/')}/docs/alerts.md#evidenceflagaccessfailing"
         self.outbox.send(name, Notification(f"Rollbacks would fail: {flag_key}", lines, link, needs_action=True), now)

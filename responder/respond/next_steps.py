@@ -14,13 +14,14 @@ from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
 from responder.notifications.updates import StepChange, flag_link
 from sinks.committing.step_store import log_id
+from sinks.folders import Folder
 from sinks.storage import Storage
 
 _RENOTIFY_AFTER: Final = 6 * HOUR
 """If a readout returns to an earlier recommendation, it must stay there this long before people are notified again."""
 
 _URGENT: Final = frozenset({"roll_back", "pause", "exclude_segment", "remove_route"})
-_DIRECTORY: Final = "responses/next-steps"
+_DIRECTORY: Final = f"{Folder.RESPONSES}/next-steps"
 
 
 class _AnnouncedSteps(msgspec.Struct):

@@ -5,12 +5,13 @@ from typing import Final
 
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
+from sinks.folders import Folder
 from sinks.pipeline_health import HealthReader
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
 
-_DIRECTORY: Final = "responses/pipeline"
+_DIRECTORY: Final = f"{Folder.RESPONSES}/pipeline"
 
 START_TIME: Final = 20_000_000
 """How long a new responder waits for workers that were started together with it."""

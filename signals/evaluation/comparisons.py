@@ -32,12 +32,12 @@ from signals.unit_values.observations import EventArrays
 from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
+from sinks.folders import Folder
 from sinks.storage import Storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
 
 log = logging.getLogger(__name__)
 
-_DIRECTORY: Final = "comparisons"
 
 _MAX_GAP: Final = 10 * MINUTE
 """If two evaluations are further apart in event time, another worker may have evaluated the rules in between."""
@@ -216,7 +216,7 @@ class ComparisonEvaluator:
 
 
 def _state_path(scope: SignalScope) -> str:
-    return f"{_DIRECTORY}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}.json"
+    return f"{Folder.COMPARISONS}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}.json"
 
 
 def _latest_due_look(detector: ControlComparisonDetector[Any], until: int) -> int:

@@ -25,6 +25,7 @@ from sinks.committing.manifest import (
     Retired,
     merge_ranges,
 )
+from sinks.folders import Folder
 from sinks.formats.parquet import FileOrigin, read_parquet, write_parquet
 from sinks.storage import Storage
 
@@ -207,7 +208,7 @@ def _move_to_archive(
     if list_name == "removed":
         rows = _range_rows(ranges_by_log(rows))
 
-    name = f"archives/p{origin.partition:05d}/{origin.seq:012d}-{origin.writer}.{list_name}.parquet"
+    name = f"{Folder.ARCHIVES}/p{origin.partition:05d}/{origin.seq:012d}-{origin.writer}.{list_name}.parquet"
     new_archive = ArchiveRef(**dict(write_parquet(storage, name, rows, rows.schema, origin)), holds=list_name)
 
     emptied: dict[str, object] = {list_name: manifest.unpublished_files() if list_name == "files" else ()}

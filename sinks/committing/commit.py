@@ -22,6 +22,7 @@ from typing import Final
 from contracts.errors import DamagedFile, Fenced, StorageUnavailable
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import Manifest, staging_prefix
+from sinks.folders import Folder
 from sinks.formats import version_1
 from sinks.storage import Storage, damaged_file_fix
 
@@ -182,7 +183,8 @@ def delete_orphan_files(storage: Storage, manifest: Manifest) -> None:
         *(file.name for file in manifest.retired),
         *(file.name for file in manifest.archives),
     }
-    existing = storage.list(*(f"{kind}/p{manifest.partition:05d}" for kind in ("segments", "archives", "staging")))
+    folders = (Folder.SEGMENTS, Folder.ARCHIVES, Folder.STAGING)
+    existing = storage.list(*(f"{folder}/p{manifest.partition:05d}" for folder in folders))
     storage.delete(*(name for name in existing if name not in referenced and _seq_of(name) <= manifest.seq))
 
 

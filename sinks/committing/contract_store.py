@@ -5,7 +5,6 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import starmap
 from pathlib import PurePosixPath
-from typing import Final
 
 import msgspec
 
@@ -14,22 +13,13 @@ from contracts.flags import Contract, load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.stored_flags import load_validated_contract
 from sinks.committing.manifest import Manifest
-from sinks.committing.step_store import STEPS_DIRECTORY, StepStore
+from sinks.committing.step_store import StepStore
 from sinks.committing.withdrawals import PlanWithdrawals
+from sinks.folders import Folder
 from sinks.formats.file_index import flag_tag
 from sinks.storage import DAMAGED_FILE_FIX, Storage
 from sinks.storage.bundles import update_bundle
 from sinks.storage.directory_cache import DirectoryCache
-
-_TEXTS: Final = "contracts"
-_PLANS: Final = "plans"
-"""The directory of the flag files that have a release plan. No event is read under such a file."""
-_RELEASES: Final = "releases"
-_INDEX: Final = "release-index"
-"""The directory that indexes the published flag file versions (releases).
-
-It has an empty file `<number>-<flag tag>-<version>` per release, so one listing shows all releases.
-"""
 
 
 class ContractRelease(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -87,20 +77,23 @@ class ContractStore:
 
     def versions(self) -> list[str]:
         """Return the versions of all stored contracts."""
-        return [PurePosixPath(name).stem for name in self._storage.list(_TEXTS)]
+        return [PurePosixPath(name).stem for name in self._storage.list(Folder.CONTRACTS)]
 
     def releases(self) -> Sequence[ContractRelease]:
         """Return the history of published flag file versions, for all flags, oldest first."""
-        self._releases.refresh(_RELEASES)
+        self._releases.refresh(Folder.RELEASES)
         return [release for _, release in sorted(self._releases.files.items())]
 
     def index_releases(self) -> None:
-        """Create the missing index files for the flag file releases that this store has read, and update bundles."""
+        """Create the missing index files for the flag file releases that this store has read, and update bundles.
+
+        The index has an empty file `<number>-<flag tag>-<version>` per release, so one listing shows all releases.
+        """
         entries = {_index_entry(name, release) for name, release in self._releases.files.items()}
         if entries - self._indexed:
-            for entry in entries.difference(self._storage.list(_INDEX)):
+            for entry in entries.difference(self._storage.list(Folder.RELEASE_INDEX)):
                 self._storage.create_once(entry, b"")
-            for directory in (_TEXTS, _RELEASES, STEPS_DIRECTORY):
+            for directory in (Folder.CONTRACTS, Folder.RELEASES, Folder.STEPS):
                 update_bundle(self._storage, directory)
             self._indexed = entries
 
@@ -109,7 +102,7 @@ class ContractStore:
 
         Releases are numbered consecutively from 0.
         """
-        self._storage.create_once(f"{_RELEASES}/{number:06d}.json", msgspec.json.encode(release))
+        self._storage.create_once(f"{Folder.RELEASES}/{number:06d}.json", msgspec.json.encode(release))
 
     def backdate(self, contract: Contract, changed_at: int, source: str) -> None:
         """Store a contract and release it as of `changed_at` (µs). Use it to build a history while no worker runs."""
@@ -126,7 +119,7 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
     tags: dict[str, str] = {}
     release_numbers: dict[str, int] = {}
     last_offsets: dict[str, int] = {}
-    for number, entry in enumerate(_release_index(storage, storage.list(_RELEASES))):
+    for number, entry in enumerate(_release_index(storage, storage.list(Folder.RELEASES))):
         _, tag, version = PurePosixPath(entry).name.split("-", 2)
         tags[version] = tag
         release_numbers[version] = number
@@ -135,7 +128,7 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
             tags[version] = flag_tag(use.flag_key)
             last_offsets[version] = max([last_offsets.get(version, 0), *(last for _, last in use.offsets.values())])
 
-    files = dict(sorted(storage.versions(_TEXTS).items()))
+    files = dict(sorted(storage.versions(Folder.CONTRACTS).items()))
     if flag is not None:
         files = {name: files[name] for name in files if tags.get(PurePosixPath(name).stem) in {None, flag_tag(flag)}}
     contracts = starmap(stored_contract, storage.read_listed(files).items())
@@ -147,9 +140,9 @@ def stored_contracts(storage: Storage, manifests: Iterable[Manifest], flag: str 
 
 def releases_of(storage: Storage, flag: str) -> list[ContractRelease]:
     """Return the history of published versions of one flag's file, oldest first."""
-    listed = storage.versions(_RELEASES)
+    listed = storage.versions(Folder.RELEASES)
     entries = (PurePosixPath(entry).name.split("-", 2) for entry in _release_index(storage, sorted(listed)))
-    names = [f"{_RELEASES}/{number}.json" for number, tag, _ in entries if tag == flag_tag(flag)]
+    names = [f"{Folder.RELEASES}/{number}.json" for number, tag, _ in entries if tag == flag_tag(flag)]
     contents = storage.read_listed({name: listed[name] for name in names})
     return [release for release in starmap(_parse_release, contents.items()) if release.flag_key == flag]
 
@@ -162,7 +155,7 @@ def planned_flag(storage: Storage, release: ContractRelease) -> PlannedFlag | No
 
 def contract_name(version: str) -> str:
     """Return the name of a contract's file in the lake."""
-    return f"{_TEXTS}/{version}.yaml"
+    return f"{Folder.CONTRACTS}/{version}.yaml"
 
 
 @lru_cache(maxsize=1_024)  # a server reads each version again for every readout
@@ -182,7 +175,7 @@ def stored_contract(name: str, text: bytes) -> Contract:
 
 
 def _plan_name(version: str) -> str:
-    return f"{_PLANS}/{version}.yaml"
+    return f"{Folder.PLANS}/{version}.yaml"
 
 
 def _parse_release(name: str, content: bytes) -> ContractRelease:
@@ -197,7 +190,7 @@ def _release_index(storage: Storage, releases: Iterable[str]) -> list[str]:
 
     For a release that is not indexed yet, the name is computed from the release's own file.
     """
-    indexed = {PurePosixPath(entry).name.partition("-")[0]: entry for entry in storage.list(_INDEX)}
+    indexed = {PurePosixPath(entry).name.partition("-")[0]: entry for entry in storage.list(Folder.RELEASE_INDEX)}
     return [
         indexed.get(PurePosixPath(name).stem) or _index_entry(name, _parse_release(name, storage.read(name)))
         for name in releases
@@ -205,4 +198,4 @@ def _release_index(storage: Storage, releases: Iterable[str]) -> list[str]:
 
 
 def _index_entry(name: str, release: ContractRelease) -> str:
-    return f"{_INDEX}/{PurePosixPath(name).stem}-{flag_tag(release.flag_key)}-{release.version}"
+    return f"{Folder.RELEASE_INDEX}/{PurePosixPath(name).stem}-{flag_tag(release.flag_key)}-{release.version}"

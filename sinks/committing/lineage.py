@@ -12,12 +12,13 @@ from typing import Final
 
 from contracts.errors import DamagedFile, Fenced, LakeError
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest, staging_prefix
+from sinks.folders import Folder
 from sinks.storage import Storage, parallel_map
 from sinks.storage.shared_reads import stop_sharing
 
 LAKE_FILE: Final = "lake.json"
 
-_MANIFEST: Final = re.compile(r"manifests/p(\d{5,})/(\d{12})\.json")
+_MANIFEST: Final = re.compile(rf"{Folder.MANIFESTS}/p(\d{{5,}})/(\d{{12}})\.json")
 
 _last_parsed: dict[str, tuple[bytes, Manifest]] = {}  # by directory
 
@@ -31,7 +32,7 @@ class Lineage:
     def __init__(self, storage: Storage, partition: int) -> None:
         self._storage = storage
         self.partition = partition
-        self.directory = f"manifests/p{partition:05d}"
+        self.directory = f"{Folder.MANIFESTS}/p{partition:05d}"
 
     def name(self, seq: int) -> str:
         return manifest_name(self.partition, seq)
@@ -110,12 +111,12 @@ class Lineage:
 
 
 def manifest_name(partition: int, seq: int) -> str:
-    return f"manifests/p{partition:05d}/{seq:012d}.json"
+    return f"{Folder.MANIFESTS}/p{partition:05d}/{seq:012d}.json"
 
 
 def generation_file(generation: int) -> str:
     """Return the name of the file whose creation starts a generation."""
-    return f"generations/{generation:06d}.json"
+    return f"{Folder.GENERATIONS}/{generation:06d}.json"
 
 
 def staged_manifest(partition: int, seq: int, writer: str) -> str:
@@ -125,7 +126,7 @@ def staged_manifest(partition: int, seq: int, writer: str) -> str:
 
 def lineages(storage: Storage) -> list[Lineage]:
     """Return the lineage of every partition that has a manifest, by partition."""
-    matches = map(_MANIFEST.fullmatch, storage.list("manifests"))
+    matches = map(_MANIFEST.fullmatch, storage.list(Folder.MANIFESTS))
     return [Lineage(storage, partition) for partition in sorted({int(match[1]) for match in matches if match})]
 
 
@@ -154,7 +155,7 @@ def _are_one_generation(manifests: Sequence[Manifest]) -> bool:
 
 def _newest_per_partition(storage: Storage) -> list[Manifest]:
     with suppress(FileNotFoundError):  # it was pruned after the listing
-        contents = storage.read_newest("manifests", _MANIFEST)
+        contents = storage.read_newest(Folder.MANIFESTS, _MANIFEST)
         manifests = [_parse(name, content) for name, content in contents.items()]
         # After a sealed manifest, the next generation's first manifest may exist only as a staged file.
         if not any(manifest.sealed for manifest in manifests):

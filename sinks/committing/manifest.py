@@ -12,6 +12,7 @@ from typing import Final, Literal, NamedTuple, Self
 from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_validator
 
 from contracts.errors import DamagedFile, LakeError
+from sinks.folders import Folder
 from sinks.formats import version_1
 from sinks.storage import DAMAGED_FILE_FIX, StoredFile
 
@@ -395,7 +396,7 @@ class Manifest(_Part):
 
 def staging_prefix(partition: int, seq: int, writer: str) -> str:
     """Return the prefix of all files that a writer stages for a checkpoint."""
-    return f"staging/p{partition:05d}/{seq:012d}-{writer}"
+    return f"{Folder.STAGING}/p{partition:05d}/{seq:012d}-{writer}"
 
 
 def merge_ranges(ranges: Iterable[Range]) -> tuple[Range, ...]:

@@ -3,7 +3,6 @@
 import hashlib
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -12,10 +11,9 @@ from contracts.errors import DamagedFile
 from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
+from sinks.folders import Folder
 from sinks.storage import DAMAGED_FILE_FIX, Storage
 from sinks.storage.directory_cache import DirectoryCache
-
-STEPS_DIRECTORY: Final = "steps"
 
 
 class StepStore:
@@ -29,7 +27,7 @@ class StepStore:
 
     def refresh(self, flag_key: str | None = None) -> None:
         """Read the log of a flag, or of all flags, with one listing. Raises DamagedFile."""
-        self._cache.refresh(STEPS_DIRECTORY if flag_key is None else _directory(flag_key))
+        self._cache.refresh(Folder.STEPS if flag_key is None else _directory(flag_key))
 
     def flag_keys(self) -> set[str]:
         """Return the flags that have a known record."""
@@ -75,7 +73,7 @@ def log_id(key: str) -> str:
 
 
 def _directory(flag_key: str) -> str:
-    return f"{STEPS_DIRECTORY}/{log_id(flag_key)}"
+    return f"{Folder.STEPS}/{log_id(flag_key)}"
 
 
 def _file_name(flag_key: str, position: int) -> str:

@@ -8,9 +8,8 @@ that no worker has the file.
 from collections.abc import Collection
 from typing import Final
 
+from sinks.folders import Folder
 from sinks.storage import Storage
-
-_DIRECTORY: Final = "withdrawn"
 
 TIME_TO_OBJECT: Final = 15_000_000
 """How long a marker must stay. Each worker reads its flag files several times meanwhile."""
@@ -28,7 +27,7 @@ class PlanWithdrawals:
         if obsolete := [name for name, (version, _) in markers.items() if version not in missing]:
             self._storage.delete(*obsolete)
         for version in {*missing} - {version for version, _ in markers.values()}:
-            self._storage.create_once(f"{_DIRECTORY}/{version}-{now}", b"")
+            self._storage.create_once(f"{Folder.WITHDRAWN}/{version}-{now}", b"")
 
     def withdrawn(self, now: int) -> set[str]:
         """Return the plans that no worker has."""
@@ -37,8 +36,8 @@ class PlanWithdrawals:
     def _markers(self) -> dict[str, tuple[str, int]]:
         """Return the plan and the time of each marker, by file name."""
         markers = {}
-        for name in self._storage.list(_DIRECTORY):
-            version, _, marked_at = name.removeprefix(f"{_DIRECTORY}/").partition("-")
+        for name in self._storage.list(Folder.WITHDRAWN):
+            version, _, marked_at = name.removeprefix(f"{Folder.WITHDRAWN}/").partition("-")
             if marked_at.isdecimal():
                 markers[name] = version, int(marked_at)
         return markers

@@ -18,6 +18,7 @@ import pyarrow.parquet as pq
 
 from contracts.columns import plain_type
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest, Range, staging_prefix
+from sinks.folders import Folder
 from sinks.formats.arrays import DictionaryColumn, is_run_start
 from sinks.storage import ChecksummedWriter, Storage, StoredFile
 
@@ -83,7 +84,7 @@ class FileOrigin:
     @property
     def segment_prefix(self) -> str:
         """The prefix of the checkpoint's segment and residue files."""
-        return f"segments/p{self.partition:05d}/{self.seq:012d}-{self.writer}"
+        return f"{Folder.SEGMENTS}/p{self.partition:05d}/{self.seq:012d}-{self.writer}"
 
     def metadata(self) -> dict[str, str]:
         """Return the key-value metadata that all its files carry."""

@@ -18,6 +18,7 @@ from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.durations import DAY
 from contracts.flags import ROUTE_DIMENSIONS
 from sinks.committing.manifest import FileRef
+from sinks.folders import Folder
 from sinks.formats.file_index import FileIndex
 from sinks.formats.parquet import FileOrigin, write_parquet
 from sinks.storage import Storage, StoredFile
@@ -159,7 +160,7 @@ def stage_table(storage: Storage, table: str, rows: pa.Table, origin: FileOrigin
         written = write_parquet(storage, staged, day_rows, TABLES[table], origin)
         index = FileIndex()
         index.add(day_rows)
-        files.append(staged_file(table, f"tables/{path}", written, index))
+        files.append(staged_file(table, f"{Folder.TABLES}/{path}", written, index))
     return tuple(files)
 
 

@@ -18,6 +18,7 @@ from contracts.errors import StorageUnavailable
 from sinks.committing.archives import table_files
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import FileRef
+from sinks.folders import Folder
 from sinks.formats.tables import TABLES, edit_count
 from sinks.storage import Storage, open_storage, summarize_store_error
 
@@ -66,7 +67,9 @@ def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]
     manifests = newest_manifests(storage)
     files = [file for manifest in manifests for file in table_files(storage, manifest)]
     for table, location in locations.items():
-        files_by_path = {file.name.removeprefix(f"tables/{table}/"): file for file in files if file.table == table}
+        files_by_path = {
+            file.name.removeprefix(f"{Folder.TABLES}/{table}/"): file for file in files if file.table == table
+        }
         if files_by_path and table not in logs:
             logs[table] = DeltaTable.create(
                 location,

@@ -26,6 +26,7 @@ from contracts.errors import Fenced, LakeError, StorageUnavailable
 from sinks.committing.archives import table_files
 from sinks.committing.commit import detect_fencing, recover_partition
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef
+from sinks.folders import Folder
 from sinks.formats.arrays import Booleans, to_microseconds
 from sinks.formats.parquet import FileOrigin, origin_of_replacement, write_pieces
 from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
@@ -164,7 +165,7 @@ class UnitRemover:
             self.on_found(matches)
             self._rewriter.rewrite(base, partial(self._write_files, base, matches))
         elif self.mentions:  # old segments may have an ID in a key or raw record, even if no table has it
-            self.storage.delete(*(file.name for file in base.retired if file.name.startswith("segments/")))
+            self.storage.delete(*(file.name for file in base.retired if file.name.startswith(Folder.SEGMENTS)))
         return matches
 
     # Searching

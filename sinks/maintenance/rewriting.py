@@ -30,6 +30,7 @@ from sinks.committing.manifest import (
     SegmentRef,
     merge_ranges,
 )
+from sinks.folders import Folder
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import FileOrigin
 from sinks.formats.positions import OffsetsByLog, as_ranges, offsets_by_log
@@ -146,7 +147,7 @@ class PartitionRewriter:
         # Replaced segments are normally kept for a grace period, but these contain the removed rows. Setting their time
         # to 0 makes this commit delete them at once.
         retired = (
-            file.model_copy(update={"at": 0}) if file.name.startswith("segments/") else file
+            file.model_copy(update={"at": 0}) if file.name.startswith(Folder.SEGMENTS) else file
             for file in manifest.retired
         )
         manifest = manifest.model_copy(update={"retired": tuple(retired)})

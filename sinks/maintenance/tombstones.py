@@ -11,9 +11,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from contracts.errors import DamagedFile
+from sinks.folders import Folder
 from sinks.storage import Storage
-
-_DIRECTORY: Final = "forgotten"
 
 
 class TombstoneCutoff(NamedTuple):
@@ -57,7 +56,7 @@ class TombstoneStore:
 
     def refresh(self) -> None:
         """Read what was added since the last call. Raises DamagedFile."""
-        while unread := set(self._storage.list(_DIRECTORY)) - self._files:
+        while unread := set(self._storage.list(Folder.FORGOTTEN)) - self._files:
             for name in unread:
                 try:
                     self._merge(msgspec.json.decode(self._storage.read(name), type=dict[str, TombstoneCutoff]))
@@ -71,7 +70,7 @@ class TombstoneStore:
         """Store tombstones for these IDs. All tombstones are written to one new file, which replaces the old files."""
         self.refresh()
         self._merge({self._digest(identifier): cutoff for identifier, cutoff in cutoffs.items()})
-        name = f"{_DIRECTORY}/{new_id()}.json"
+        name = f"{Folder.FORGOTTEN}/{new_id()}.json"
         self._storage.create_once(name, msgspec.json.encode(self._cutoffs, order="sorted"))
         self._storage.delete(*self._files - {name})
         self._files = {name}

@@ -7,14 +7,13 @@ bundle may be outdated, damaged or missing.
 
 import zlib
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
+from sinks.folders import Folder
 from sinks.storage.local import LocalStorage
 from sinks.storage.protocol import Storage, parallel_map
-
-_DIRECTORY: Final = "bundles"
 
 
 class _Copy(NamedTuple):
@@ -63,4 +62,4 @@ def _read_bundle(storage: Storage, directory: str) -> dict[str, _Copy]:
 
 
 def _bundle_name(directory: str) -> str:
-    return f"{_DIRECTORY}/{directory}.msgpack.zlib"
+    return f"{Folder.BUNDLES}/{directory}.msgpack.zlib"
