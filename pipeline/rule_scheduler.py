@@ -5,13 +5,11 @@ outages. It starts the second, which evaluates all window rules. The third evalu
 """
 
 import asyncio
-import logging
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from contracts.durations import DAY, MINUTE
-from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
 from pipeline.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
@@ -20,18 +18,24 @@ from pipeline.runtime.settings import Settings
 from pipeline.signal_publisher import SignalPublisher
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.windows import WindowEvaluator
-from signals.rule_progress import RuleGroup, RuleProgress, kinds_of_rules, write_progress
+from signals.failures import Failures
+from signals.rule_progress import (
+    RuleGroup,
+    RuleProgress,
+    combine_progress,
+    kinds_of_rules,
+    read_progress,
+    write_progress,
+)
 from signals.statistics.windows import STEP
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER
-
-log = logging.getLogger(__name__)
 
 INTERVAL: Final = STEP
 """The time between evaluations of the rules, in µs."""
 
 _MAX_INTERVAL: Final = MINUTE
-"""Window rules are evaluated at least this often, whatever they cost."""
+"""Window rules are evaluated at least this often and once per checkpoint interval, whatever they cost."""
 
 _WINDOW_CPU_SHARE: Final = 0.015
 """The target CPU usage of window rules, as a share of one core. The pause after each evaluation enforces it."""
@@ -39,6 +43,9 @@ _WINDOW_CPU_SHARE: Final = 0.015
 _POLL_INTERVAL: Final = 1_500_000
 _MAX_CHECKPOINT_WAIT: Final = 12_000_000
 """How often and how long to look for the early checkpoints of a suspected outage, in µs."""
+
+_FOLLOW_LAKE: Final = "find new events for rollback rules"
+_EVALUATE_WINDOWS: Final = "evaluate rollback rules"
 
 
 class RuleScheduler:
@@ -78,6 +85,10 @@ class RuleScheduler:
         self._offset_reads = BackgroundJob()
         self._responsible_since: dict[str, int] = {}
         """By flag: since when this worker is responsible for its rules, in µs."""
+        self._failures = Failures()
+        self._max_interval = min(settings.checkpoint_interval, _MAX_INTERVAL)
+        self._inherited: Mapping[tuple[str, RuleGroup], int | None] | None = None
+        """How far the previous worker has evaluated the rules; None until that is read."""
         self._recorded_at = 0
         self._urgent_window = 0
         self._urgent_until = 0  # monotonic µs
@@ -95,7 +106,7 @@ class RuleScheduler:
         if not self._responsible_since:
             return
         mono = self._clock.mono()
-        self._offset_reads.start(lambda: self._run_and_log_errors(self._evaluator.record_offsets), mono)
+        self._offset_reads.start(self._record_offsets, mono)
 
         self._contracts = sorted(self._contracts, key=lambda contract: contract.flag_key not in flags)
         self._urgent_window = window_end
@@ -107,6 +118,7 @@ class RuleScheduler:
         mono = self._clock.mono()
         if not is_evaluator:
             self._responsible_since.clear()
+            self._inherited = None
         elif self._is_needed:
             for contract in self._contracts:
                 self._responsible_since.setdefault(contract.flag_key, self._clock.now())
@@ -133,20 +145,46 @@ class RuleScheduler:
         }
 
     def _progress(self) -> list[RuleProgress]:
-        evaluated = dict(self._comparisons.evaluated)
-        for flag, until in self._evaluator.evaluated.copy().items():
-            evaluated[flag, "window"] = min(until, evaluated.get((flag, "window"), until))
-        return [
-            RuleProgress(contract.flag_key, rules, evaluated.get((contract.flag_key, rules)))
-            for contract in self._contracts
-            for rules in kinds_of_rules(contract)
-        ]
+        """Return how far the rules are evaluated, by this worker or else by the previous one."""
+        inherited = self._inherited or {}
+        records = []
+        for own in combine_progress(self._progress_of_evaluators()):
+            newest = max(own.evaluated_through, inherited.get((own.flag, own.rules)), key=lambda time: time or 0)
+            records.append(RuleProgress(own.flag, own.rules, newest, own.problem or self._publisher.problem(own.flag)))
+        return records
+
+    def _progress_of_evaluators(self) -> Iterator[RuleProgress]:
+        contracts = self._contracts
+        evaluator = self._evaluator
+        shared_problem = self._failures.problem(_FOLLOW_LAKE) or self._failures.problem(_EVALUATE_WINDOWS)
+        for contract in contracts:
+            flag_key = contract.flag_key
+            if "window" in kinds_of_rules(contract):
+                problem = shared_problem or evaluator.problems.get(flag_key, "")
+                yield RuleProgress(flag_key, "window", evaluator.evaluated.get(flag_key), problem)
+        responsible_since = min(self._responsible_since.copy().values(), default=0)
+        yield from self._comparisons.progress(contracts, evaluator.read_through, responsible_since)
+
+    def _is_record_due(self) -> bool:
+        """Return whether progress must be recorded now, because the next look at the lake would be too late."""
+        return self._clock.now() - self._recorded_at >= self._max_interval - INTERVAL * 3 // 4
 
     def _record_progress(self) -> None:
-        if self._evaluator.read_through is not None:
+        with self._failures.attempt("read the progress of rollback rules"):
+            if self._inherited is None:
+                records = read_progress(self._storage)
+                self._inherited = {(record.flag, record.rules): record.evaluated_through for record in records}
+
+        progress = self._progress()
+        if self._evaluator.read_through is not None or any(record.problem for record in progress):
             # The time must be unique, because it becomes the name of the progress file.
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)
-            write_progress(self._storage, self._progress(), self._recorded_at)
+            with self._failures.attempt("save the progress of rollback rules"):
+                write_progress(self._storage, progress, self._recorded_at)
+
+    def _record_offsets(self) -> None:
+        with self._failures.attempt("read the offsets of the topics"):
+            self._evaluator.record_offsets()
 
     def _watch_newest(self) -> None:
         """Look at the lake, and start the window rules unless they must rest. Poll while a window is urgent."""
@@ -155,10 +193,11 @@ class RuleScheduler:
         urgent_window = self._urgent_window
         is_urgent = started_at < self._urgent_until and evaluator.complete_through < urgent_window
         awaited = urgent_window if is_urgent else 0
-        self._run_and_log_errors(lambda: self._publisher.publish(evaluator.watch_newest(self._contracts, awaited)))
+        with self._failures.attempt(_FOLLOW_LAKE):
+            self._publisher.publish(evaluator.watch_newest(self._contracts, awaited))
 
         is_waiting = is_urgent and evaluator.complete_through < urgent_window
-        if not is_waiting and (is_urgent or started_at >= self._windows_rest_until):
+        if not is_waiting and (is_urgent or started_at >= self._windows_rest_until or self._is_record_due()):
             self._window_rules.due_at = started_at
         is_polling = is_waiting or urgent_window != self._urgent_window
         self._newest_minutes.due_at = started_at + (_POLL_INTERVAL if is_polling else INTERVAL)
@@ -168,40 +207,30 @@ class RuleScheduler:
         started_at = self._clock.mono()
         cpu_at_start = time.thread_time_ns()
         has_evaluated = self._evaluator.read_through is not None
-        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate_windows(self._contracts)))
+        with self._failures.attempt(_EVALUATE_WINDOWS):
+            self._publisher.publish(self._evaluator.evaluate_windows(self._contracts))
         has_open_signals = any(signal.ended is None for signal in self._store.known())
         self._is_needed = has_open_signals or bool(self._contracts)
-        if self._clock.now() - self._recorded_at >= MINUTE or not self._contracts:
-            self._run_and_log_errors(self._record_progress)
+        if self._is_record_due() or not self._contracts:
+            self._record_progress()
 
         # The first evaluation needs no rest, although it reads hours of events.
         rest = _pause_since(cpu_at_start, _WINDOW_CPU_SHARE) if has_evaluated else 0
-        self._windows_rest_until = started_at + min(rest, _MAX_INTERVAL) - INTERVAL // 2
+        self._windows_rest_until = started_at + min(rest, self._max_interval) - INTERVAL // 2
 
     def _evaluate_comparisons(self) -> None:
         """Evaluate the rules that compare with control, unless the worker is reading a backlog too old to act on."""
         until = self._evaluator.read_through
         if until is not None and until > self._clock.now() - DAY:
-            self._run_and_log_errors(
-                lambda: self._publisher.publish(self._comparisons.evaluate(self._contracts, until))
-            )
+            self._publisher.publish(self._comparisons.evaluate(self._contracts, until))
         self._comparison_rules.due_at = self._clock.mono() + _MAX_INTERVAL
 
     def _evaluate_all(self) -> None:
         """Evaluate all rules that are due, without pauses."""
-        self._run_and_log_errors(lambda: self._publisher.publish(self._evaluator.evaluate(self._contracts)))
+        with self._failures.attempt(_EVALUATE_WINDOWS):
+            self._publisher.publish(self._evaluator.evaluate(self._contracts))
         self._evaluate_comparisons()
-        self._run_and_log_errors(self._record_progress)
-
-    @staticmethod
-    def _run_and_log_errors(work: Callable[[], None]) -> None:
-        """Run `work` and log any error, so that a failing rule never stops the pipeline. A later run tries again."""
-        try:
-            work()
-        except (EvidenceError, FileNotFoundError) as error:
-            log.warning("cannot evaluate rollback rules; retrying: %s", error)
-        except Exception:
-            log.exception("cannot evaluate rollback rules; retrying")
+        self._record_progress()
 
 
 def _pause_since(thread_time_ns: int, share: float) -> int:

@@ -3,8 +3,8 @@
 A signal, and later its end, is first created in the lake, then published, then marked as published. Any worker
 publishes it again if the mark is missing after a while: then its writer has died, or no broker accepted it.
 
-A severe issue waits for the lake only briefly. Then it is published, and recorded under the same ID once the lake is
-back. So one thread uses the lake, and another only Kafka.
+A signal that the lake refuses is published all the same, and saved under the same ID once the lake is back. A severe
+issue does not even wait for a slow lake. So one thread uses the lake, and another only Kafka.
 """
 
 import asyncio
@@ -17,12 +17,12 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from contracts.durations import MINUTE
-from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
 from pipeline.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
 from pipeline.runtime.settings import Settings
+from signals.failures import Failures
 from signals.rules.severe_issue import severe_issues
 from signals.signal import Signal, SignalScope
 from signals.store import SignalStore
@@ -36,6 +36,8 @@ _CHECK_INTERVAL: Final = 20_000_000  # µs between checks of other workers' sign
 _RETRY_INTERVAL: Final = 5_000_000
 _ACK_TIMEOUT_S: Final = 10.0
 _ANY_PARTITION: Final = -1
+
+_SAVE: Final = "save rollback signals"
 
 _MessageKey = tuple[str, int | None]
 """The ID of a rollback signal, and the time at which it ended (None while it is open)."""
@@ -61,6 +63,8 @@ class SignalPublisher:
         self._contracts: Sequence[Contract] = ()
         self._lake_job = BackgroundJob()
         self._kafka_job = BackgroundJob()
+        self._failures = Failures()
+        self._send_problem = ""
         self._checked_at = 0
         self._needs_sync = False
         """Whether a signal was delivered or has ended since the last sync with the lake."""
@@ -74,7 +78,7 @@ class SignalPublisher:
         self._reported: dict[SignalScope, int] = {}
         """When a severe issue was last reported, in µs."""
         self._unrecorded: dict[str, _PendingIssue] = {}  # by ID, oldest first
-        self._ended: set[str] = set()  # the IDs of the signals that this worker has ended
+        self._ended: dict[str, Signal] = {}  # the signals that this worker has ended, by ID
         self._queue: dict[_MessageKey, Signal] = {}
         self._delivered: set[_MessageKey] = set()
 
@@ -89,7 +93,7 @@ class SignalPublisher:
         close.
         """
         is_urgent = False
-        for signal in severe_issues(self._contracts, [events], partition):
+        for signal in severe_issues(self._contracts, [events], partition, self._failures):
             with self._lock:
                 # Handle repeats of the same severe issue at most once a minute. A repeat needs a new signal only if the
                 # last signal has ended, after a quiet period or a restart. Both take longer than a minute.
@@ -100,13 +104,19 @@ class SignalPublisher:
         return is_urgent
 
     def record_severe_issues(self, events: Iterable[pa.RecordBatch], partition: int) -> None:
-        """Raise the severe issues among events that are about to be committed. Raises StorageUnavailable.
+        """Raise the severe issues among events that are about to be committed.
 
         If the worker dies before the commit, the next one reads the events again, and finds the signals raised.
         """
-        if issues := [*severe_issues(self._contracts, events, partition)]:
-            self._record_issues()  # record pending issues first, because they may already be published
-            self.publish(signal for signal in issues if self.store.add(signal))
+        if issues := [*severe_issues(self._contracts, events, partition, self._failures)]:
+            self._record_issues()  # record pending issues first, because they are older
+            self.publish(filter(self.store.record, issues))
+
+    def problem(self, flag_key: str) -> str:
+        """Return the cause and the fix if a signal of a flag cannot be published; otherwise an empty string."""
+        with self._lock:
+            is_waiting = any(signal.flag_key == flag_key for signal in self._queue.values())
+            return self._send_problem if is_waiting else ""
 
     def publish(self, signals: Iterable[Signal]) -> None:
         """Publish new or ended rollback signals in the background."""
@@ -117,7 +127,7 @@ class SignalPublisher:
                 with self._lock:
                     # The next sync with the lake queues the message that the signal has ended. If the signal itself is
                     # still unsent, the sync queues it first.
-                    self._ended.add(signal.id)
+                    self._ended[signal.id] = signal
                 self._needs_sync = True
             elif self._enqueue(signal):
                 log.warning("rollback signal %s of %s, %s: %s", signal.id, signal.flag_key, signal.rule, signal.summary)
@@ -143,44 +153,45 @@ class SignalPublisher:
             await asyncio.to_thread(self._sync_with_lake, is_check=False)
 
     def _publish_overdue(self, noticed_by: int) -> None:
-        """Publish the severe issues that could not be recorded in the lake in time.
-
-        Of several issues with the same `scope`, only the first is published. Issues that an existing signal already
-        covers are skipped.
-        """
+        """Publish the severe issues that the lake has not recorded in time, unless a known signal covers them."""
         with self._lock:
-            first: dict[SignalScope, Signal] = {}
-            for signal, noticed_at in self._unrecorded.values():
-                if noticed_at <= noticed_by and not self.store.covers(signal):
-                    first.setdefault(signal.scope, signal)
-            self.publish(signal for signal in first.values() if not self._is_published(signal))
+            for signal, noticed_at in [*self._unrecorded.values()]:
+                if noticed_at <= noticed_by and self.store.keep_in_memory(signal):
+                    self.publish([signal])
 
     def _sync_with_lake(self, *, is_check: bool) -> None:
         self._needs_sync = False
-        try:
+        with self._failures.attempt(_SAVE):
             if self._unrecorded:
                 self._record_issues()
+            for duplicate in self.store.save_unsaved():
+                self._withdraw(duplicate)
             self._reconcile(is_check=is_check)
-        except Exception as error:
-            is_unforeseen = not isinstance(error, EvidenceError | FileNotFoundError)
-            log.warning("cannot record rollback signals; retrying in 5 s: %s", error, exc_info=is_unforeseen)
+
+        if self._failures.problem(_SAVE):
+            with self._lock:
+                for signal in self._ended.values():
+                    self._enqueue(signal)
             self._needs_sync = True
             self._lake_job.due_at = self._clock.mono() + _RETRY_INTERVAL
 
     def _record_issues(self) -> None:
-        self.store.all()  # reload the signals, because another worker may have ended one
+        with self._failures.attempt("read rollback signals"):
+            self.store.all()  # another worker may have ended a signal
         with self._lock:
             issues = [issue.signal for issue in self._unrecorded.values()]
 
-        for signal in sorted(issues, key=self._is_published, reverse=True):
-            if self.store.add(signal):
+        for signal in issues:
+            if self.store.record(signal):
                 self.publish([signal])
             with self._lock:
                 self._unrecorded.pop(signal.id, None)
-                if self._is_published(signal) and not self.store.has(signal):  # another worker's signal replaces it
-                    withdrawn = signal.model_copy(update={"ended": signal.time})
-                    self._on_change(withdrawn)
-                    self._enqueue(withdrawn)
+
+    def _withdraw(self, duplicate: Signal) -> None:
+        """End a published signal, because the lake has another worker's signal about the same harm."""
+        withdrawn = duplicate.model_copy(update={"ended": duplicate.ended or duplicate.time})
+        self._on_change(withdrawn)
+        self._enqueue(withdrawn)
 
     def _reconcile(self, *, is_check: bool) -> None:
         """Mark delivered signals as sent, and queue the signals that this worker has ended.
@@ -233,8 +244,11 @@ class SignalPublisher:
             for signal, record in zip(signals, records, strict=True):
                 if record in accepted:
                     del self._queue[_message_key(signal)]
-                    self._delivered.add(_message_key(signal))
+                    self._delivered |= {_message_key(signal), (signal.id, None)}  # never send a start after its end
                     self._needs_sync = True
+        self._send_problem = (
+            problem and f"cannot send rollback signals to {topic}: {problem}; run: evidence topics check"
+        )
         if problem:
             log.error("cannot send rollback signals to %s, retrying: %s; run: evidence topics check", topic, problem)
             self._kafka_job.due_at = self._clock.mono() + _RETRY_INTERVAL

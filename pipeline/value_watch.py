@@ -1,7 +1,6 @@
 """Shows the outcomes that a worker decodes to `signals.lost_values`, and publishes its signals."""
 
 import asyncio
-import logging
 import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -13,7 +12,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pydantic_core import from_json
 
-from contracts.errors import EvidenceError
 from contracts.flag_files import DEFAULT_CALL_EVENT
 from contracts.flags import ContractBook
 from contracts.wire_forms import OddField, OddText
@@ -32,8 +30,6 @@ from signals.lost_values import (
 )
 from signals.signal import Signal
 from sinks.formats.arrays import Booleans, Integers, to_microseconds
-
-log = logging.getLogger(__name__)
 
 _CPU_SHARE: Final = 0.0005
 _BURST_S: Final = 0.1
@@ -84,7 +80,7 @@ class ValueWatch:
                 yield from ((field, form) for form in sorted({*lost_variations(by_variation).values()}))
 
     async def report(self, now: int) -> None:
-        """Record and publish the signals that begin or end. After a failure, the next call tries again."""
+        """Record and publish the signals that begin or end."""
         self._observe_unseen()
         store = self._signals.store
         signals = review(self._histories, self._book, store.known(), now)
@@ -93,10 +89,7 @@ class ValueWatch:
             await asyncio.to_thread(self._record, changes)
 
     def _record(self, changes: Sequence[Signal]) -> None:
-        try:
-            self._signals.publish(signal for signal in changes if self._signals.store.record(signal))
-        except (EvidenceError, FileNotFoundError) as error:
-            log.warning("cannot record that a field has lost its values; retrying: %s", error)
+        self._signals.publish(filter(self._signals.store.record, changes))
 
     def _observe_unseen(self) -> None:
         decoded, self._unseen = self._unseen, None

@@ -24,7 +24,7 @@ from sinks.folders import Folder
 from sinks.storage import Storage
 
 RuleGroup = Literal["window", "segment"]
-"""Window rules are evaluated every 20 seconds to five minutes, segment rules once an hour."""
+"""Segment rules are evaluated once an hour. All other rules are window rules, which follow each checkpoint."""
 
 MAX_RULE_LAG: Final[Mapping[RuleGroup, int]] = {"window": 10 * MINUTE, "segment": 3 * HOUR}
 """The lag from which rules count as behind, in µs; the alert EvidenceRulesBehind has the same thresholds."""
@@ -37,7 +37,9 @@ class RuleProgress:
     flag: str
     rules: RuleGroup
     evaluated_through: int | None
-    """Event time in µs; None before the first evaluation."""
+    """The event time in µs up to which all these rules were evaluated; None before the first evaluation."""
+    problem: str = ""
+    """The cause and the fix, in one line, while one of these rules fails or the flag's signal cannot be published."""
 
     def is_behind(self, now: int) -> bool:
         return self.evaluated_through is not None and now - self.evaluated_through > MAX_RULE_LAG[self.rules]
@@ -62,6 +64,16 @@ def kind_of_rule(rule: RollbackRule) -> RuleGroup:
             | TelemetryRule()
         ):
             return "window"
+
+
+def combine_progress(parts: Iterable[RuleProgress]) -> list[RuleProgress]:
+    """Return one record per flag and kind of rule, with the oldest time and the first problem of its parts."""
+    combined: dict[tuple[str, RuleGroup], RuleProgress] = {}
+    for part in parts:
+        first = combined.get((part.flag, part.rules), part)
+        oldest = min(first.evaluated_through, part.evaluated_through, key=lambda time: time or 0)
+        combined[part.flag, part.rules] = RuleProgress(part.flag, part.rules, oldest, first.problem or part.problem)
+    return [*combined.values()]
 
 
 def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int) -> None:

@@ -6,18 +6,23 @@ each of the two says that it was published; a file without a marker is published
 
 A severe issue blocks its release even after its signal has ended, until someone acknowledges it. The worker that ends
 the signal writes a `.held` marker. Versions before 0.2.0 wrote no marker, so their signals need no acknowledgement.
+
+A worker must stop harm even if the lake denies these files. So it holds a signal that it cannot save in memory, where
+the signal counts like any other, and saves it later.
 """
 
 import hashlib
 import json
 import re
+import threading
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from pydantic import BaseModel, ValidationError
 
 from contracts.durations import DAY, MINUTE
-from contracts.errors import DamagedFile
+from contracts.errors import DamagedFile, EvidenceError
 from signals.signal import Signal, SignalScope, Time
 from sinks.folders import Folder
 from sinks.formats.file_index import flag_tag
@@ -64,6 +69,9 @@ class SignalStore:
         self._files: dict[str, Signal] = {}
         """Cached signals, by file name without `.json`. The end of a signal has its own entry, with `.ended`."""
         self._versions: dict[str, str] = {}
+        self._unsaved: dict[str, Signal] = {}
+        """The last state of each signal that is only in memory, by ID, oldest first."""
+        self._lock = threading.Lock()  # guards changes of `_unsaved`; never held during a request
 
     def all(self, flag_key: str | None = None) -> list[Signal]:
         """Return the signals of a flag, or of all flags, as they are now, oldest first. Raises DamagedFile."""
@@ -115,7 +123,7 @@ class SignalStore:
         while True:
             # Choose the name before the check, so that two racing threads collide on the same file.
             name = self._next_name(signal.scope)
-            if self.covers(signal):
+            if _covers(self._saved(), signal):
                 return False
             if self._storage.create_once(name + _SUFFIX, signal.to_bytes()):
                 self._files[name] = signal
@@ -126,7 +134,7 @@ class SignalStore:
 
     def end(self, signal: Signal) -> bool:
         """Store the end of a signal. Return False if the signal is unknown, or its end was already stored."""
-        if not self.has(signal):
+        if not self._is_saved(signal):
             return False
         name = self._name(signal) + _ENDED
         if signal.kind == "severe_issue" and name not in self._files:
@@ -139,12 +147,44 @@ class SignalStore:
         return is_new
 
     def record(self, signal: Signal) -> bool:
-        """Store a new signal or its end. Return False if it was already stored.
+        """Store a new signal or its end, in memory if the lake fails. Return False if it was already stored.
 
         A new signal that has already ended is one file and one message, so that nobody sees it open and acts on it.
         """
-        is_end = signal.ended is not None and self.has(signal)
-        return self.end(signal) if is_end else self.add(signal)
+        follows_unsaved = any(unsaved.scope == signal.scope for unsaved in self.unsaved())
+        if not follows_unsaved:
+            with suppress(EvidenceError, FileNotFoundError):  # `save_unsaved` reports the error
+                return self._save(signal)
+        return self.keep_in_memory(signal)
+
+    def keep_in_memory(self, signal: Signal) -> bool:
+        """Keep a new signal or its end until `save_unsaved`, without a request. Return False if it is already known."""
+        with self._lock:
+            known = [*self.known()]
+            is_end = signal.ended is not None and any(other.id == signal.id and other.ended is None for other in known)
+            is_new = is_end or not _covers(known, signal)
+            if is_new:
+                self._unsaved[signal.id] = signal
+            return is_new
+
+    def unsaved(self) -> list[Signal]:
+        """Return the signals whose last state is only in memory, oldest first."""
+        return [*self._unsaved.copy().values()]
+
+    def save_unsaved(self) -> Iterator[Signal]:
+        """Save the signals that are only in memory. Yield those that another worker's signal replaces.
+
+        Raises StorageUnavailable or DamagedFile; the remaining signals stay in memory.
+        """
+        for signal in self.unsaved():
+            self._save(signal)
+            if signal.ended is not None and signal not in self._saved():
+                self.end(signal)  # `_save` may only now have found its start, which another worker has saved
+            with self._lock:
+                if self._unsaved.get(signal.id) is signal:  # else it has ended meanwhile
+                    del self._unsaved[signal.id]
+            if not self.has(signal):
+                yield signal
 
     def unsent(self) -> list[Signal]:
         """Return the signals whose start or end is not marked as published, oldest first. Raises DamagedFile."""
@@ -202,12 +242,10 @@ class SignalStore:
         return None if is_reported_again else acknowledgement
 
     def known(self) -> Iterator[Signal]:
-        """Yield each signal that was read or written, in its last state."""
-        files = dict(self._files)  # another thread may add to them
-        for name, signal in files.items():
-            if name + _ENDED not in files:
-                is_daily = name.endswith(f"/{signal.id}")
-                yield signal.model_copy(update={"ended": signal.time + _LEGACY_DURATION}) if is_daily else signal
+        """Yield each signal that was read, written or kept in memory, in its last state."""
+        unsaved = self._unsaved.copy()  # first, because another thread may save them meanwhile
+        yield from (signal for signal in self._saved() if signal.id not in unsaved)
+        yield from unsaved.values()
 
     def has(self, signal: Signal) -> bool:
         """Return whether a signal with this ID is known."""
@@ -215,12 +253,21 @@ class SignalStore:
 
     def covers(self, signal: Signal) -> bool:
         """Return whether a known signal already reports the same harm."""
-        for known in self.known():
-            if known.scope != signal.scope or signal.time < known.time - QUIET_PERIOD:
-                continue
-            if known.ended is None or signal.time <= max(known.ended - QUIET_PERIOD, known.time):
-                return True
-        return False
+        return _covers(self.known(), signal)
+
+    def _save(self, signal: Signal) -> bool:
+        is_end = signal.ended is not None and self._is_saved(signal)
+        return self.end(signal) if is_end else self.add(signal)
+
+    def _saved(self) -> Iterator[Signal]:
+        files = dict(self._files)  # another thread may add to them
+        for name, signal in files.items():
+            if name + _ENDED not in files:
+                is_daily = name.endswith(f"/{signal.id}")
+                yield signal.model_copy(update={"ended": signal.time + _LEGACY_DURATION}) if is_daily else signal
+
+    def _is_saved(self, signal: Signal) -> bool:
+        return any(saved.id == signal.id for saved in self._saved())
 
     def _name(self, signal: Signal) -> str:
         return next(name for name, known in self._files.copy().items() if known.id == signal.id).removesuffix(_ENDED)
@@ -233,6 +280,8 @@ class SignalStore:
         return f"{prefix}{max(numbers, default=0) + 1:06d}"
 
     def _read(self, names: Iterable[str]) -> None:
+        """Read the files that are not cached. Raises DamagedFile, but only after reading all intact files."""
+        damaged = []
         for name in names:
             key = name.removesuffix(_SUFFIX)
             if not name.endswith((_SUFFIX, _ENDED)) or key in self._files:
@@ -240,10 +289,19 @@ class SignalStore:
             try:
                 # Later versions may add fields.
                 self._files[key] = Signal.model_validate_json(self._storage.read(name), extra="ignore")
-            except ValidationError as error:
-                raise DamagedFile(
-                    f"{name} was changed after it was written; delete it to raise its signal again"
-                ) from error
+            except ValidationError:
+                damaged.append(name)
+        if damaged:
+            raise DamagedFile(f"{damaged[0]} was changed after it was written; delete it to raise its signal again")
+
+
+def _covers(signals: Iterable[Signal], signal: Signal) -> bool:
+    for known in signals:
+        if known.scope != signal.scope or signal.time < known.time - QUIET_PERIOD:
+            continue
+        if known.ended is None or signal.time <= max(known.ended - QUIET_PERIOD, known.time):
+            return True
+    return False
 
 
 def _newest_mark(names: Iterable[str]) -> int | None:

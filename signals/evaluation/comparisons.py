@@ -3,13 +3,14 @@
 Segment rules, and rules on warehouse tables, are evaluated hourly.
 
 The events of the last days are in memory, and are read again after a restart. The evidence from older units is
-summarised in eight numbers per rule and candidate, which are stored in the lake.
+summarised in eight numbers per rule and candidate, which are stored in the lake. While the lake refuses them, they stay
+in memory.
 """
 
 import hashlib
 import json
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -17,10 +18,10 @@ import msgspec
 
 from contracts.changes import is_shared_change
 from contracts.durations import HOUR, MINUTE
-from contracts.errors import EvidenceError, UnreadableTable
 from contracts.flags import Contract
 from signals.evaluation.recent import RecentEvents
-from signals.rule_progress import RuleGroup, kind_of_rule, read_progress
+from signals.failures import Failures
+from signals.rule_progress import RuleProgress, kind_of_rule
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import SavedState, TimeRange
@@ -41,6 +42,11 @@ log = logging.getLogger(__name__)
 
 _MAX_GAP: Final = 10 * MINUTE
 """If two evaluations are further apart in event time, another worker may have evaluated the rules in between."""
+
+_LOOK_PATIENCE: Final = 5 * MINUTE
+"""How long a due evaluation may take before it holds back its flag's progress. The first one reads days of events."""
+
+_READ_EVENTS: Final = "read the events for comparisons with control"
 
 
 class _Record(msgspec.Struct, frozen=True):
@@ -68,43 +74,59 @@ class ComparisonEvaluator:
         self._contracts: Sequence[Contract] = ()
         self._versions: dict[str, Contract] = {}
         self._records: dict[SignalScope, _Record] = {}
+        self._saved: dict[SignalScope, _Record | None] = {}
+        """What the lake has, for each scope whose file was read; None if there is no file."""
+        self._failures = Failures()
         self._last_looks: dict[ControlComparisonDetector[Any], int] = {}
         """When each rule was last evaluated, in µs; 0 before its first evaluation."""
-        self.evaluated: Mapping[tuple[str, RuleGroup], int] = {
-            (progress.flag, progress.rules): progress.evaluated_through
-            for progress in read_progress(storage)
-            if progress.rules == "segment" and progress.evaluated_through is not None
-        }
-        """The event time in µs up to which rules were evaluated, by flag and kind of rule. Never changed in place."""
+        self._due_at: dict[tuple[str, str], int] = {}
+        """By flag and rule: the event time of its next look, in µs. It outlasts changes of the flag file."""
 
     def evaluate(self, contracts: Sequence[Contract], until: int) -> Iterator[Signal]:
         """Read new events and evaluate the rules that are due; yield the signals that begin or end.
 
-        All partitions are read up to `until`, in µs. Raises StorageUnavailable or FileNotFoundError; retry later.
+        All partitions are read up to `until`, in µs. Errors are logged, and `progress` reports them.
         """
         if until - self._read_until > _MAX_GAP:
             self._records.clear()
+            self._saved.clear()
         self._read_until = until
-        if contracts != self._contracts:
-            self._set_contracts(contracts)
 
-        try:
-            if due := [
-                detector
-                for detector, last_look in self._last_looks.items()
-                if last_look < _latest_due_look(detector, until)
-            ]:
+        with self._failures.attempt(_READ_EVENTS):
+            if {*contracts} != {*self._contracts}:
+                self._set_contracts(contracts)
+            last_looks = self._last_looks.items()
+            if due := [detector for detector, look in last_looks if look < _latest_due_look(detector, until)]:
                 yield from self._take_looks(due, until)
-        finally:
-            self._note_progress(until)
+
+    def progress(
+        self, contracts: Sequence[Contract], until: int | None, responsible_since: int = 0
+    ) -> Iterator[RuleProgress]:
+        """Yield how far each rule is evaluated, if all partitions are read up to `until`. Any thread may call it.
+
+        A window rule has nothing to evaluate before its next look. For example, after the look of 12:00 it counts as
+        evaluated up to 12:05. Unless the next look fails, that look has five minutes to finish, so up to 12:10. A
+        worker that has just taken over the rules, at `responsible_since`, also has five minutes.
+        """
+        last_looks = {(rule.contract.flag_key, rule.name): look for rule, look in self._last_looks.copy().items()}
+        for detector in _comparisons_of(contracts):
+            flag_key = detector.contract.flag_key
+            problem = self._failures.problem(f"evaluate {detector.full_name}") or self._failures.problem(_READ_EVENTS)
+            last_look = last_looks.get((flag_key, detector.name))
+            group = kind_of_rule(detector.rule)
+            if group == "segment" or until is None:
+                yield RuleProgress(flag_key, group, last_look or None, problem)
+                continue
+
+            if last_look:
+                due_at = self._due_at[flag_key, detector.name] = last_look + _look_interval(detector)
+            else:
+                due_at = self._due_at.setdefault((flag_key, detector.name), until)
+            deadline = due_at if problem else max(due_at, responsible_since) + _LOOK_PATIENCE
+            yield RuleProgress(flag_key, group, min(until, deadline), problem)
 
     def _set_contracts(self, contracts: Sequence[Contract]) -> None:
-        detectors = [
-            detector
-            for contract in contracts
-            for detector in detectors_of(contract)
-            if isinstance(detector, ControlComparisonDetector)
-        ]
+        detectors = _comparisons_of(contracts)
         with sharing_reads(SharedReads()):  # downloads only the new versions
             versions = stored_contracts(self._storage, ()) if detectors else []
         self._versions = {contract.version: contract for contract in versions}
@@ -118,14 +140,9 @@ class ComparisonEvaluator:
         """Evaluate the due rules, most frequent first. A rule that fails does not stop the others."""
         events = self._recent.read(newest_manifests(self._storage), [*self._last_looks], until)
         for detector in sorted(due, key=lambda detector: (detector.reads_warehouse, detector.interval)):
-            try:
+            with self._failures.attempt(f"evaluate {detector.full_name}"):
+                self._recent.raise_error(detector)
                 yield from self._evaluate_rule(detector, events[detector], _latest_due_look(detector, until))
-            except UnreadableTable as error:
-                log.warning("cannot evaluate the rule %s of %s: %s", detector.name, detector.contract.flag_key, error)
-            except (EvidenceError, FileNotFoundError):
-                raise
-            except Exception:
-                log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)
 
     def _evaluate_rule(
         self, detector: ControlComparisonDetector[Any], observations: EventArrays, look: int
@@ -148,22 +165,6 @@ class ComparisonEvaluator:
                 self._save(scope, msgspec.structs.replace(records[scope], state=state))
         self._last_looks[detector] = look
 
-    def _note_progress(self, until: int) -> None:
-        """Advance `evaluated` for each flag and kind of rule that has no evaluation pending."""
-        is_due: dict[tuple[str, RuleGroup], bool] = {}
-        for detector, last_look in self._last_looks.items():
-            key = detector.contract.flag_key, kind_of_rule(detector.rule)
-            is_due[key] = is_due.get(key, False) or last_look < _latest_due_look(detector, until)
-
-        evaluated = {key: time for key, time in self.evaluated.items() if key in is_due}
-        for (flag, rules), is_behind in is_due.items():
-            if not is_behind:
-                evaluated[flag, rules] = until // HOUR * HOUR if rules == "segment" else until
-            elif rules == "window":
-                # The flag's reported progress stays here until this rule catches up.
-                evaluated.setdefault((flag, rules), until)
-        self.evaluated = evaluated
-
     def _read_records(self, detector: WorseByDetector, look: int) -> dict[SignalScope, _Record]:
         """Return each candidate's saved state, resetting it if the routes, the metric or the margin have changed."""
         contract = detector.contract
@@ -180,7 +181,10 @@ class ComparisonEvaluator:
                 version=contract.version,
             )
             scope = detector.scope(candidate)
-            saved = self._records.get(scope) or self._load(scope) or record
+            if scope not in self._saved:
+                with self._failures.attempt(f"read the earlier evidence of {detector.full_name}"):
+                    self._load(scope)
+            saved = self._records.get(scope, record)
 
             saved_contract = self._versions.get(saved.version)
             is_same_test = (
@@ -198,21 +202,29 @@ class ComparisonEvaluator:
             self._save(scope, records[scope])
         return records
 
-    def _load(self, scope: SignalScope) -> _Record | None:
+    def _load(self, scope: SignalScope) -> None:
+        """Read a scope's file. Its state replaces any that began without it."""
+        record = None
         try:
-            record = msgspec.json.decode(self._storage.read(_state_path(scope)), type=_Record)
+            record = self._records[scope] = msgspec.json.decode(self._storage.read(_state_path(scope)), type=_Record)
         except FileNotFoundError:
-            return None
+            pass
         except msgspec.DecodeError:
             log.warning("%s is damaged; the rule %s of %s starts over", _state_path(scope), scope.rule, scope.flag_key)
-            return None
-        self._records[scope] = record
-        return record
+        self._saved[scope] = record
 
     def _save(self, scope: SignalScope, record: _Record) -> None:
-        if self._records.get(scope) != record:
-            self._storage.replace(_state_path(scope), msgspec.json.encode(record))
-            self._records[scope] = record
+        """Keep a state, and write it unless the lake has it. A file that could not be read is never overwritten."""
+        self._records[scope] = record
+        if scope in self._saved and self._saved[scope] != record:
+            with self._failures.attempt(f"save the evidence of the rule {scope.rule} of {scope.flag_key}"):
+                self._storage.replace(_state_path(scope), msgspec.json.encode(record))
+                self._saved[scope] = record
+
+
+def _comparisons_of(contracts: Sequence[Contract]) -> list[ControlComparisonDetector[Any]]:
+    detectors = [detector for contract in contracts for detector in detectors_of(contract)]
+    return [detector for detector in detectors if isinstance(detector, ControlComparisonDetector)]
 
 
 def _state_path(scope: SignalScope) -> str:
@@ -220,6 +232,10 @@ def _state_path(scope: SignalScope) -> str:
 
 
 def _latest_due_look(detector: ControlComparisonDetector[Any], until: int) -> int:
-    """Return when a rule's latest evaluation was due. Warehouse tables are read in full, so their rules run hourly."""
-    interval = HOUR if detector.reads_warehouse else detector.interval
-    return until // interval * interval
+    """Return when a rule's latest evaluation was due."""
+    return until // _look_interval(detector) * _look_interval(detector)
+
+
+def _look_interval(detector: ControlComparisonDetector[Any]) -> int:
+    """Return the time between two evaluations. Warehouse tables are read in full, so their rules run hourly."""
+    return HOUR if detector.reads_warehouse else detector.interval

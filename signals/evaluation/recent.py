@@ -79,6 +79,13 @@ class RecentEvents:
         self._buffers: dict[Detector[Any], _RuleBuffer] = {}
         self._positions: dict[int, ReadPosition] = {}
         self._generation = 0
+        self._errors: dict[Detector[Any], Exception] = {}
+        """The rules that could not observe their events in the last `read`. The next `read` starts over for them."""
+
+    def raise_error(self, detector: Detector[Any]) -> None:
+        """Raise the error, if any, that a rule had in the last `read`. Such a rule's events are incomplete."""
+        if error := self._errors.get(detector):
+            raise error
 
     def one_in(self, detector: Detector[Any]) -> list[int]:
         """Return the rule's sampling factor for each variation: 4 means that it sees one unit in four."""
@@ -89,13 +96,15 @@ class RecentEvents:
     ) -> Mapping[Detector[Any], EventArrays]:
         """Return the events that each rule needs for evaluations after `since` (µs).
 
-        Raises the errors of `NewEvents`.
+        Raises the errors of `NewEvents`. An error of a single rule is kept for `raise_error`.
         """
         generation = max((manifest.generation for manifest in manifests), default=0)
         earlier = self._buffers if generation == self._generation else {}
-        known = [detector for detector in detectors if detector in earlier and not self._is_sparse(detector)]
+        intact = [detector for detector in detectors if detector in earlier and detector not in self._errors]
+        known = [detector for detector in intact if not self._is_sparse(detector)]
         added = [detector for detector in detectors if detector not in known]
         self._generation = generation
+        self._errors = {}
 
         self._buffers = {detector: earlier[detector] for detector in known}
         for detector, buffer in self._buffers.items():
@@ -129,12 +138,27 @@ class RecentEvents:
 
         reader = NewEvents(self._storage, wanted, dict(positions))
         for source, events in reader.read(manifests):
-            for detector, observations in _observe(detectors, source, events):
+            for detector, observations in self._observe(detectors, source, events):
                 needed = observations.at(observations.time >= since - self._lookback(detector))
                 buffers[detector].parts.append(buffers[detector].sample(needed))
             self._enforce_limits(buffers, since)
         self._buffers = buffers
         return reader.positions
+
+    def _observe(
+        self, detectors: Sequence[Detector[Any]], source: str, events: pa.Table
+    ) -> Iterator[tuple[Detector[Any], EventArrays]]:
+        readers = [detector for detector in detectors if source == SEGMENTS_SOURCE or detector.reads_tables]
+        for rows, cache_keys in _split_by_readers(readers, source, events):
+            observed: dict[object, EventArrays] = {}
+            for detector, cache_key in cache_keys.items():
+                try:
+                    if cache_key not in observed:
+                        observed[cache_key] = detector.observe(rows)
+                except Exception as error:  # noqa: BLE001 - raised by `raise_error`
+                    self._errors[detector] = error
+                else:
+                    yield detector, observed[cache_key]
 
     def _enforce_limits(self, buffers: Mapping[Detector[Any], _RuleBuffer], now: int) -> None:
         """Shrink the largest buffer, and repeat until all buffers are within the limits."""
@@ -170,24 +194,21 @@ def sample_units(observations: EventArrays, one_in: Integers | int) -> EventArra
     return observations.at((observations.unit >> _LOW_BITS) % one_in == 0)
 
 
-def _observe(
-    detectors: Sequence[Detector[Any]], source: str, events: pa.Table
-) -> Iterator[tuple[Detector[Any], EventArrays]]:
-    readers = [detector for detector in detectors if source == SEGMENTS_SOURCE or detector.reads_tables]
+def _split_by_readers(
+    readers: Sequence[Detector[Any]], source: str, events: pa.Table
+) -> Iterator[tuple[pa.Table, Mapping[Detector[Any], object]]]:
+    """Yield the events of each flag and kind, with their rules. Rules with the same key share their observations."""
     if source == UNIT_EVENTS_SOURCE:
-        for detector in readers:
-            yield detector, detector.observe(events)
+        yield events, {detector: detector for detector in readers}
         return
 
     groups = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(events["kind"]))
     for code, (flag_key, kind) in enumerate(groups.values):
-        flag_readers = [detector for detector in readers if detector.contract.flag_key == flag_key]
-        rows = events.take(np.flatnonzero(groups.codes == code)) if flag_readers else events
-        observed: dict[object, EventArrays] = {}
-        for detector in flag_readers:
-            # Rules on requests observe all events alike. Other rules label exposures in their own way.
-            is_shared = kind != "exposure" or isinstance(detector, OutageDetector)
-            cache_key = detector.outcomes_key if is_shared else detector
-            if cache_key not in observed:
-                observed[cache_key] = detector.observe(rows)
-            yield detector, observed[cache_key]
+        cache_keys = {}
+        for detector in readers:
+            if detector.contract.flag_key == flag_key:
+                # Rules on requests observe all events alike. Other rules label exposures in their own way.
+                is_shared = kind != "exposure" or isinstance(detector, OutageDetector)
+                cache_keys[detector] = detector.outcomes_key if is_shared else detector
+        if cache_keys:
+            yield events.take(np.flatnonzero(groups.codes == code)), cache_keys

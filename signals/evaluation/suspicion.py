@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from contracts.columns import Kind
 from contracts.flags import Contract
+from signals.failures import Failures
 from signals.rules.detector import OutageDetector, columns_of_all, published_at
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal, SignalScope
@@ -32,6 +33,7 @@ class RequestSample:
         self._detectors: list[OutageDetector[Any]] = []
         self._observations: dict[object, CallEvents] = {}
         """By `outcomes_key`, which the rules of a flag usually share."""
+        self._failures = Failures()
         self._kinds: set[Kind] = set()
         self._columns: list[str] = []
         self._pending = deque[pa.RecordBatch]()
@@ -62,12 +64,12 @@ class RequestSample:
         """Return the scopes that may be about to get a signal, ignoring harm that `signals` already report."""
         self._observe_pending()
         latest_signals = {signal.scope: signal for signal in sorted(signals, key=lambda signal: signal.time)}
-        return [
-            scope
-            for detector in self._detectors
-            if self._observations.get(detector.outcomes_key)
-            for scope in detector.find_suspects(self._observations[detector.outcomes_key], now, latest_signals)
-        ]
+        suspects = []
+        for detector in self._detectors:
+            if sample := self._observations.get(detector.outcomes_key):
+                with self._failures.attempt(f"check {detector.full_name} between checkpoints"):
+                    suspects += detector.find_suspects(sample, now, latest_signals)
+        return suspects
 
     def _observe_pending(self) -> None:
         if not self._pending:
@@ -82,7 +84,9 @@ class RequestSample:
         observers = {detector.outcomes_key: detector for detector in self._detectors}
         for key, detector in observers.items():
             rows = np.flatnonzero(flags.where(detector.contract.flag_key.__eq__))
-            if len(rows):
+            if not len(rows):
+                continue
+            with self._failures.attempt(f"sample the requests for {detector.full_name}"):
                 latest = events.take(rows[_is_latest(variations[rows], times[rows])])
                 calls = detector.observe(latest)
                 if earlier := self._observations.get(key):

@@ -6,21 +6,21 @@ harmless: the result depends only on the events, and a signal is created only on
 An evaluation has two parts, which may run in different threads. `watch_newest` finds out how far the lake is complete,
 and looks for outages in the newest minutes. `evaluate_windows` evaluates all rules, for which it may first have to read
 hours of events.
+
+Rules need only the events. A rule that fails, or a file of signals or histories that the lake refuses, stops no rule.
 """
 
-import logging
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from contracts.durations import DAY, HOUR, MINUTE
-from contracts.errors import EvidenceError
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from signals.evaluation.histories import HistoryKeeper
 from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import RecentEvents
+from signals.failures import Failures
 from signals.lost_values import is_about_values
 from signals.route_histories import RouteHistories, with_accepted_changes
 from signals.rules.against_control import ControlComparisonDetector
@@ -38,8 +38,6 @@ from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
 
-log = logging.getLogger(__name__)
-
 _GRACE_PERIOD: Final = 3_000_000
 """How long windows wait for late events before they are evaluated, in µs."""
 
@@ -51,6 +49,9 @@ _INITIAL_LOOKBACK: Final = HOUR
 
 _MAX_AGE: Final = DAY
 """Workers skip sliding windows that are older than this, in µs. `evidence backtest` can still evaluate them."""
+
+_MAX_RETRY_AGE: Final = 15 * MINUTE
+"""The sliding windows in which a rule has failed are evaluated again for this long, in µs."""
 
 _MAX_EVENTS: Final = 250_000
 """The maximum events in memory per rule. A sample of this size still has thousands of units per window."""
@@ -65,6 +66,8 @@ _BACKLOG_PATIENCE: Final = 5 * MINUTE
 
 Otherwise harm in a backlog would cause a rollback before the worker has read that it is over.
 """
+
+_SAVE_PROGRESS: Final = "save how far rollback signals are complete"
 
 
 class _CompleteLake(NamedTuple):
@@ -118,9 +121,16 @@ class WindowEvaluator:
         self.read_through: int | None = None
         """The event time up to which all partitions were read at the last evaluation, in µs."""
         self.evaluated: dict[str, int] = {}
-        """By flag: the event time up to which its window rules were evaluated, in µs."""
-        if signals.evaluated_through() is None and not lineages(storage):
-            signals.mark_evaluated(0)  # a new lake is evaluated from its first event on
+        """By flag: the event time up to which all its rules were evaluated, except comparisons with control, in µs."""
+        self.problems: Mapping[str, str] = {}
+        """By flag: the cause and the fix, if one of these rules has failed in the last evaluation."""
+        self._failures = Failures()
+        self._resume_at: int | None = None
+        """Where this worker's next evaluation begins, in µs. The lake has that time too, unless it refuses it."""
+        with self._failures.attempt(_SAVE_PROGRESS):
+            if signals.evaluated_through() is None and not lineages(storage):
+                self._resume_at = 0  # a new lake is evaluated from its first event on
+                signals.mark_evaluated(0)
 
     def record_offsets(self) -> None:
         """Note the topics' end offsets. A checkpoint that includes them shows that its partition is read up to now."""
@@ -156,17 +166,34 @@ class WindowEvaluator:
             return
         until = lake.until
         detectors = _detectors_of(contracts)
-        evaluated_through = self._signals.known_evaluated_through()
-        since = until - _INITIAL_LOOKBACK if evaluated_through is None else evaluated_through
-        since = max(since, self._clock() - _MAX_AGE)
+        resume_times = [time for time in (self._signals.known_evaluated_through(), self._resume_at) if time is not None]
+        since = max(resume_times, default=until - _INITIAL_LOOKBACK)
         yield from self._end_abandoned(detectors, until)
 
-        failed_flags = yield from self._evaluate_rules(detectors, lake.manifests, since, until)
+        window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
+        yield from self._evaluate_rules(window_rules, lake.manifests, max(since, self._clock() - _MAX_AGE), until)
         self.read_through = until
-        self.evaluated |= {contract.flag_key: until for contract in contracts if contract.flag_key not in failed_flags}
+        has_failed = self._note_progress(contracts, window_rules, until)
+
         # Progress is saved rounded down. Sliding windows after that time are evaluated again, with any late events.
-        if evaluated_through is None or until >= evaluated_through + SLOW_STEP:
-            self._signals.mark_evaluated(until // SLOW_STEP * SLOW_STEP)
+        complete_through = until - _MAX_RETRY_AGE if has_failed else until
+        self._resume_at = max(since, complete_through // SLOW_STEP * SLOW_STEP)
+        is_saved = self._signals.known_evaluated_through() == self._resume_at
+        if not is_saved and not self._signals.unsaved():  # else the next worker must find these signals again
+            with self._failures.attempt(_SAVE_PROGRESS):
+                self._signals.mark_evaluated(self._resume_at)
+
+    def _note_progress(self, contracts: Sequence[Contract], detectors: Sequence[Detector[Any]], until: int) -> bool:
+        """Advance `evaluated` for each flag whose rules have all succeeded. Return whether any rule has failed."""
+        flags = [contract.flag_key for contract in contracts]
+        failures = {
+            detector.contract.flag_key: problem
+            for detector in detectors
+            if (problem := self._failures.problem(f"evaluate {detector.full_name}"))
+        }
+        self.evaluated |= {flag: until for flag in flags if flag not in failures}
+        self.problems = {flag: failures.get(flag) or self._histories.problem(flag) for flag in flags}
+        return bool(failures)
 
     def _check_progress(self, contracts: Sequence[Contract]) -> Generator[Signal, None, list[Manifest]]:
         """Note how far the lake is complete, and return its manifests. Yield a signal if the pipeline has stopped."""
@@ -174,11 +201,12 @@ class WindowEvaluator:
         self.record_offsets()
         manifests = newest_manifests(self._storage)
         by_partition = {manifest.partition: manifest for manifest in manifests}
-        self._signals.all()  # refresh the cache, since other workers may have raised or ended signals
+        with self._failures.attempt("read rollback signals"):
+            self._signals.all()  # refresh the cache, since other workers may have raised or ended signals
         for detector in _detectors_of(contracts):
             if isinstance(detector, MissingTelemetryDetector):
                 waiting = self._progress.stalled_partitions(by_partition, now - detector.rule.for_)
-                if waiting and self._signals.add(signal := detector.stalled_pipeline_signal(waiting, now)):
+                if waiting and self._signals.record(signal := detector.stalled_pipeline_signal(waiting, now)):
                     yield signal
 
         read_through = self._progress.read_through(by_partition)
@@ -219,32 +247,29 @@ class WindowEvaluator:
         for detector, observations in self._newest.read(manifests, detectors, window).items():
             one_in = self._newest.one_in(detector)
             time_range = TimeRange(window - STEP, window, one_in=one_in, known_since=window - _NEWEST)
-            with _logging_bugs(detector):
+            with self._failures.attempt(f"look for outages with {detector.full_name}"):
+                self._newest.raise_error(detector)
                 changes = self._find_changes(detector, observations, time_range, manifests)
                 yield from (signal for signal in changes if signal.ended is None and self._signals.record(signal))
 
     def _evaluate_rules(
         self, detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest], since: int, until: int
-    ) -> Generator[Signal, None, set[str]]:
-        """Yield the signals that begin or end. A bug in one rule does not stop the others; return such rules' flags."""
+    ) -> Iterator[Signal]:
+        """Yield the signals that begin or end. An error in one rule does not stop the others."""
         if since >= until:
-            return set()
-        window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
-        events = self._recent.read(manifests, window_rules, since - MAX_OUTCOME_DELAY)
+            return
+        events = self._recent.read(manifests, detectors, since - MAX_OUTCOME_DELAY)
         self._unsampled = frozenset(detector for detector in events if max(self._recent.one_in(detector)) == 1)
 
-        failed = set(events)
         for detector, observations in events.items():
-            delay = detector.lateness(observations, until) if isinstance(detector, MetricThresholdDetector) else 0
-            time_range = TimeRange(since, until, one_in=self._recent.one_in(detector)).earlier(delay)
-            with _logging_bugs(detector):
+            with self._failures.attempt(f"evaluate {detector.full_name}"):
+                self._recent.raise_error(detector)
+                delay = detector.lateness(observations, until) if isinstance(detector, MetricThresholdDetector) else 0
+                time_range = TimeRange(since, until, one_in=self._recent.one_in(detector)).earlier(delay)
                 if isinstance(detector, GrossHarmDetector):
                     time_range = time_range._replace(histories=self._histories_of(detector, observations, time_range))
-                yield from filter(
-                    self._signals.record, self._find_changes(detector, observations, time_range, manifests)
-                )
-                failed.remove(detector)
-        return {detector.contract.flag_key for detector in failed}
+                changes = self._find_changes(detector, observations, time_range, manifests)
+                yield from filter(self._signals.record, changes)
 
     def _histories_of(self, detector: GrossHarmDetector, events: Observations, time_range: TimeRange) -> RouteHistories:
         contract = detector.contract
@@ -281,20 +306,9 @@ class WindowEvaluator:
                 and not is_about_values(signal)
             ):
                 ended = signal.model_copy(update={"ended": until})
-                if self._signals.end(ended):
+                if self._signals.record(ended):
                     yield ended
 
 
 def _detectors_of(contracts: Sequence[Contract]) -> list[Detector[Any]]:
     return [detector for contract in contracts for detector in detectors_of(contract)]
-
-
-@contextmanager
-def _logging_bugs(detector: Detector[Any]) -> Iterator[None]:
-    """Log an unforeseen error of one rule, so that the other rules are still evaluated."""
-    try:
-        yield
-    except (EvidenceError, FileNotFoundError):
-        raise
-    except Exception:
-        log.exception("cannot evaluate the rule %s of %s", detector.name, detector.contract.flag_key)

@@ -183,6 +183,10 @@ class Detector(ABC, Generic[Rule]):
     """Whether a busy variation can be sampled more thinly than the others."""
 
     @property
+    def full_name(self) -> str:
+        return f"the rule {self.name} of {self.contract.flag_key}"
+
+    @property
     def reads(self) -> Kind | None:
         """The kind of event that its signals are about; None if they concern several kinds."""
         return None

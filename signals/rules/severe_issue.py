@@ -12,6 +12,7 @@ from contracts.flag_files import GuardrailRule
 from contracts.flags import Contract
 from contracts.formatting import with_article
 from contracts.times import format_time
+from signals.failures import Failures
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
 from signals.signal import OffsetRange, Signal
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, find_restarts
@@ -159,20 +160,26 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         return signal.model_copy(update={"summary": self._name_issue(row["variation"], row["guardrail"])})
 
 
-def severe_issues(contracts: Iterable[Contract], events: Iterable[pa.RecordBatch], partition: int) -> Iterator[Signal]:
+def severe_issues(
+    contracts: Iterable[Contract], events: Iterable[pa.RecordBatch], partition: int, failures: Failures | None = None
+) -> Iterator[Signal]:
     """Yield signals for the events that a worker has just read, so that severe issues are reported within a second.
 
     A signal's time is when the issue was reported. Its evidence has the time when the issue happened.
+    An error in one rule goes to `failures`, and stops no other rule.
     """
     batches = [batch.select(_REPORT_COLUMNS) for batch in events if batch["kind"][0].as_py() == "guardrail"]
     if not batches:
         return
+    failures = failures or Failures()
     guardrails = pa.Table.from_batches(batches).unify_dictionaries()
     flag_keys = DictionaryColumn.encode(guardrails["flag_key"])
     for contract in contracts:
         for name, rule in contract.rollback_rules.items():
             if isinstance(rule, GuardrailRule):
-                yield from SevereIssueDetector(contract, name, rule).signal_reports(guardrails, flag_keys, partition)
+                detector = SevereIssueDetector(contract, name, rule)
+                with failures.attempt(f"look for severe issues with {detector.full_name}"):
+                    yield from detector.signal_reports(guardrails, flag_keys, partition)
 
 
 def _is_over(

@@ -11,6 +11,7 @@ import pytest
 
 from benchmarks.comparison_alarms import FLAG, Release, detector_of, fires, hours_to_signal, traffic
 from contracts.durations import DAY, HOUR, MINUTE
+from contracts.errors import StorageUnavailable
 from contracts.flags import load_contract
 from signals.backtest import backtest, read_history
 from signals.evaluation.comparisons import ComparisonEvaluator
@@ -245,6 +246,31 @@ def test_evidence_of_earlier_days_survives_a_restart_but_not_a_new_route(tmp_pat
     assert len(workers.evaluate(85)) == signals
 
 
+@pytest.mark.parametrize("denied", ["read", "replace"])
+def test_evidence_outlasts_a_lake_that_denies_its_file(tmp_path, monkeypatch, denied):
+    workers = Workers(tmp_path, names_flag=True)
+    workers.serve(12, 200, 42)
+    allowed = getattr(LocalStorage, denied)
+
+    def deny(storage, name, *data):
+        if name.startswith("comparisons/"):
+            raise StorageUnavailable("access denied")
+        return allowed(storage, name, *data)
+
+    workers.evaluate(13)
+    if denied == "read":
+        workers.evaluate(38)
+        workers.restart()
+    with monkeypatch.context() as patch:
+        patch.setattr(LocalStorage, denied, deny)
+        assert workers.evaluate(38.1) == []
+    workers.evaluate(38.2)
+
+    workers.restart()
+    workers.serve(84, 200, 42)
+    assert len(workers.evaluate(85)) == 1
+
+
 def test_the_order_of_simultaneous_outcomes_does_not_favour_the_greater_value():
     unit, zeros = np.arange(2_000), np.zeros(2_000, np.int64)
     outcomes = [EventArrays(zeros + MINUTE, unit, zeros + ANY_VARIATION, zeros + value) for value in (0.0, 1.0)]
@@ -279,9 +305,12 @@ def test_a_rule_makes_no_progress_until_its_warehouse_table_can_be_read(tmp_path
     workers.contract = lab.contract(
         workers.text.replace("event: done, field: resolved", f"table: t.csv, {columns}, value: v}}")
     )
-    assert workers.evaluate(13) == workers.evaluate(13.5) == []
-    assert "t.csv" in caplog.text
-    assert workers.evaluator.evaluated == {("route", "window"): lab.NOON + HOUR}
+    for hour in (13, 13.5):
+        assert workers.evaluate(hour) == []
+        [progress] = workers.evaluator.progress([workers.contract], lab.NOON + round((hour - 12) * HOUR))
+        assert progress.evaluated_through == lab.NOON + HOUR
+    assert "t.csv" in progress.problem
+    assert caplog.text.count("cannot evaluate") == 1
 
     exposures = map(json.loads, workers.lab.logs["exposures"])
     rows = [f"{each['traceId']},{each['timestamp']},{each['variation'] == 'control'}" for each in exposures]

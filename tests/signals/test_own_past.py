@@ -6,7 +6,9 @@ import numpy as np
 import pytest
 
 from contracts.durations import DAY, HOUR, MINUTE
+from contracts.errors import StorageUnavailable
 from signals.evaluation.histories import HistoryKeeper
+from signals.route_histories import read_histories
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.statistics.usual import RouteHistory
@@ -96,6 +98,29 @@ def test_workers_that_restart_and_hold_only_hours_of_events_agree_with_a_backtes
         latest |= {signal.scope: signal for signal in changes}
     assert len(latest) == 2
     assert latest == {signal.scope: signal for signal in raised(events)}
+
+
+@pytest.mark.parametrize("denied", ["read", "replace"])
+def test_a_history_that_cannot_be_saved_stays_in_memory_until_the_repair(denied):
+    def deny(operation, _name):
+        if operation == denied:
+            raise StorageUnavailable("access denied")
+
+    events, flag = steady(hours=9), DETECTOR.contract
+    healthy, storage = MemoryStorage(), MemoryStorage()
+    for hour in range(1, 10):
+        if hour == 4:
+            keeper = HistoryKeeper(storage)
+            storage.on_call = deny
+        elif hour == 9:
+            assert bool(keeper.problem(flag.flag_key)) == (denied == "read")
+            storage.on_call = healthy.on_call
+        now = START + hour * HOUR
+        known = events.at((events.time >= now - 3 * HOUR) & (events.time < now))
+        HistoryKeeper(healthy).update(flag, known, now - 3 * HOUR, now)
+        (keeper if hour >= 4 else HistoryKeeper(storage)).update(flag, known, now - 3 * HOUR, now)
+    assert read_histories(storage, flag.flag_key) == read_histories(healthy, flag.flag_key)
+    assert len(read_histories(storage, flag.flag_key)[WINNER].hours) >= 7
 
 
 @pytest.mark.parametrize(("model", "is_kept"), [("b-2026-06-01", True), ("c", False)])

@@ -16,15 +16,15 @@ def test_a_signal_raised_by_several_workers_is_stored_once() -> None:
 
 def test_a_signal_raised_by_two_threads_is_stored_once(monkeypatch) -> None:
     store = SignalStore(MemoryStorage())
-    covers = store.covers
+    next_name = store._next_name  # noqa: SLF001 - the moment of the race
 
-    def overtaken(signal):
-        is_covered = covers(signal)
+    def overtaken(scope):
+        name = next_name(scope)
         monkeypatch.undo()
-        assert store.add(signal)
-        return is_covered
+        assert store.add(SIGNAL)
+        return name
 
-    monkeypatch.setattr(store, "covers", overtaken)
+    monkeypatch.setattr(store, "_next_name", overtaken)
     assert not store.add(SIGNAL)
     assert store.all() == [SIGNAL]
 
