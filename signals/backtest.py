@@ -23,6 +23,7 @@ from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import Detector, RuleSeries, TimeRange, columns_of_all
 from signals.rules.episodes import find_signal_changes
+from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.route_traffic import RouteTraffic
 from signals.statistics.usual import HISTORY, RECENT, RouteHistory
@@ -71,7 +72,7 @@ class BacktestEvents:
     """When the backtest ends: at the last event or at the workers' last evaluation of rules, whichever is later."""
     event_count: int
     observations: Mapping[str, EventArrays]
-    """The observations that each rule needs, by rule name."""
+    """The observations that each detector needs, by its `key`."""
     known_until: Mapping[str, int]
     """For each rule that reads warehouse tables, the time up to which the tables are complete."""
     histories: RouteHistories = field(default_factory=dict)
@@ -79,7 +80,7 @@ class BacktestEvents:
 
     def input_of(self, detector: Detector[Any]) -> tuple[EventArrays, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
-        observations = self.observations[detector.name]
+        observations = self.observations[detector.key]
         one_in = 1
         if isinstance(detector, WorseByDetector):
             events_in_memory = len(observations) * min(detector.lookback / (self.until - self.since), 1)
@@ -120,8 +121,9 @@ def read_history(
         else detector
         for detector in detectors
     ]
+    detectors = [*detectors, *(watcher for detector in detectors for watcher in watchers_of_exclusions(detector))]
 
-    parts: dict[str, list[EventArrays]] = {detector.name: [] for detector in detectors}
+    parts: dict[str, list[EventArrays]] = {detector.key: [] for detector in detectors}
     first = until
     last = since
     events = 0
@@ -136,15 +138,15 @@ def read_history(
                 last = max(last, times["max"])
                 events = events + len(table)
                 for detector in detectors:
-                    parts[detector.name].append(detector.observe(table))
+                    parts[detector.key].append(detector.observe(table))
             readers = [detector for detector in detectors if detector.reads_tables]
             for table in _read(connection, "FROM unit_events", since, until) if readers else ():
                 for detector in readers:
-                    parts[detector.name].append(detector.observe(table))
+                    parts[detector.key].append(detector.observe(table))
         except duckdb.Error as error:
             raise translate_query_error(str(lake), error) from None
 
-    observations = {detector.name: concatenate(parts.pop(detector.name)) for detector in detectors}
+    observations = {detector.key: concatenate(parts.pop(detector.key)) for detector in detectors}
     known_until = {}
     for detector in detectors:
         if isinstance(detector, ControlComparisonDetector) and detector.reads_warehouse:
@@ -209,6 +211,8 @@ def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
     has_fired = any(series.fires.any() for series in all_series)
     changes = find_signal_changes(detector, *history.input_of(detector), {}) if has_fired else ()
     signals = {signal.id: signal for signal in changes}  # keeps the final state of each signal
+    for watcher in watchers_of_exclusions(detector):
+        signals |= {signal.id: signal for signal in find_signal_changes(watcher, *history.input_of(watcher), {})}
     units = max((int(series.units.max()) for series in all_series), default=0)
 
     worst = min if scale.worse == "below" else max

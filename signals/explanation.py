@@ -8,6 +8,7 @@ from contracts.durations import DAY
 from contracts.times import format_time
 from signals.backtest import backtest, latest_contract, read_history
 from signals.rules.detector import Detector, wait_of
+from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.kinds import detectors_of
 from signals.rules.severe_issue import SevereIssueDetector
 from signals.signal import Signal
@@ -43,13 +44,18 @@ LIMIT {limit}"""
 def explain_signal(lake: str | Path, signal: Signal) -> dict[str, Any]:
     """Return the signal, its rule with curves, a query, and traces of the units that are affected most.
 
-    Rule and query are None if the rule no longer exists. A severe issue has `incidents` too.
+    Rule and query are None if the rule or its exclusion no longer exists. A severe issue has `incidents` too.
     """
     contract = latest_contract(lake, signal.flag_key)
     details: dict[str, Any] = {"rule": None, "query": None, "traces": [], "incidents": None}
     for detector in detectors_of(contract):
-        if detector.name == signal.rule:
+        if detector.name != signal.rule:
+            continue
+        if not signal.is_about_excluded_users:
             details = _explain_rule(lake, signal, detector.explaining(signal))
+        for watcher in watchers_of_exclusions(detector):
+            if watcher.scope(signal.variation) == signal.scope:
+                details = _explain_rule(lake, signal, watcher)
     return {"signal": signal.model_dump(mode="json", by_alias=True), "owner": contract.owner, **details}
 
 

@@ -111,6 +111,11 @@ class Signal(_Part):
         """False if the variation that a rollback serves was seen to be no healthier."""
         return self.evidence.numbers.get(TARGET_IS_HEALTHIER) != 0
 
+    @property
+    def is_about_excluded_users(self) -> bool:
+        """Whether this is a warning about failures in a segment that the flag file excludes."""
+        return self.kind == "failures" and self.segment is not None
+
     def is_open(self, now: int) -> bool:
         """Return whether the harm continues at a time, in µs."""
         return self.ended is None or self.ended > now

@@ -26,11 +26,12 @@ from signals.route_histories import RouteHistories, with_accepted_changes
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, TimeRange
 from signals.rules.episodes import find_signal_changes
+from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.kinds import detectors_of
 from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
-from signals.signal import Signal
+from signals.signal import Signal, SignalScope
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
 from signals.unit_values.observations import EventArrays, Observations
@@ -292,23 +293,19 @@ class WindowEvaluator:
         return signal.with_evidence(offsets=find_offsets(self._storage, manifests, signal, detector.reads))
 
     def _end_abandoned(self, detectors: Sequence[Detector[Any]], until: int) -> Iterator[Signal]:
-        """End the signals whose rule or variation is no longer in a flag file."""
+        """End the signals whose rule, variation or exclusion is no longer in a flag file."""
         scopes = {
-            detector.scope(variation)[:3]
-            for detector in detectors
-            for variation in (None, *detector.contract.variations)
+            detector.scope(variation) for detector in detectors for variation in (None, *detector.contract.variations)
         }
         for signal in self._signals.known():  # `_check_progress` has just read them
-            if (
-                signal.ended is None
-                and signal.time < until
-                and signal.scope[:3] not in scopes
-                and not is_about_values(signal)
-            ):
+            segment = signal.segment if signal.is_about_excluded_users else None
+            is_watched = SignalScope(signal.flag_key, signal.rule, signal.variation, segment) in scopes
+            if signal.ended is None and signal.time < until and not is_watched and not is_about_values(signal):
                 ended = signal.model_copy(update={"ended": until})
                 if self._signals.record(ended):
                     yield ended
 
 
 def _detectors_of(contracts: Sequence[Contract]) -> list[Detector[Any]]:
-    return [detector for contract in contracts for detector in detectors_of(contract)]
+    rules = [detector for contract in contracts for detector in detectors_of(contract)]
+    return [*rules, *(watcher for rule in rules for watcher in watchers_of_exclusions(rule))]

@@ -183,8 +183,13 @@ class Detector(ABC, Generic[Rule]):
     """Whether a busy variation can be sampled more thinly than the others."""
 
     @property
+    def key(self) -> str:
+        """Tells the detectors of a flag apart. It is the rule's name, unless a rule has several detectors."""
+        return self.name
+
+    @property
     def full_name(self) -> str:
-        return f"the rule {self.name} of {self.contract.flag_key}"
+        return f"the rule {self.key} of {self.contract.flag_key}"
 
     @property
     def reads(self) -> Kind | None:
@@ -341,9 +346,12 @@ class OutageDetector(Detector[Rule]):
         events = observations or CallEvents.empty(self.contract)  # see `concatenate`
         return requests_under_way(events, since, needs_outcomes=needs_outcomes)
 
-    def units_sql(self, signal: Signal, value: str, rest: str = "") -> str:
-        """Return SQL that defines `units` from the requests in a signal's window. `rest` continues its WHERE clause."""
-        events = signal_events_sql(signal, "kind <> 'guardrail'", before=self.lookback, after=MAX_DURATION)
+    def units_sql(self, signal: Signal, value: str, rest: str = "", only: str = "") -> str:
+        """Return SQL that defines `units` from the requests in a signal's window.
+
+        `rest` continues the WHERE clause that selects requests, and `only` the one that selects events.
+        """
+        events = signal_events_sql(signal, f"kind <> 'guardrail'{only}", before=self.lookback, after=MAX_DURATION)
         units = f"SELECT variation, unit_id, {value} AS value\n  FROM requests\n  WHERE {signal_window_sql(signal)}"  # noqa: S608 - our own expressions
         return f"{requests_sql(self.contract, events, self.call_event)}, units AS (\n  {units} {rest}\n)"
 

@@ -20,7 +20,7 @@ from signals.rules.thresholds import ThresholdDetector
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
 from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.rollbacks import is_rolled_back, last_pause
-from signals.statistics.target import TargetComparison, target_of
+from signals.statistics.target import TargetComparison
 from signals.statistics.threshold_significance import is_outage
 from signals.unit_values.observations import Observations
 from sinks.formats.arrays import Booleans, Integers
@@ -242,7 +242,7 @@ class ThresholdWatch:
 
     @property
     def _target(self) -> int | None:
-        return self._number(target_of(self._detector.contract))
+        return self._number(self._detector.target)
 
     def _number(self, other: str | None) -> int | None:
         """Return the number of another variation; None if there is none, or if it is this variation."""

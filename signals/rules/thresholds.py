@@ -51,6 +51,11 @@ class ThresholdDetector(Detector[_Rule]):
         """Say how the variation compares with the threshold."""
 
     @property
+    def target(self) -> str | None:
+        """The variation whose traffic shows whether a rollback would help; None if there is none."""
+        return target_of(self.contract)
+
+    @property
     def is_upper(self) -> bool:
         """True if the threshold is an upper limit (`above`), and False if it is a lower limit (`below`)."""
         return getattr(self.rule, "below", None) is None
@@ -109,7 +114,7 @@ class ThresholdDetector(Detector[_Rule]):
         return {}
 
     def summary(self, signal: Signal) -> str:
-        target = target_of(self.contract)
+        target = self.target
         rate = signal.evidence.numbers.get("target")
         if signal.rollback_helps:
             return self.finding(signal)
