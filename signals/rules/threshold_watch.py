@@ -20,7 +20,7 @@ from signals.rules.thresholds import ThresholdDetector
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
 from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.rollbacks import is_rolled_back, last_pause
-from signals.statistics.target import TargetComparison
+from signals.statistics.target import LONGEST_HANG, TargetComparison
 from signals.statistics.threshold_significance import is_outage
 from signals.unit_values.observations import Observations
 from sinks.formats.arrays import Booleans, Integers
@@ -34,7 +34,8 @@ class ThresholdWatch:
     """Follows one variation through the sliding windows. Methods take a window by its index.
 
     The rule fires when its whole window is clearly beyond the threshold. A rule on requests also fires for an *outage*:
-    an incident far above the threshold that has lasted and goes on.
+    an incident far above the threshold that has lasted and goes on. Either way, it waits while the rollback target
+    looks better on too few units.
     """
 
     windows: ThresholdWindows
@@ -49,6 +50,7 @@ class ThresholdWatch:
         has_whole_window = windows.ends - self._detector.rule.window >= windows.time_range.known_since
         fires = windows.test.fires[self.variation] & has_whole_window
         if isinstance(self._detector, OutageDetector):
+            fires &= np.logical_or.accumulate(first_confirmed(fires, self._is_decided))
             fires |= first_confirmed(self._stands_out & ~np.logical_or.accumulate(fires), self._has_outage)
         return RuleSeries(
             detector=self._detector,
@@ -68,7 +70,7 @@ class ThresholdWatch:
         """Return whether a quick test of the last window suggests a new signal. `signal` is the scope's last."""
         if signal is None or signal.ended is not None:
             return bool(self._stands_out[-1])
-        return not signal.rollback_helps and bool(self._stands_out_from_target[-1])
+        return not signal.rollback_helps and bool(self._stands_out_from_target(signal)[-1])
 
     def _has_outage(self, window: int) -> bool:
         now = self._end(window)
@@ -81,30 +83,58 @@ class ThresholdWatch:
         has_enough_units = units * self.windows.time_range.factor(self.variation) >= self._detector.rule.minimum_units
         if not has_enough_units or not is_outage(shares, self.windows.threshold)[0, self.variation, 0]:
             return False
+        return not self._waits_for_target(now, incident)
+
+    def _is_decided(self, window: int) -> bool:
+        """Return whether it is known if a rollback helps, in a sliding window that is beyond the threshold."""
+        incident = self._incident_in(window)
+        return incident is None or not self._waits_for_target(self._end(window), incident)
+
+    def _waits_for_target(self, now: int, incident: Incident) -> bool:
         target = self._target_comparison(now)
-        return target is None or not target.is_undecided(incident.spans_to_compare[0])
+        return target is not None and target.is_undecided(incident.spans_to_compare[0])
 
     def _successor(self, signal: Signal) -> Signal | None:
         """Return the signal that causes the rollback, if the variation's incident goes on and the target recovers."""
-        for window in np.flatnonzero(self._stands_out_from_target & (self.windows.ends > signal.time)).tolist():
+        for window in np.flatnonzero(self._stands_out_from_target(signal) & (self.windows.ends > signal.time)).tolist():
             now = self._end(window)
             incident = self._recent_incident(now)
             if incident and not incident.goes_on:
                 continue
             spans = incident.spans_to_compare if incident else [TimeSpan(max(self._since[window], signal.time), now)]
-            target = self._compare_with_target(now, spans, is_repeated=True)
-            if target.get(TARGET_IS_HEALTHIER) != 0:
+            last_rate = self._shared_rate(signal)
+            target = self._compare_with_target(now, spans, is_repeated=True, last_rate=last_rate)
+            if target.get(TARGET_IS_HEALTHIER) == 0:
+                continue
+            if incident is None or self._has_lasted(now, target.get("target", last_rate)):
                 numbers = self._describe_harm(window, incident) | target
                 return self._detector.signal(self._name, int(self._since[window]), now, numbers)
         return None
 
+    def _shared_rate(self, signal: Signal) -> float | None:
+        """Return the rate at which a signal found the target no healthier; None if the target had not answered."""
+        numbers = signal.evidence.numbers
+        if "target" not in numbers:
+            return None
+        worse = max if self.windows.is_upper else min
+        return worse(numbers[name] for name in ("target", "share", "mean") if name in numbers)
+
+    def _has_lasted(self, now: int, target_rate: float | None) -> bool:
+        """Return whether the harm beyond the target's rate is more than a blip."""
+        incident = self._recent_incident(now, self._limit(target_rate))
+        return incident is not None and incident.has_lasted
+
+    def _limit(self, target_rate: float | None) -> float:
+        """Return the share of requests that may be harmed: as many as the rule allows, or as the target has."""
+        allowed = self._detector.allowed_share
+        return allowed if target_rate is None or self.windows.is_mean else max(allowed, target_rate)
+
     def _describe(self, window: int) -> SignalNumbers:
         now = self._end(window)
         span = self._counted_span(window)
-        if self.windows.test.fires[self.variation, window]:
-            incident = Incident.find(self._log(self.variation, span), self._detector.allowed_share)
-        else:
-            incident = self._recent_incident(now)
+        incident = (
+            self._incident_in(window) if self.windows.test.fires[self.variation, window] else self._recent_incident(now)
+        )
         spans = incident.spans_to_compare if incident else [span]
         return self._describe_harm(window, incident) | self._compare_with_target(now, spans, is_repeated=False)
 
@@ -136,9 +166,11 @@ class ThresholdWatch:
             numbers |= {"incident_control_units": units[self._control], "incident_control": shares[self._control]}
         return numbers
 
-    def _compare_with_target(self, now: int, spans: list[TimeSpan], *, is_repeated: bool) -> SignalNumbers:
+    def _compare_with_target(
+        self, now: int, spans: list[TimeSpan], *, is_repeated: bool, last_rate: float | None = None
+    ) -> SignalNumbers:
         target = self._target_comparison(now)
-        return target.describe(spans, is_repeated=is_repeated) if target else {}
+        return target.describe(spans, is_repeated=is_repeated, last_rate=last_rate) if target else {}
 
     def _target_comparison(self, now: int) -> TargetComparison | None:
         windows = self.windows
@@ -146,7 +178,11 @@ class ThresholdWatch:
             return None
         factors = (windows.time_range.factor(self.variation), windows.time_range.factor(self._target))
         measure = cache(partial(windows.measure, now))
-        return TargetComparison(measure, self.variation, self._target, windows.threshold, windows.is_upper, factors)
+        answers = self._target_log.ended_in(TimeSpan(now - LONGEST_HANG, now))
+        silence = TimeSpan(int(answers.start.max(initial=now - LONGEST_HANG)), now)
+        return TargetComparison(
+            measure, self.variation, self._target, windows.threshold, windows.is_upper, silence, factors
+        )
 
     def _is_over(self, signal: Signal) -> Booleans:
         """Return for each sliding window whether the signal ends in it.
@@ -177,10 +213,14 @@ class ThresholdWatch:
         traffic = self._detector.traffic(self.windows.observations, self.windows.units)
         return last_pause(traffic, self.variation, int(self._since[window]), now - (incident.wait if incident else 0))
 
-    def _recent_incident(self, now: int) -> Incident | None:
+    def _recent_incident(self, now: int, limit: float | None = None) -> Incident | None:
         """Return the incident among the requests that have just ended."""
         requests = self._recent.ended_in(TimeSpan(now - _LONGEST_RECENT_SPAN, now))
-        return Incident.find(requests, self._detector.allowed_share)
+        return Incident.find(requests, limit or self._detector.allowed_share)
+
+    def _incident_in(self, window: int) -> Incident | None:
+        """Return the incident in the span that a signal in this sliding window reports."""
+        return Incident.find(self._log(self.variation, self._counted_span(window)), self._detector.allowed_share)
 
     def _incident_until(self, time: int) -> Incident | None:
         """Return the incident among the requests that were under way shortly before `time`, however late they ended."""
@@ -192,20 +232,25 @@ class ThresholdWatch:
         counts = self._recent.count(self.windows.ends, RECENT_SPANS)
         return np.asarray(counts.stand_out(self._detector.allowed_share).any(axis=0))
 
-    @cached_property
-    def _stands_out_from_target(self) -> Booleans:
-        """In which sliding windows the target may be at most half as far beyond the threshold as the variation."""
+    def _stands_out_from_target(self, signal: Signal) -> Booleans:
+        """Return in which sliding windows the target may be at most half as far beyond the threshold."""
         if self._target is None:
             return np.zeros(len(self.windows.ends), bool)
         lengths = np.append(RECENT_SPANS, self._detector.rule.window)
-        target = self._log(self._target, self._recent_span).count(self.windows.ends, lengths)
+        target = self._target_log.count(self.windows.ends, lengths)
         limit = self._detector.allowed_share
-        halfway = np.where(target.total > 0, np.maximum(target.share, 2 * target.share - limit), limit)
+        share = np.where(target.total > 0, target.share, self._limit(self._shared_rate(signal)))
+        halfway = np.maximum(share, 2 * share - limit)
         return np.asarray(self._recent.count(self.windows.ends, lengths).stand_out(halfway).any(axis=0))
 
     @cached_property
     def _recent(self) -> RequestLog:
         return self._log(self.variation, self._recent_span)
+
+    @cached_property
+    def _target_log(self) -> RequestLog:
+        assert self._target is not None  # noqa: S101 - callers check
+        return self._log(self._target, self._recent_span)
 
     @property
     def _recent_span(self) -> TimeSpan:

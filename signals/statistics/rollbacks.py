@@ -26,7 +26,7 @@ ROLLBACK_LOOKBACK: Final = _PAUSES[-1] + _BASELINE + STEP
 _SWITCH_OFF_PAUSE: Final = 3 * MINUTE
 """A pause of this length counts as a rollback even if no other variation has units."""
 
-_PRIOR_UNITS: Final = 6
+PRIOR_UNITS: Final = 6
 """Added to the expected units of a pause, because harm makes a rollback likely beforehand.
 
 For example, a pause in which 10 units were expected is tested as if 16 were expected. Without this prior, a short
@@ -56,7 +56,7 @@ def is_abandoned(observations: EventArrays, variation: int, times: Integers) -> 
         return np.searchsorted(events, times) - np.searchsorted(events, times - length)
 
     expected = count(variation_times, DAY) / np.maximum(count(flag_times, DAY), 1) * count(flag_times, HOUR)
-    is_missed: Booleans = (count(variation_times, HOUR) == 0) & has_stopped(expected + _PRIOR_UNITS)
+    is_missed: Booleans = (count(variation_times, HOUR) == 0) & has_stopped(expected + PRIOR_UNITS)
     return is_missed | np.equal(count(variation_times, DAY), 0)
 
 
@@ -92,7 +92,7 @@ def _is_reassigned(observations: EventArrays, variation: int, windows: Integers)
         during = _count_units(observations, variation, pause, windows)
         share = before[variation] / np.maximum(before.sum(axis=0), 1)
         expected = np.minimum(share * during.sum(axis=0), before[variation])
-        is_reassigned |= has_stopped(expected + _PRIOR_UNITS, during[variation])
+        is_reassigned |= has_stopped(expected + PRIOR_UNITS, during[variation])
     return is_reassigned
 
 

@@ -2,6 +2,8 @@
 
 If a provider fails for both, a rollback helps nobody and ends the test. So the target must be healthier, judged by its
 requests that began during the incident. Its earlier answers say nothing, and a target that hangs has no answers at all.
+
+Only a target that is shown to have no traffic, as in a full rollout, is taken to be healthy without such evidence.
 """
 
 from collections.abc import Callable
@@ -14,7 +16,9 @@ from contracts.durations import MINUTE
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER
 from signals.statistics.incidents import BLIP
+from signals.statistics.rollbacks import PRIOR_UNITS
 from signals.statistics.spans import SpanMeans, SpanShares
+from unit_metrics.history.silences import has_stopped, is_negligible
 from unit_metrics.kernel.spans import TimeSpan
 
 _HEALTHIER_Z: Final = 3.5
@@ -23,11 +27,17 @@ _HEALTHIER_Z: Final = 3.5
 _REPEATED_HEALTHIER_Z: Final = 4.5
 """The z-score that applies while a signal is open. It is higher because the test is repeated in every window."""
 
-_LONGEST_HANG: Final = 10 * MINUTE
-"""A target that has not answered for this long has no traffic. Requests rarely hang for longer."""
+LONGEST_HANG: Final = 10 * MINUTE
+"""A target that has hardly answered for this long has no traffic. Requests rarely hang for longer."""
+
+_LONGEST_WAIT: Final = 10 * MINUTE
+"""If harm has lasted this long, a target within the threshold is healthier, even if it has few units."""
+
+_WORSE_SURPRISE: Final = 8.0
+"""The evidence that a variation is worse than the target's last known rate: a p-value of 1e-8, as for an outage."""
 
 _BASELINE_GAPS: Final = (BLIP, 2 * MINUTE, 4 * MINUTE)
-"""How long before an incident the usual traffic is counted. Requests that take minutes are missing from the nearest."""
+"""How long before a silence the usual traffic is counted. Requests that take minutes are missing from the nearest."""
 
 
 def target_of(contract: Contract) -> str | None:
@@ -54,13 +64,18 @@ class TargetComparison:
     target: int
     threshold: float
     is_upper: bool
+    silence: TimeSpan
+    """From the start of the target's last answered request until now; `LONGEST_HANG` at most."""
     one_in: tuple[int, int] = (1, 1)
     """The sampling factors of the variation and of the target."""
 
-    def describe(self, spans: list[TimeSpan], *, is_repeated: bool) -> dict[str, float]:
+    def describe(self, spans: list[TimeSpan], *, is_repeated: bool, last_rate: float | None = None) -> dict[str, float]:
         """Return a signal's numbers about the target; empty if it has no traffic, as in a full rollout.
 
         `spans` has the incident, and then its newer parts, in which the target may have recovered alone.
+
+        `last_rate` is the rate at which both were found equally harmful. It stands in for a target without traffic: if
+        users cancelled 10% with both, the winner is not rolled back for 10%, but it is for 50%.
         """
         incident = spans[0]
         for span in spans:
@@ -68,11 +83,19 @@ class TargetComparison:
                 return self._numbers(span, is_healthier=True)
 
         has_answered = self._units(incident)[1] > 0
-        return self._numbers(incident, is_healthier=False) if has_answered or self._hangs(incident) else {}
+        is_as_before = last_rate is not None and not any(self._is_worse_than(last_rate, span) for span in spans)
+        if has_answered or is_as_before or self._has_traffic():
+            return self._numbers(incident, is_healthier=False)
+        return {}
 
     def is_undecided(self, incident: TimeSpan) -> bool:
-        """Return whether the target looks better, but on too few units. A signal that can wait should do so."""
-        return self._looks_better(incident) and self._advantage(incident) < _HEALTHIER_Z
+        """Return whether the target looks better, but on too few units. A rule on requests then waits for more.
+
+        For example, 10 of 20 requests have failed, and none of the target's 8. A shared burst often looks like that.
+        Waiting ends after ten minutes of harm, and is pointless if the target has no traffic.
+        """
+        can_wait = incident.until - incident.since < _LONGEST_WAIT and self._has_traffic()
+        return can_wait and self._looks_better(incident) and self._advantage(incident) < _HEALTHIER_Z
 
     def _is_healthier(self, span: TimeSpan, *, is_repeated: bool) -> bool:
         """Return whether the target is within the threshold, or clearly better.
@@ -100,16 +123,27 @@ class TargetComparison:
         higher, lower = (self.variation, self.target) if self.is_upper else (self.target, self.variation)
         return self.measure(span).z_score(higher, lower)
 
-    def _hangs(self, incident: TimeSpan) -> bool:
-        """Return whether a target without answers still gets requests. Otherwise its units went to the variation.
+    def _is_worse_than(self, rate: float, span: TimeSpan) -> bool:
+        """Return whether the variation is clearly worse than a rate, and twice as far beyond the threshold."""
+        surprise = self.measure(span).surprise(rate, is_above=self.is_upper).ravel()[self.variation]
+        return bool(surprise >= _WORSE_SURPRISE and self._excess(span)[0] >= 2 * abs(rate - self.threshold))
 
-        For example, both had 100 units per minute. If the variation now has under 150, the target's units are missing.
+    def _has_traffic(self) -> bool:
+        """Return whether the target still gets requests, although it may hang, or have had none lately by chance."""
+        now = self.silence.until
+        own, target = self._units(TimeSpan(now - LONGEST_HANG, now))
+        return not is_negligible(target, own) and not self._has_lost_its_units()
+
+    def _has_lost_its_units(self) -> bool:
+        """Return whether the target's silence is too long for chance, and the variation has got its units.
+
+        For example, both had 100 units per minute. If the variation now has under 150, the target's units hang.
         """
-        length = incident.until - incident.since
-        earlier = [TimeSpan(incident.since - gap - length, incident.since - gap) for gap in _BASELINE_GAPS]
+        since, until = self.silence
+        earlier = [TimeSpan(since - gap - (until - since), since - gap) for gap in _BASELINE_GAPS]
         own_before, target_before = max(map(self._units, earlier), key=lambda units: units[1])
-        is_missing = target_before > 0 and self._units(incident)[0] <= own_before + target_before / 2
-        return bool(is_missing and length < _LONGEST_HANG)
+        is_beyond_chance = has_stopped(target_before / self.one_in[1] + PRIOR_UNITS)
+        return bool(is_beyond_chance and self._units(self.silence)[0] > own_before + target_before / 2)
 
     def _excess(self, span: TimeSpan) -> tuple[float, float]:
         """Return how far the variation and the target are beyond the threshold; NaN without units."""

@@ -101,17 +101,62 @@ def test_a_target_that_recovers_a_few_seconds_earlier_is_not_healthier():
     assert not signal.rollback_helps
 
 
+def with_cancellations(seconds_apart, *, extra=(), all_fail=(0, 0), control_until=np.inf):
+    """Return whether each of the candidate's signals asks for a rollback, if a tenth of all requests go unanswered.
+
+    Times are seconds after four hours. The candidate has `extra` unanswered requests, and an outage during `all_fail`.
+    """
+    second = np.arange(-4 * 3_600, 1_800, seconds_apart) + 0.9 * seconds_apart
+    number = np.arange(len(second))
+    is_candidate = (number % 2 == 1) | (second >= control_until)
+    failed = np.isin(number % 20, [8, 9]) | (is_candidate & (second >= all_fail[0]) & (second < all_fail[1]))
+    second, is_candidate, failed = (
+        np.append(second, extra),
+        [*is_candidate, *[True] * len(extra)],
+        [*failed, *[True] * len(extra)],
+    )
+    table = events(
+        kind="exposure",
+        event="exposed",
+        event_time=START + (second * SECOND).astype(np.int64),
+        unit_id=np.arange(len(second)).astype(str),
+        variation=np.where(is_candidate, "candidate", "control"),
+        failed=np.array(failed),
+    )
+    [detector] = detectors_of(FAILURES)
+    changes = find_signal_changes(
+        detector, detector.observe(table), TimeRange(START - 30 * MINUTE, START + 30 * MINUTE), {}
+    )
+    return [signal.rollback_helps for signal in changes if signal.variation == "candidate"]
+
+
+def test_a_few_seconds_without_a_request_of_control_roll_nothing_back():
+    assert with_cancellations(5, extra=[5, 6, 7, 8, 9]) == [False]
+
+
+@pytest.mark.parametrize(("seconds", "helps"), [(20, [False]), (120, [False, True])])
+def test_harm_on_top_of_shared_cancellations_must_outlast_a_blip(seconds, helps):
+    assert with_cancellations(0.5, all_fail=(0, seconds)) == helps
+
+
+@pytest.mark.parametrize(("all_fail", "helps"), [((0, 0), [False]), ((1_200, 1_320), [False, True])])
+def test_a_winner_is_rolled_back_for_an_outage_but_not_for_cancellations_that_control_had_too(all_fail, helps):
+    assert with_cancellations(0.5, control_until=0, all_fail=all_fail) == helps
+
+
 INCIDENT = TimeSpan(0, MINUTE)
 
 
-def comparison(own, target, before=(0, 0)):
+def comparison(own, target, before=(0, 0), silence=INCIDENT):
     """Compare with a threshold of 5%. Each variation has units and failures; `before` has their earlier units."""
 
     def measure(span):
-        units, hits = np.array([own, target] if span.until > 0 else [(before[0], 0), (before[1], 0)], float).T
+        during = np.array([own, target], float) * (span.until > 0)
+        earlier = np.array([(before[0], 0), (before[1], 0)], float) * (span.since < 0)
+        units, hits = (during + earlier).T
         return SpanShares(units, hits / np.maximum(units, 1), units, hits)
 
-    return TargetComparison(measure, 0, 1, 0.05, is_upper=True)
+    return TargetComparison(measure, 0, 1, 0.05, is_upper=True, silence=silence)
 
 
 @pytest.mark.parametrize(
@@ -140,6 +185,11 @@ def test_an_outage_waits_while_the_target_looks_better_on_few_units(target, is_u
     assert comparison((100, 40), target).is_undecided(INCIDENT) == is_undecided
 
 
+@pytest.mark.parametrize(("minutes", "units", "is_undecided"), [(9.9, 5, True), (10, 5, False), (1, 2, False)])
+def test_waiting_ends_after_ten_minutes_and_a_few_stray_requests_cause_none(minutes, units, is_undecided):
+    assert comparison((100, 40), (units, 0)).is_undecided(TimeSpan(0, minutes * MINUTE)) == is_undecided
+
+
 @pytest.mark.parametrize(
     ("units", "before", "minutes", "hangs"),
     [
@@ -148,8 +198,13 @@ def test_an_outage_waits_while_the_target_looks_better_on_few_units(target, is_u
         (99, (100, 0), 1, False),
         (99, (100, 100), 9.9, True),
         (99, (100, 100), 10, False),
+        (30, (13, 13), 1, True),
+        (30, (14, 14), 1, False),
+        (99, (100, 3), 1, False),
+        (99, (100, 5), 1, True),
     ],
 )
 def test_a_silent_target_hangs_unless_its_units_went_to_the_variation(units, before, minutes, hangs):
-    numbers = comparison((units, units), (0, 0), before).describe([TimeSpan(0, minutes * MINUTE)], is_repeated=False)
+    span = TimeSpan(0, minutes * MINUTE)
+    numbers = comparison((units, units), (0, 0), before, span).describe([span], is_repeated=False)
     assert numbers.get("target_is_healthier") == (0 if hangs else None)
