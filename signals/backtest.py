@@ -26,7 +26,7 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.route_traffic import RouteTraffic
-from signals.statistics.usual import HISTORY, RECENT, RouteHistory
+from signals.statistics.usual import LONGEST_PATTERN, RECENT, RouteHistory
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
 from signals.unit_values.observations import EventArrays, Observations, concatenate
@@ -161,13 +161,13 @@ def read_history(
 def with_route_histories(
     lake: str | Path, detectors: Sequence[Detector[Any]], events: BacktestEvents
 ) -> BacktestEvents:
-    """Add what was usual for each variation, as workers knew it: from the week before, and with their restarts."""
+    """Add what was usual for each variation, as workers knew it: from the weeks before, and with their restarts."""
     detector = next((detector for detector in detectors if isinstance(detector, GrossHarmDetector)), None)
     if detector is None:
         return events
     contract = detector.contract
-    week_before = read_history(lake, [detector], contract.version, events.since - HISTORY - RECENT, events.since)
-    calls: Observations = concatenate([part.observations[detector.name] for part in (week_before, events)])
+    before = read_history(lake, [detector], contract.version, events.since - LONGEST_PATTERN - RECENT, events.since)
+    calls: Observations = concatenate([part.observations[detector.name] for part in (before, events)])
     if not calls:
         return events
 

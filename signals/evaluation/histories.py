@@ -10,7 +10,7 @@ from contracts.model_names import is_same_model
 from signals.failures import Failures
 from signals.route_histories import RouteHistories, read_histories, write_histories
 from signals.rules.route_traffic import RouteTraffic, summarised_through
-from signals.statistics.usual import HISTORY, RouteHistory
+from signals.statistics.usual import LONGEST_PATTERN, RouteHistory
 from signals.statistics.windows import SLOW_STEP
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER
@@ -92,7 +92,7 @@ def _merge(stored: RouteHistories, unsaved: RouteHistories) -> RouteHistories:
 def _extend(stored: RouteHistories, contract: Contract, traffic: RouteTraffic, now: int) -> RouteHistories:
     """Return the history of each variation in the flag file, with the new hours and without the oldest."""
     first_whole_hour = (traffic.since + HOUR - 1) // HOUR * HOUR
-    oldest = summarised_through(now) - HISTORY - DAY  # a worker may evaluate the last day again
+    oldest = summarised_through(now) - LONGEST_PATTERN - DAY  # a worker may evaluate the last day again
 
     histories = {}
     for number, name in enumerate(sorted(contract.variations)):

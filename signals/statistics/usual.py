@@ -2,6 +2,10 @@
 
 The median of the hours is *typical*, and their 95th percentile is the *worst ordinary* value. For example, the hours'
 mean latency is typically 2 s, and 3.5 s on busy afternoons. The limit is then 7 s, twice the worst ordinary value.
+
+A latency or cost that *recurs* at the same hour, daily or weekly, raises the limit for that hour alone. For example, a
+job has cost five times as much at 02:00 on two nights. On the next night, the limit at that hour is ten times typical.
+Unusable answers never recur in this sense: a nightly outage is still an outage.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,6 +28,10 @@ HISTORY: Final = 7 * DAY
 RECENT: Final = 2 * HOUR
 """An hour counts from this long after its start, so that harm in the current and the previous hour is not usual."""
 
+LONGEST_PATTERN: Final = 14 * DAY
+_PATTERNS: Final = (range(DAY, HISTORY + 1, DAY), (HISTORY, LONGEST_PATTERN))
+"""How long ago the same hour was, for a daily and for a weekly pattern. A value recurs if two of these hours had it."""
+
 QUANTILES: Final = (0.5, 0.9)
 
 _UNUSABLE_MARGIN: Final = 0.25
@@ -31,6 +39,9 @@ _MAX_UNUSABLE_MARGIN: Final = 0.5
 _FACTOR: Final = 2
 _MAX_FACTOR: Final = 8
 """The maximums apply to the typical value. Without them, a long incident would hide its own repeat."""
+
+_BRIEF_JOB_FACTOR: Final = 1.25
+"""A job of 20 minutes is diluted in its hour's mean. Its own mean is close to the hour's 90th percentile."""
 
 
 class Figures(NamedTuple):
@@ -45,6 +56,9 @@ class Figures(NamedTuple):
         quantiles = np.quantile(values, QUANTILES, weights=weights, method="inverted_cdf")
         figures = [np.average(values, weights=weights), *quantiles]
         return cls(*(float(f"{figure:.4g}") for figure in figures))  # short, because they are stored
+
+
+_NO_FIGURES: Final = Figures(0, 0, 0)
 
 
 class HourSummary(msgspec.Struct, frozen=True):
@@ -67,6 +81,8 @@ class UsualRange(NamedTuple):
     hours: int
     model: str | None
     """That of the newest hour."""
+    recurring: Figures = _NO_FIGURES
+    """The highest figures that recur at this time of the day or week."""
 
     @classmethod
     def of(cls, hours: Sequence[HourSummary], kind: HarmKind) -> Self | None:
@@ -86,7 +102,9 @@ class UsualRange(NamedTuple):
         """Return the latency or cost above which harm is gross. It is at least `min_factor` times the typical value."""
         typical = np.array(self.typical)
         limits = np.minimum(_FACTOR * np.array(self.worst), _MAX_FACTOR * typical)
-        return Figures._make(np.maximum(limits, min_factor * typical).tolist())
+        mean, median, p90 = self.recurring
+        recurring_limits = max(_FACTOR * mean, _BRIEF_JOB_FACTOR * p90), _FACTOR * median, _FACTOR * p90
+        return Figures._make(np.max([limits, min_factor * typical, recurring_limits], axis=0).tolist())
 
 
 class RouteHistory(msgspec.Struct, frozen=True):
@@ -113,4 +131,22 @@ class RouteHistory(msgspec.Struct, frozen=True):
     def usual_at(self, time: int, kind: HarmKind) -> UsualRange | None:
         """Return what counts as usual at a time; None without enough history."""
         counted_hours = [hour for hour in self.hours_at(time, kind) if hour.start <= time - RECENT]
-        return UsualRange.of(counted_hours, kind)
+        usual = UsualRange.of(counted_hours, kind)
+        return usual and usual._replace(recurring=self._recurring_at(time, kind))
+
+    def _recurring_at(self, time: int, kind: HarmKind) -> Figures:
+        """Return the figures that recur in the hour of `time` or the hour before, which a tested span may reach into.
+
+        Only a new route erases a pattern. Otherwise, acknowledging each night's warning would make it come for ever.
+        """
+        new_routes = [restart for restart, restarted in self.restarts if restarted is None and restart <= time]
+        since = max(new_routes, default=0)
+        by_start = {hour.start: hour.figures.get(kind, _NO_FIGURES) for hour in self.hours if hour.start >= since}
+        this_hour = time // HOUR * HOUR
+
+        second_highest = [
+            np.sort([by_start.get(start - age, _NO_FIGURES) for age in ages], axis=0)[-2]
+            for ages in _PATTERNS
+            for start in (this_hour, this_hour - HOUR)
+        ]
+        return Figures._make(np.max(second_highest, axis=0).tolist())

@@ -11,6 +11,7 @@ from signals.evaluation.histories import HistoryKeeper
 from signals.route_histories import read_histories
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
+from signals.rules.route_traffic import RouteTraffic
 from signals.statistics.usual import RouteHistory
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import contract
@@ -55,6 +56,48 @@ def test_harm_is_found_within_ten_minutes_and_its_signal_ends_after_it(harm, kin
 )
 def test_no_signal_is_raised(began, minutes, harm):
     assert raised(harmed(steady(), began, began + minutes * MINUTE, **harm)) == []
+
+
+def repeated(days, minutes=60, **harm):
+    """Return traffic with harm from 05:00 on each of these days. To save time, it has only the hours before 07:00."""
+    events = steady(hours=24 * max(days) + 7, per_minute=3)
+    events = events.at((events.time - START) % DAY < 7 * HOUR)
+    for day in days:
+        events = harmed(events, BEGAN + day * DAY, BEGAN + day * DAY + minutes * MINUTE, **harm)
+    return events
+
+
+def days_with_signals(events, days, restarts=()):
+    """Return on which of these days a signal is raised between 05:00 and 07:00."""
+    history = RouteTraffic(events, 0).extend(RouteHistory(restarts=restarts), 0, int(events.time.max()))
+    starts = {day: BEGAN + day * DAY for day in days}
+    return [
+        day for day, start in starts.items() if signals_of(events, start, start + 2 * HOUR, histories={WINNER: history})
+    ]
+
+
+@pytest.mark.parametrize(
+    ("days", "minutes"), [((1, 2, 3, 4), 60), ((1, 2, 3, 4), 20), ((1, 8, 15), 60)], ids=["daily", "brief", "weekly"]
+)
+def test_a_job_that_recurs_warns_only_twice(days, minutes):
+    assert days_with_signals(repeated(days, minutes, dearer=20), days) == [*days[:2]]
+
+
+def test_harm_far_beyond_a_pattern_or_at_another_hour_still_warns():
+    events = repeated((1, 2, 3), dearer=20)
+    night = BEGAN + 3 * DAY
+    assert days_with_signals(harmed(events, night, night + HOUR, dearer=3), [3]) == [3]
+    assert raised(harmed(events, night - 3 * HOUR, night - 2 * HOUR, dearer=20))[-1].time // HOUR == night // HOUR - 3
+
+
+def test_a_nightly_outage_is_never_learned():
+    assert days_with_signals(repeated((1, 2, 3, 4), refused=1), [4]) == [4]
+
+
+@pytest.mark.parametrize(("restarted", "warned"), [("expensive", []), (None, [3])], ids=["acknowledged", "new route"])
+def test_only_a_new_route_erases_a_pattern(restarted, warned):
+    restarts = [(BEGAN + 2 * DAY + 2 * HOUR, restarted)]
+    assert days_with_signals(repeated((1, 2, 3), dearer=20), [3], restarts) == warned
 
 
 def test_one_users_batch_job_neither_raises_a_signal_nor_hides_one():
