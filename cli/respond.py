@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from cli.console import JsonOption, print_live, stop_on_signals
+from cli.console import JsonOption, print_live, print_result, stop_on_signals
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.text import safe_text
@@ -27,6 +27,8 @@ from responder.policy import ResponsePolicy
 from responder.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
 from responder.rollbacks.signal_feed import publish_copy
+from sinks.committing.lineage import read_lake_id
+from sinks.responder_presence import retire_responders
 from sinks.storage import open_storage
 
 
@@ -66,6 +68,9 @@ def respond(  # noqa: PLR0913 - the options of the command
         ),
     ] = None,
     readouts: Annotated[bool, typer.Option(help="Also notify when a readout's next step changes.")] = True,
+    retires: Annotated[
+        bool, typer.Option("--retire", help="Declare that no responder is expected any more, and exit.")
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Follow rollback signals until stopped: roll the flag back, verify that exposures stop, and notify people.
@@ -75,6 +80,13 @@ def respond(  # noqa: PLR0913 - the options of the command
     """
     settings = load()
     configure(settings)
+    if retires:
+        storage = open_storage(settings.lake)
+        read_lake_id(storage)  # raises if there is no lake
+        retire_responders(storage)
+        print_result("No responder is expected any more. One that still runs registers again within a minute.")
+        return
+
     flags = _flag_service(service, url, project, environment)
     if apply and flags is None:
         raise SettingsError("--apply needs a flag service; set --service")

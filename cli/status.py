@@ -6,9 +6,9 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import asdict
 from typing import Annotated, Final
 
+import msgspec
 import typer
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
@@ -19,11 +19,10 @@ from cli.console import ExitCode, JsonOption, print_result, print_table
 from contracts.errors import SettingsError
 from contracts.formatting import duration
 from contracts.text import safe_text, shorten
-from contracts.times import format_time
+from contracts.times import format_time, to_microseconds
 from operations.status import PipelineStatus, read_status
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings, load
-from signals.rule_progress import RuleGroup
 
 _MAX_SIGNALS: Final = 3
 _MAX_FLAGS: Final = 3
@@ -38,9 +37,9 @@ def status(
     seconds: Annotated[float, typer.Option(min=0.5, help="Seconds between refreshes.")] = 2.0,
     as_json: JsonOption = False,
 ) -> None:
-    """Show consumer lag, rejected records, open signals, and how far rollback rules have been evaluated.
+    """Show consumer lag, rejected records, open signals, and through which time each flag is guarded.
 
-    Exits 1 if the pipeline is blocked or a severe signal is open without a verified rollback.
+    Exits 1 if the pipeline is blocked, a flag is not guarded, or a severe signal is open without a verified rollback.
     """
     if watch and (as_json or not sys.stdout.isatty()):
         raise SettingsError("--watch needs a terminal; leave it out to see the status once")
@@ -50,7 +49,7 @@ def status(
     else:
         current = read_status(settings, Clock().now())
         if as_json:
-            print_result(json.dumps({**asdict(current), "fine": current.fine}))
+            print_result(json.dumps({**msgspec.to_builtins(current), "fine": current.fine}))
         else:
             print_table(render_status(current))
     if not current.reachable:
@@ -82,7 +81,7 @@ def render_status(status: PipelineStatus) -> RenderableType:
         parts += [Text(), Text(f"! {risk.text}", "yellow"), _command_hint(risk.fix)]
     if len(status.risks) > _MAX_RISKS:
         parts.append(Text.assemble(f"{len(status.risks) - _MAX_RISKS} more", _command_hint("evidence topics check")))
-    parts += _rules_behind(status)
+    parts += _rule_errors(status)
     if status.refused:
         parts += [Text(), Text("Rejected in the last hour", "bold yellow"), _refusals_table(status)]
         parts.append(
@@ -97,6 +96,9 @@ def _verdict(status: PipelineStatus) -> Text:
     if not any(partition.checkpoint for partition in status.partitions):
         message = "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL\n"
         return Text.assemble((message, "bold"), _command_hint("evidence worker"), ", if no worker is running")
+    if status.health.status in {"unknown", "finished"}:
+        message = "No worker has reported" if status.health.status == "unknown" else "The lake is complete"
+        return Text(f"○ {message}, so no rollback rule is active", "bold")
     count = len(status.partitions)
     if status.harm:
         return Text(f"The pipeline works: {count} of {count} partitions are healthy")
@@ -125,32 +127,34 @@ def _rollback_lines(status: PipelineStatus) -> Iterator[RenderableType]:
         yield Text.assemble(_command_hint(f"evidence signals {harm.signal[:8]}"), "\n")
 
 
-def _rules_behind(status: PipelineStatus) -> Iterator[RenderableType]:
-    behind = sorted({progress.flag for progress in status.rules if progress.is_behind(status.now)})
-    if behind:
+def _rule_errors(status: PipelineStatus) -> Iterator[RenderableType]:
+    """Yield the first error of a rule that has not lasted long enough to be a problem."""
+    errors = {key: guard.rule_error for key, guard in status.health.flags.items() if not guard.problem}
+    if failing := [*filter(errors.get, errors)]:
         yield Text()
-        yield Text.assemble(("! Rollback rules are behind  ", "bold yellow"), _name_flags(behind))
-        yield Text.assemble(
-            _command_hint("evidence worker"),
-            ", if no worker is running; otherwise see the log of the worker that owns partition 0",
-        )
+        yield Text.assemble(("! A rollback rule fails  ", "bold yellow"), _name_flags(failing))
+        yield Text(safe_text(errors[failing[0]]))
 
 
-def _describe_rule_progress(status: PipelineStatus, rules: RuleGroup) -> str:
-    """Describe up to which time a group of rules has been evaluated. Flags with the same time share a line."""
-    flags: dict[int, list[str]] = {}
-    for progress in status.rules:
-        if progress.rules == rules:
-            flags.setdefault(progress.evaluated_through or 0, []).append(progress.flag)
-    lines = []
-    for through, names in sorted(flags.items()):
-        when = f"evaluated up to {duration(status.now - through)} ago" if through else "not evaluated yet"
-        lines.append(f"{when}: {_name_flags(names)}")
-    return "\n".join(lines)
+def _describe_guards(status: PipelineStatus) -> str:
+    """Describe through which time flags are guarded, the oldest first. Flags with the same age share a line."""
+    flags: dict[str, list[str]] = {}
+    times = {key: guard.guarded_through for key, guard in status.health.flags.items()}
+    for flag_key, through in sorted(times.items(), key=lambda entry: entry[1].timestamp() if entry[1] else 0):
+        when = f"{duration(status.now - to_microseconds(through))} ago" if through else "not known yet"
+        flags.setdefault(when, []).append(flag_key)
+    return "\n".join(f"{when}: {_name_flags(names)}" for when, names in [*flags.items()][:_MAX_FLAGS])
+
+
+def _describe_links(status: PipelineStatus) -> str:
+    """Describe how far each link of the chain is behind the clock."""
+    ages = {link.link: duration(status.now - to_microseconds(link.through)) for link in status.health.links}
+    return ", ".join(f"{name} {age}" for name, age in ages.items())
 
 
 def _describe_relay(status: PipelineStatus) -> str:
     lines = [f"{source.waiting:,} waiting in {safe_text(source.topic)}" for source in status.sources]
+    lines += [f"paused: {safe_text(source.trouble)}" for source in status.sources if source.trouble][:1]
     if status.relay_dead_letters:
         lines.append(f"dead letters: {status.relay_dead_letters:,}; after a fix: evidence relay --retry")
     if status.relay_unknown:
@@ -197,8 +201,8 @@ def _progress_table(status: PipelineStatus) -> Table:
         "relay": _describe_relay(status),
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
-        "window rules": _describe_rule_progress(status, "window"),
-        "segment rules": _describe_rule_progress(status, "segment"),
+        "guarded through": _describe_guards(status),
+        "delays": _describe_links(status),
         "facts": f"{status.totals.get('facts', 0):,}",
         "open events": f"{sum(partition.open_events for partition in partitions):,}",
         "lake": f"{safe_text(status.lake)}, group {safe_text(status.group)}, brokers {safe_text(status.brokers)}",

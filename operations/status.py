@@ -3,21 +3,20 @@
 import shutil
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.flags import Contract, ContractBook
-from contracts.formatting import duration
 from contracts.records import TopicOffsets
-from contracts.text import safe_text
 from contracts.times import to_microseconds
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
 from pipeline.runtime.kafka.relay_progress import (
+    RelayProgress,
     SourceProgress,
     check_sources_visible,
     count_relay_dead_letters,
@@ -33,6 +32,9 @@ from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
+from sinks.guard_chain import assess_health
+from sinks.health_reader import HealthReader
+from sinks.pipeline_health import PartitionHealth, PipelineHealth
 from sinks.snapshot import TableSelection
 from sinks.storage import Storage, open_storage
 from unit_metrics.views import query_tables
@@ -45,6 +47,8 @@ _MIN_FREE_BYTES: Final = 100_000_000
 
 Free space rarely stays at zero, because a failed checkpoint deletes its files.
 """
+
+_MAX_HEALTH_PROBLEMS: Final = 3  # a hung worker may stop the rules of all flags
 
 _REFUSED: Final = """
     SELECT flag_key, reason, count(*) AS records
@@ -61,7 +65,7 @@ class PartitionStatus:
 
     number: int
     state: Literal["moves", "stuck", "new"]
-    """`stuck`: records wait, and no checkpoint has come for too long. `new`: there is no checkpoint yet."""
+    """`stuck`: its worker is missing or stuck. `new`: there is no checkpoint yet."""
     lag: Mapping[str, int]
     """Records that are not in the lake yet, for each topic that is known."""
     checkpoint: int | None = None
@@ -145,6 +149,8 @@ class PipelineStatus:
     rolled_back: Sequence[StoppedHarm] = ()
     risks: Sequence[PipelineBlocker] = ()
     """The topics' settings that may lose events. Those that do lose events are `problems`."""
+    health: PipelineHealth = field(default_factory=PipelineHealth)
+    """How far each flag is guarded. Its problems are among `problems`."""
 
     @property
     def fine(self) -> bool:
@@ -164,7 +170,8 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
 
     kafka = _read_kafka(settings, flags.contracts, now)
     input_topics = {name: kafka.topics[name] for name in settings.topics if name in kafka.topics}
-    partitions = [*partition_states(manifests, input_topics, now, settings.checkpoint_interval)]
+    health = _read_health(storage, kafka, now)
+    partitions = [*partition_states(manifests, input_topics, health.partitions)]
     harm = [*_open_signals(storage, flags.contracts, now)]
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
     has_all_topics = len(input_topics) == len(settings.topics)
@@ -191,8 +198,8 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
             *kafka.unreachable,
             *damage,
             *disk_blockers(settings.lake),
-            *blockers(worker_problems, kafka.required_topics, kafka.topics, partitions, flags.errors, now),
-            *relay_blockers(kafka.relay_sources, now),
+            *blockers(worker_problems, kafka.required_topics, kafka.topics, flags.errors),
+            *health_blockers(health, partitions),
             *transaction_blockers(kafka.held_partitions, kafka.topics),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity == "error"),
         ],
@@ -201,9 +208,10 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         rolled_back=[signal for signal in harm if isinstance(signal, StoppedHarm)],
         reachable=not kafka.unreachable,
         rules=_rule_progress(storage, flags.contracts),
-        sources=kafka.relay_sources,
+        sources=kafka.relay.sources if kafka.relay else (),
         relay_dead_letters=kafka.relay_dead_letters,
         relay_unknown=kafka.relay_unknown,
+        health=health,
         risks=[_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"],
     )
 
@@ -219,7 +227,7 @@ class _KafkaState:
     held_partitions: Mapping[str, Sequence[int]] = field(default_factory=dict)
     """By topic: the partitions that an old open transaction holds."""
     lossy_settings: Sequence[TopicProblem] = ()
-    relay_sources: Sequence[SourceProgress] = ()
+    relay: RelayProgress | None = None
     relay_dead_letters: int = 0
     relay_unknown: str = ""
 
@@ -233,10 +241,9 @@ def _read_kafka(settings: Settings, contracts: ContractBook, now: int) -> _Kafka
         kafka.held_partitions = held_before(client, kafka.topics, now - overdue_after(settings.checkpoint_interval))
         kafka.lossy_settings = lossy_settings(settings, contracts)
         try:
-            progress = read_relay_progress(client, settings, now)
-            kafka.relay_sources = progress.sources if progress else ()
-            check_sources_visible(client, settings, progress)
-            kafka.relay_dead_letters = count_relay_dead_letters(client, settings) if progress else 0
+            kafka.relay = read_relay_progress(client, settings, now)
+            check_sources_visible(client, settings, kafka.relay)
+            kafka.relay_dead_letters = count_relay_dead_letters(client, settings) if kafka.relay else 0
         except NotPermitted as error:
             kafka.relay_unknown = str(error)
     except KafkaUnavailable as error:
@@ -244,6 +251,16 @@ def _read_kafka(settings: Settings, contracts: ContractBook, now: int) -> _Kafka
         kafka.unreachable = [PipelineBlocker(f"{text[0].upper()}{text[1:]}.", fix)]
         kafka.required_topics = ()
     return kafka
+
+
+def _read_health(storage: Storage, kafka: _KafkaState, now: int) -> PipelineHealth:
+    """Return the health. The relay's progress in Kafka replaces its older copy in the workers' reports."""
+    reader = HealthReader(storage)
+    reader.refresh(now)
+    records = reader.records
+    if not kafka.unreachable and not kafka.relay_unknown:
+        records = replace(records, relay=kafka.relay.report if kafka.relay else None)
+    return assess_health(records, now)
 
 
 def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterator[OngoingHarm]:
@@ -313,9 +330,10 @@ def _rule_progress(storage: Storage, contracts: Iterable[Contract]) -> list[Rule
 
 
 def partition_states(
-    manifests: Mapping[int, Manifest], topics: Mapping[str, TopicOffsets], now: int, checkpoint_interval: int
+    manifests: Mapping[int, Manifest], topics: Mapping[str, TopicOffsets], health: Iterable[PartitionHealth] = ()
 ) -> Iterator[PartitionStatus]:
     """Yield the state of each partition of the lake and of the topics, as far as these are known."""
+    stuck = {partition.partition for partition in health if partition.status in {"missing", "stuck"}}
     for number in sorted(manifests.keys() | {number for topic in topics.values() for number in topic.end}):
         manifest = manifests.get(number)
         lag = _consumer_lag(number, manifest, topics)
@@ -324,12 +342,9 @@ def partition_states(
             yield PartitionStatus(number, "new", lag, held=held)
             continue
 
-        is_overdue = now - manifest.committed_at > overdue_after(checkpoint_interval)
-        # Records behind an open transaction cannot be read, so they do not show that a worker is stuck.
-        is_stuck = is_overdue and sum(lag.values()) > sum(held.values())
         yield PartitionStatus(
             number=number,
-            state="stuck" if is_stuck else "moves",
+            state="stuck" if number in stuck else "moves",
             lag=lag,
             checkpoint=manifest.seq,
             committed_at=manifest.committed_at,
@@ -354,15 +369,13 @@ def _consumer_lag(partition: int, manifest: Manifest | None, topics: Mapping[str
     return lag
 
 
-def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
+def blockers(
     worker_problems: Iterable[EvidenceError],
     names: Iterable[str],
     topics: Mapping[str, TopicOffsets],
-    partitions: Iterable[PartitionStatus],
     wrong_files: Iterable[ContractError],
-    now: int,
 ) -> Iterator[PipelineBlocker]:
-    """Yield the blockers from workers that cannot start, missing topics, stuck partitions and invalid flag files.
+    """Yield the blockers from workers that cannot start, missing topics and invalid flag files.
 
     `names` are the required topics, and `topics` the existing topics.
     """
@@ -372,16 +385,20 @@ def blockers(  # noqa: PLR0913, PLR0917 - all that may block the pipeline
     for name in names:
         if name not in topics:
             yield PipelineBlocker(f"The topic {name} does not exist.", "evidence topics create")
-    stuck = [partition for partition in partitions if partition.state == "stuck"]
-    if stuck:
-        waiting = sum(sum(partition.lag.values()) for partition in stuck)
-        oldest = max(now - (partition.committed_at or now) for partition in stuck)
-        numbers = ", ".join(str(partition.number) for partition in stuck)
-        text = f"Partition {numbers}: {_describe_waiting(waiting)}, and the last checkpoint was {duration(oldest)} ago."
-        yield PipelineBlocker(text, "on the worker: curl http://127.0.0.1:6066/readyz")
     for error in wrong_files:
         text = f"{error}. Workers use the last valid version of this file; if it was never valid, its flag is unknown."
         yield PipelineBlocker(text, f"correct the file, then: evidence contracts check {error.file}")
+
+
+def health_blockers(health: PipelineHealth, partitions: Sequence[PartitionStatus]) -> Iterator[PipelineBlocker]:
+    """Yield a blocker for each link that leaves flags unguarded, and if records wait for workers of unknown health."""
+    for problem in health.problems[:_MAX_HEALTH_PROBLEMS]:
+        yield PipelineBlocker(f"{problem.title}. {problem.impact}", problem.fix)
+
+    waiting = sum(sum(partition.lag.values()) for partition in partitions if partition.checkpoint)
+    if health.status == "unknown" and waiting:
+        fix = "Start evidence worker. If it runs, its log says why it cannot write its report to the lake."
+        yield PipelineBlocker(f"No worker has reported, and {_describe_waiting(waiting)}.", fix)
 
 
 def disk_blockers(lake: str) -> Iterator[PipelineBlocker]:
@@ -395,22 +412,6 @@ def disk_blockers(lake: str) -> Iterator[PipelineBlocker]:
         yield PipelineBlocker(
             f"{text} Records wait in Kafka.", "free space on that disk, or enlarge it; workers then continue"
         )
-
-
-def relay_blockers(sources: Iterable[SourceProgress], now: int) -> Iterator[PipelineBlocker]:
-    """Yield a blocker for each source topic in which the relay is behind or paused."""
-    for source in sources:
-        if not source.is_behind(now) and not source.trouble:
-            continue
-        lag = f"{duration(now - source.through)} behind" if source.through else "behind"
-        text = f"The relay is {lag} in {source.topic}: {_describe_waiting(source.waiting)}, so windows cannot close."
-        cause, _, fix = safe_text(source.trouble).partition("; ")
-        if cause:
-            yield PipelineBlocker(f"{text} It is paused: {cause}.", fix)
-        else:
-            yield PipelineBlocker(
-                text, "evidence relay, if no relay is running; to stop relaying permanently: evidence relay --retire"
-            )
 
 
 def transaction_blockers(

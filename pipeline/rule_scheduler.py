@@ -140,11 +140,11 @@ class RuleScheduler:
         return {
             (progress.flag, progress.rules): now
             - (progress.evaluated_through or self._responsible_since[progress.flag])
-            for progress in self._progress()
+            for progress in self.progress()
             if progress.flag in self._responsible_since
         }
 
-    def _progress(self) -> list[RuleProgress]:
+    def progress(self) -> list[RuleProgress]:
         """Return how far the rules are evaluated, by this worker or else by the previous one."""
         inherited = self._inherited or {}
         records = []
@@ -175,7 +175,7 @@ class RuleScheduler:
                 records = read_progress(self._storage)
                 self._inherited = {(record.flag, record.rules): record.evaluated_through for record in records}
 
-        progress = self._progress()
+        progress = self.progress()
         if self._evaluator.read_through is not None or any(record.problem for record in progress):
             # The time must be unique, because it becomes the name of the progress file.
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)

@@ -2,11 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import Self
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
-from signals.responses import ResponderMode
 from signals.signal import HarmKind
+from sinks.pipeline_health import FlagGuard
+from sinks.responder_presence import ResponderMode
 
 
 class ProvisionalValue(Struct, frozen=True):
@@ -119,9 +121,28 @@ class ProtectionStatus(Struct, frozen=True):
     """The rules that can fire now."""
     watches_failures: bool
     inactive_rules: Sequence[str] = []
-    """The rules that wait for workers, or until units are assigned at random to control and a candidate."""
+    """The rules that are not evaluated, or wait until units are assigned at random to control and a candidate."""
     learning_rules: Sequence[str] = []
     """Those inactive rules that only wait for some hours of history."""
     unmeasured: Mapping[str, Sequence[str]] = {}
     """For `latencyMs` and `estimatedCost`, the variations in which the rule for gross harm has had no such value in the
     last hour, although requests were answered."""
+    guarded_through: datetime | None = None
+    """Events before this time have passed relay, workers, rules and responder; null if that is not known."""
+    rule_error: str = ""
+    """The cause and the fix while a rule fails."""
+    is_evaluated: bool = True
+    """Whether the flag's rules were just evaluated. Otherwise all rules are inactive."""
+
+    def under(self, guard: FlagGuard) -> Self:
+        """Return the protection given how far the flag is guarded. A rule is active only if it was just evaluated."""
+        protection = structs.replace(self, guarded_through=guard.guarded_through, rule_error=guard.rule_error)
+        if guard.is_active:
+            return protection
+        return structs.replace(
+            protection,
+            is_evaluated=False,
+            rules=[],
+            inactive_rules=[*self.rules, *self.inactive_rules],
+            watches_failures=False,
+        )

@@ -1,13 +1,12 @@
 """How far the rules of each flag have been evaluated. The evaluating worker records it in the lake."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Literal
 
 import msgspec
 
-from contracts.durations import HOUR, MINUTE
 from contracts.flag_files import (
     ComparisonRule,
     FailureRule,
@@ -26,9 +25,6 @@ from sinks.storage import Storage
 RuleGroup = Literal["window", "segment"]
 """Segment rules are evaluated once an hour. All other rules are window rules, which follow each checkpoint."""
 
-MAX_RULE_LAG: Final[Mapping[RuleGroup, int]] = {"window": 10 * MINUTE, "segment": 3 * HOUR}
-"""The lag from which rules count as behind, in µs; the alert EvidenceRulesBehind has the same thresholds."""
-
 
 @dataclass(frozen=True, slots=True)
 class RuleProgress:
@@ -40,9 +36,6 @@ class RuleProgress:
     """The event time in µs up to which all these rules were evaluated; None before the first evaluation."""
     problem: str = ""
     """The cause and the fix, in one line, while one of these rules fails or the flag's signal cannot be published."""
-
-    def is_behind(self, now: int) -> bool:
-        return self.evaluated_through is not None and now - self.evaluated_through > MAX_RULE_LAG[self.rules]
 
 
 def kinds_of_rules(contract: Contract) -> list[RuleGroup]:

@@ -1,6 +1,6 @@
 """What each worker records about itself in the lake, so that pages and readouts need no Kafka. Times are µs."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -24,6 +24,34 @@ class OwnedPartitionReport(msgspec.Struct, frozen=True):
     """Why the partition makes no progress, with the fix."""
 
 
+class RelayReport(msgspec.Struct, frozen=True):
+    """The source topic in which the relays are furthest behind."""
+
+    topic: str
+    through: int
+    """The time up to which the topic is relayed."""
+    trouble: str = ""
+    """Why the relay has paused, with the fix."""
+
+
+class RulesReport(msgspec.Struct, frozen=True):
+    """One kind of a flag's rollback rules, as the worker that evaluates them sees them."""
+
+    flag: str
+    rules: Literal["window", "segment"]
+    evaluated_through: int | None
+    since: int
+    """The `through` of the previous report. For new rules, it is the time at which a worker first had them."""
+    problem: str = ""
+    """Why a rule fails or its signal cannot be published, with the fix."""
+    failing_since: int | None = None
+
+    @property
+    def through(self) -> int:
+        """The time from which the rules' delay counts. A restart of the worker does not reset it."""
+        return self.since if self.problem else max(self.since, self.evaluated_through or 0)
+
+
 class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     """The last sign of life of a worker."""
 
@@ -36,6 +64,10 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     complete_through: Mapping[int, int]
     """For every partition, a time before which all published records are in the lake, as far as this worker knows."""
     owned: Mapping[int, OwnedPartitionReport]
+    relay: RelayReport | None = None
+    """None if no relay is used. Like `rules`, it is missing in the reports of version 0.8.0."""
+    rules: Sequence[RulesReport] = ()
+    """The owner of partition 0 evaluates the rules. Other workers pass on what they last knew."""
 
     @property
     def report_interval(self) -> int:
@@ -77,6 +109,18 @@ def read_reports(storage: Storage) -> list[WorkerReport]:
 def complete_through(reports: Iterable[WorkerReport], partition: int) -> int:
     """Return the latest time before which a partition's records are known to be in the lake; 0 if none is known."""
     return max((report.complete_through.get(partition, 0) for report in reports), default=0)
+
+
+def newest_rules(reports: Sequence[WorkerReport]) -> list[RulesReport]:
+    """Return the rules that the last owner of partition 0 has reported, each with the latest time of any report."""
+    if not reports:
+        return []
+    latest: dict[tuple[str, str], int] = {}
+    for rules in (rules for report in reports for rules in report.rules):
+        latest[rules.flag, rules.rules] = max(rules.through, latest.get((rules.flag, rules.rules), 0))
+
+    evaluator = max(reports, key=lambda report: (0 in report.owned, report.seen_at))
+    return [msgspec.structs.replace(rules, since=latest[rules.flag, rules.rules]) for rules in evaluator.rules]
 
 
 def _file_name(report: WorkerReport) -> str:

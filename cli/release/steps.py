@@ -30,7 +30,7 @@ from responder.release.approvals import (
     verify_by_traffic,
 )
 from responder.release.desk import ReleaseDesk
-from signals.responses import read_presences
+from sinks.responder_presence import read_presences
 
 STOP_TIMEOUT_S: Final = 30
 

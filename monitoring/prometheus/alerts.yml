@@ -148,14 +148,21 @@ groups:
           summary: Readouts fail, so nobody is notified of next steps.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencereadoutsfailing'
 
-      - alert: EvidenceRulesBehind
-        expr: >-
-          min by (flag_key, rules) (evidence_rules_lag_seconds{rules="window"}) > 600
-          or min by (flag_key, rules) (evidence_rules_lag_seconds{rules="segment"}) > 10800
-        for: 5m
+      # Both alerts follow the same judgement as `evidence status`. The responder sees all links, a worker only two.
+      - alert: EvidenceUnguarded
+        expr: max by (link) (evidence_responder_unguarded{link!="rules"} or evidence_unguarded{link!="rules"})
+        for: 30s
         labels: {severity: page}
         annotations:
-          summary: The {{ $labels.rules }} rules of {{ $labels.flag_key }} are {{ $value | humanizeDuration }} behind.
+          summary: No flag is guarded, because of the {{ $labels.link }}.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunguarded'
+
+      - alert: EvidenceRulesBehind
+        expr: max by (flag_key) (evidence_responder_unguarded{link="rules"} or evidence_unguarded{link="rules"})
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: The rollback rules of {{ $labels.flag_key }} are not evaluated.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerulesbehind'
 
       - alert: EvidenceLakeDiskFilling

@@ -106,10 +106,7 @@ def _await_relays(settings: Settings) -> str:
 
 def unread_partitions(manifests: Iterable[Manifest], ends: Mapping[str, TopicOffsets]) -> list[int]:
     """Return the partitions whose manifests do not reach the ends of the topics."""
-    # Only the lag is used, so the times do not matter.
-    partitions = partition_states(
-        {manifest.partition: manifest for manifest in manifests}, ends, now=0, checkpoint_interval=0
-    )
+    partitions = partition_states({manifest.partition: manifest for manifest in manifests}, ends)
     return [partition.number for partition in partitions if any(partition.lag.values())]
 
 

@@ -9,10 +9,9 @@ from contracts.errors import LakeError, UnreadableTable
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from operations.readouts.inputs import MAX_AGE, ReadoutInputsReader
-from readout.observe.live.protection import running_responders
 from readout.observe.metadata import FlagMetadata
-from signals.responses import read_presences
 from sinks.formats.tables import day_of
+from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import LakeSnapshot, list_snapshot, longest_window_of
 from sinks.storage import open_storage
 from unit_metrics.lake.warehouse_rows import find_table_files

@@ -20,7 +20,7 @@ from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
-from sinks.pipeline_health import HealthReader
+from sinks.health_reader import HealthReader
 from sinks.storage import open_storage
 
 MAX_DATA_GROWTH: Final = 0.1
@@ -55,13 +55,13 @@ class ReadoutInputsReader:
     It also evicts files from the process's cache once the lake has deleted them.
     """
 
-    def __init__(self, lake: str) -> None:
+    def __init__(self, lake: str, health: HealthReader | None = None) -> None:
         self._lake = lake
         self._storage = open_storage(lake)
         self._signals = SignalStore(self._storage)
         self._rollbacks = RollbackReader(self._storage)
         self._contracts = ContractStore(self._storage)
-        self.health = HealthReader(self._storage)
+        self._health = health or HealthReader(self._storage)
         self.manifests: Sequence[Manifest] = ()
         """The snapshot of the last read."""
 
@@ -78,12 +78,13 @@ class ReadoutInputsReader:
         has_gates = any(contract.offline_gate for contract in contracts)
         gate_results = self._storage.list(Folder.GATES) if has_gates else []
         plans = self._read_plans(now)
-        problem = self.health.read(now).problem
+        health = self._health.read(now)
 
         inputs = {}
         for contract in contracts:
             flag = contract.flag_key
             gate_count = sum(name.startswith(gate_directory(flag)) for name in gate_results)
+            guard = health.guard_of(flag)
             state = (
                 contract.version,
                 contract.state_at(now),
@@ -93,7 +94,8 @@ class ReadoutInputsReader:
                 plans.get(flag),
                 deleted_at,
                 gap_count,
-                problem and problem.status,
+                guard.problem and guard.problem.title,
+                guard.is_active,
             )
             inputs[flag] = ReadoutInputs(now, state, records[flag] + whole_lake_records)
         return inputs

@@ -12,6 +12,7 @@ from operations.readouts.lake_progress import LakeProgress
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
 from readout.result import BaseReadout
+from sinks.health_reader import HealthReader
 from sinks.snapshot import active_flags
 from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
@@ -52,13 +53,18 @@ class ReadoutSchedule:
     """
 
     def __init__(
-        self, settings: Settings, reader: TopicReader, compute: Callable[[str], ComputedReadout], interval: int | None
+        self,
+        settings: Settings,
+        reader: TopicReader,
+        compute: Callable[[str], ComputedReadout],
+        interval: int | None,
+        health: HealthReader,
     ) -> None:
         """`interval` is the time between two rounds: by default a minute, or ten times the last round's CPU time."""
         self._compute = compute
         self._interval = interval
         self._storage = open_storage(settings.lake)
-        self._inputs_reader = ReadoutInputsReader(settings.lake)
+        self._inputs_reader = ReadoutInputsReader(settings.lake, health)
         self._lake = LakeProgress(reader, settings.topics, self._storage)
         self._queue: dict[str, ReadoutInputs] = {}
         """The flags that the current round has yet to compute."""
@@ -67,8 +73,8 @@ class ReadoutSchedule:
         self._round_cpu = 0
         self._round_reads = SharedReads()
         self._failed_at = 0
-        self._had_workers = True
-        self.health = self._inputs_reader.health
+        self._health = health
+        self._unguarded: set[str] = set()
         self.newest: dict[str, ScheduledReadout] = {}
         self.failing: frozenset[str] = frozenset()
         """The flags whose last readout has failed. They have no entry in `newest`, so they take no step."""
@@ -76,7 +82,7 @@ class ReadoutSchedule:
     def step(self, demands: Mapping[str, ReadoutDemand], clock: Callable[[], int]) -> BaseReadout | None:
         """Compute and return the readout that is needed most; None if no readout is due, or if it has failed."""
         now = clock()
-        self._follow_workers(demands, now)
+        self._follow_health(demands, now)
         has_new_flag = not demands.keys() <= self._round_flags
         if not self._queue and (now >= self._next_round_at() or has_new_flag):
             self._begin_round(demands, now)
@@ -99,13 +105,15 @@ class ReadoutSchedule:
         with sharing_reads(SharedReads() if has_plan else self._round_reads):
             return self._update(flag_key, inputs, clock)
 
-    def _follow_workers(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
-        """Discard all readouts when the workers fail, so that no step is taken on a readout from before."""
-        has_workers = self.health.read_problem(now) is None
-        if self._had_workers and not has_workers:
-            self.newest = {}
+    def _follow_health(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
+        """Discard a flag's readout when the flag becomes unguarded, so that no step is taken on an earlier readout."""
+        health = self._health.read(now)
+        unguarded = {flag_key for flag_key in demands if health.guard_of(flag_key).problem}
+        has_new_problem = not unguarded <= self._unguarded
+        self._unguarded = unguarded
+        if has_new_problem:
+            self.newest = {key: readout for key, readout in self.newest.items() if key not in unguarded}
             self._begin_round(demands, now)
-        self._had_workers = has_workers
 
     def _next_round_at(self) -> int:
         interval = self._interval or max(MINUTE, round(self._round_cpu / MAX_CPU_SHARE))

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import msgspec
 
@@ -17,6 +17,7 @@ from pipeline.runtime.settings import Settings
 from readout.live_result import ModelHealth
 from readout.observe.step_readouts import read_release_readouts
 from readout.observe.unit.path import read_unit_path
+from readout.result import BaseReadout, FullReadout
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
 from readout.show.web.unit import unit_page
@@ -26,7 +27,8 @@ from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
-from sinks.pipeline_health import PipelineHealth
+from sinks.health_reader import HealthReader
+from sinks.pipeline_health import FlagGuard
 from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
 from unit_metrics.tasks.choice import engine_for
@@ -47,7 +49,6 @@ class SiteCatalog:
     """The current flag file of each flag."""
     rollbacks: Mapping[str, RollbackRecord]
     """The status of each rollback, by signal ID."""
-    health: PipelineHealth
     manifests: Sequence[Manifest] | None
     """None while they cannot be read."""
     reads: SharedReads
@@ -62,12 +63,12 @@ class SiteCatalog:
 class CatalogReader:
     """Reads the catalog of a lake. Files are cached, so later reads mostly just list directories."""
 
-    def __init__(self, lake: str) -> None:
+    def __init__(self, lake: str, health: HealthReader | None = None) -> None:
         self._storage = open_storage(lake)
         self._contracts = ContractStore(self._storage)
         self._signals = SignalStore(self._storage)
         self._rollbacks = RollbackReader(self._storage)
-        self._inputs = ReadoutInputsReader(lake)
+        self._inputs = ReadoutInputsReader(lake, health)
         self._stored: Sequence[Contract] = ()
         self._named_versions: set[str] = set()
 
@@ -94,7 +95,6 @@ class CatalogReader:
 
         signals = {signal.id: signal for signal in self._signals.all()}
         rollbacks = self._rollbacks.read() if signals else {}
-        health = self._inputs.health.read(Clock().now())
         return SiteCatalog(
             experiments=experiments,
             signals=signals,
@@ -102,7 +102,6 @@ class CatalogReader:
             inputs=inputs,
             contracts=current,
             rollbacks=rollbacks,
-            health=health,
             manifests=manifests,
             reads=reads,
         )
@@ -132,28 +131,57 @@ class RenderedReadout:
     """How long it took, without the time to start or wait for a process."""
     health: ModelHealth | None = None
     """Set if the page shows a model's health in place of "Right now"."""
+    source: "ReadoutSource | None" = None
+
+    def corrected_source(self, guard: FlagGuard) -> "ReadoutSource | None":
+        """Return the source with the flag's present problem, if this readout was computed without any.
+
+        During an outage of the lake, no readout can be computed again. A cached one must not call its rules active.
+        """
+        if self.source is None or guard.problem is None or self.source.result.pipeline_problem:
+            return None
+        result = self.source.result
+        protection = result.protection and result.protection.under(guard)
+        return replace(
+            self.source, result=msgspec.structs.replace(result, pipeline_problem=guard.problem, protection=protection)
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class ReadoutSource:
+    """All that is needed to render a readout, without the lake."""
+
+    result: BaseReadout
+    kept_readouts: Sequence[FullReadout | None]
+    trace_url: str | None
+    compares: bool
+    """Whether an experiment was named, so that the page shows its comparison even between tests."""
+
+    def render(self) -> RenderedReadout:
+        """Return the readout as a page, as JSON and as an overview row."""
+        result = self.result
+        row = summarize(result)
+        shows_health = row.health and not self.compares
+        return RenderedReadout(
+            html=page(result, "./", self.trace_url, self.kept_readouts, compares=self.compares),
+            json=msgspec.json.encode(result),
+            row=row,
+            variations=[*result.units],
+            health=result.model_health if shows_health else None,
+            source=self,
+        )
 
 
 def render_readout(settings: Settings, flag_key: str, experiment: str | None) -> RenderedReadout:
-    """Compute the readout of a flag's current or named experiment, as a page, as JSON and as an overview row."""
+    """Compute and render the readout of a flag's current or named experiment."""
     began = time.monotonic()
     result = compute_readout(settings, flag_key, experiment=experiment)
-    row = summarize(result)
 
     kept = []
     if result.release:
         kept = read_release_readouts(open_storage(settings.lake), result.release.releases)
-    html = page(result, home="./", trace_url=settings.trace_url, kept_readouts=kept, compares=experiment is not None)
-
-    shows_health = row.health and experiment is None
-    return RenderedReadout(
-        html=html,
-        json=msgspec.json.encode(result),
-        row=row,
-        variations=[*result.units],
-        duration_s=time.monotonic() - began,
-        health=result.model_health if shows_health else None,
-    )
+    rendered = ReadoutSource(result, kept, settings.trace_url, compares=experiment is not None).render()
+    return replace(rendered, duration_s=time.monotonic() - began)
 
 
 def render_unit(settings: Settings, unit_id: str) -> str:

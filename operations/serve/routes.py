@@ -22,12 +22,13 @@ from readout.observe.dead_letters import count_relay_letters
 from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.manual import manual_page, manual_pages
 from readout.show.web.model_health import health_section
-from readout.show.web.overview import FlagRow, by_urgency, overview_page, with_dead_letters
+from readout.show.web.overview import FlagRow, by_urgency, overview_page, summarize, with_dead_letters
 from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import replace_right_now, right_now_section
 from readout.show.web.signals import signal_page, signals_page
 from readout.show.web.site import PageAge, path_segment, render, with_age, with_pipeline_problem, with_refresh
 from signals.explanation import explain_signal
+from sinks.pipeline_health import FlagGuard
 
 _FIRST_READOUT_S: Final = 3.0
 """How long a page waits for a readout's first result, before it shows the readout as pending."""
@@ -86,7 +87,7 @@ class SiteRoutes:
             "as_of": catalog.computed_at,
             "flags": rows,
             "dead_letters_without_flag": letters,
-            "pipeline_problem": catalog.result().health.problem,
+            "pipeline_problem": self._site.health().problem,
         }
         return _json_response(msgspec.json.encode(overview), catalog)
 
@@ -94,7 +95,9 @@ class SiteRoutes:
         """Return each flag's row, the most urgent first, and how many dead letters name no known flag, if counted."""
         entries = await self._site.all_readouts(_FIRST_READOUT_S)
         catalog = await self._site.current_catalog()
-        rows = by_urgency(map(_overview_row, entries), catalog.urgent_signals(Clock().now()))
+        health = self._site.health()
+        rows = [_overview_row(entry, health.guard_of(entry.flag_key)) for entry in entries]
+        rows = by_urgency(rows, catalog.urgent_signals(Clock().now()))
 
         letters = await if_ready(self._site.dead_letters())
         if letters is None:
@@ -132,7 +135,7 @@ class SiteRoutes:
             page = with_refresh(render("pending.html", root, **values), min(self._site.live_s, _FIRST_READOUT_S))
             return _html_response(page, HTTPStatus.ACCEPTED)
 
-        rendered = entry.result()
+        rendered = await self._site.as_guarded_now(entry)
         page = rendered.html
         if activity and rendered.health:
             page = replace_right_now(page, health_section(rendered.health, activity, now))
@@ -148,7 +151,8 @@ class SiteRoutes:
 
     async def _readout_json(self, request: web.Request) -> web.Response:
         entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
-        return _json_response(entry.result().json, entry)
+        rendered = await self._site.as_guarded_now(entry)
+        return _json_response(rendered.json, entry)
 
     async def _signals(self, _: web.Request) -> web.Response:
         """Serve the list of all signals, with the urgent signals first."""
@@ -210,12 +214,13 @@ class SiteRoutes:
 
     @web.middleware
     async def _warn_of_pipeline_problem(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Add the warning about the workers to every page. It uses the last catalog, and never waits for the lake."""
+        """Add the present problem to every page, and a flag's own problem to its page. It never waits for the lake."""
         response = await handler(request)
-        catalog = self._site.catalog.value
-        if catalog and isinstance(response, web.Response) and response.content_type == "text/html":
-            root = self._link_to_root(request)
-            response.text = with_pipeline_problem(response.text or "", catalog.health.problem, root)
+        if isinstance(response, web.Response) and response.content_type == "text/html":
+            health = self._site.health()
+            flag_key = request.match_info.get("flag")
+            problem = health.guard_of(flag_key).problem if flag_key else health.problem
+            response.text = with_pipeline_problem(response.text or "", problem, self._link_to_root(request))
         return response
 
     @web.middleware
@@ -251,11 +256,12 @@ async def health(_: web.Request) -> web.Response:
     return web.json_response({"live": True})
 
 
-def _overview_row(entry: CachedReadout) -> FlagRow:
+def _overview_row(entry: CachedReadout, guard: FlagGuard) -> FlagRow:
     """Return a flag's row of the overview from its cached readout, or a placeholder if there is none."""
     error = str(entry.error) if entry.error else None
     if entry.value is not None:
-        return replace(entry.value.row, error=error)
+        corrected = entry.value.corrected_source(guard)
+        return replace(summarize(corrected.result) if corrected else entry.value.row, error=error)
     if error:
         return FlagRow(entry.flag_key, "unreadable", "Cannot be read", error=error)
     return FlagRow(entry.flag_key, "pending", "Computing…")

@@ -11,7 +11,7 @@ from contracts.durations import DAY
 from contracts.errors import EvidenceError, StorageUnavailable, UnknownFlag
 from contracts.times import to_datetime
 from operations.serve.cache import CachedResult
-from operations.serve.content import CatalogReader, SiteCatalog
+from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog
 from operations.serve.readouts import CachedReadout, ReadoutCache
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
@@ -22,6 +22,8 @@ from readout.observe.live.activity import ActivityReader
 from readout.observe.orphans import count_orphans
 from readout.observe.record_flow import count_records
 from readout.pipeline_result import PipelineOverview
+from sinks.health_reader import HealthReader
+from sinks.pipeline_health import PipelineHealth
 from sinks.storage import open_storage
 
 FRESH_S: Final = 60.0
@@ -51,10 +53,11 @@ class SiteContent:
         self.live_s = min(CATALOG_S, fresh_s or CATALOG_S)
         self.settings = settings
         self._storage = open_storage(settings.lake)
-        self.catalog = CachedResult(CatalogReader(settings.lake).read)
+        self._health = HealthReader(self._storage)
+        self.catalog = CachedResult(CatalogReader(settings.lake, self._health).read)
         self._readouts = ReadoutCache(settings, self.catalog, self.fresh_s)
         self._details: dict[Hashable, CachedResult[Any]] = {}
-        self._threads = {name: ThreadPoolExecutor(1, name) for name in ("catalog", "details", "lookups")}
+        self._threads = {name: ThreadPoolExecutor(1, name) for name in ("catalog", "health", "details", "lookups")}
         self._threads["live"] = ThreadPoolExecutor(2, "live")  # the last hour of a large flag takes seconds
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._is_warm = False
@@ -62,8 +65,9 @@ class SiteContent:
 
     @asynccontextmanager
     async def refreshing(self) -> AsyncIterator[None]:
-        """Refresh the catalog and the readouts during the block."""
-        tasks = [asyncio.ensure_future(work) for work in (self._refresh_catalog(), *self._readouts.background_work())]
+        """Refresh the pipeline's health, the catalog and the readouts during the block."""
+        loops = (self._refresh_health(), self._refresh_catalog(), *self._readouts.background_work())
+        tasks = [*map(asyncio.ensure_future, loops)]
         try:
             yield
         finally:
@@ -72,6 +76,10 @@ class SiteContent:
             self._readouts.stop()
             for thread in self._threads.values():
                 thread.shutdown(wait=False, cancel_futures=True)
+
+    def health(self) -> PipelineHealth:
+        """Return the pipeline's present health. It never waits for the lake."""
+        return self._health.judge(Clock().now())
 
     async def current_catalog(self) -> SiteCatalog:
         """Return the catalog, or raise the error that prevented reading it."""
@@ -98,6 +106,12 @@ class SiteContent:
         """Return the cache entry of a readout. Waits up to `timeout_s` for its first result. Raises UnknownFlag."""
         await self.check_known(flag_key, experiment)
         return await self._readouts.view(flag_key, experiment, timeout_s)
+
+    async def as_guarded_now(self, entry: CachedReadout) -> RenderedReadout:
+        """Return a cached readout, rendered again if its flag has become unguarded since."""
+        rendered = entry.result()
+        source = rendered.corrected_source(self.health().guard_of(entry.flag_key))
+        return await asyncio.to_thread(source.render) if source else rendered
 
     async def recent_activity(self, flag_key: str) -> RecentActivity | None:
         """Return a known flag's requests of the last hour; None if they cannot be read within a second."""
@@ -144,8 +158,8 @@ class SiteContent:
 
         manifests = catalog.manifests
         return PipelineOverview(
-            as_of=self.catalog.computed_at,
-            health=catalog.health,
+            as_of=to_datetime(Clock().now()),
+            health=self.health(),
             records=None if manifests is None else count_records(manifests),
             checkpoints={manifest.partition: to_datetime(manifest.committed_at) for manifest in manifests or ()},
             dead_letters=letters,
@@ -161,6 +175,13 @@ class SiteContent:
             raise StorageUnavailable("too many units are being looked up; try again in a moment")
         async with self._lookups:
             return await asyncio.get_running_loop().run_in_executor(self._threads["lookups"], compute)
+
+    async def _refresh_health(self) -> None:
+        """Keep the health's records fresh in a thread of their own, since a slow catalog would make them look late."""
+        loop = asyncio.get_running_loop()
+        while True:
+            await loop.run_in_executor(self._threads["health"], self._health.refresh, Clock().now())
+            await asyncio.sleep(_RETRY_S)
 
     async def _refresh_catalog(self) -> None:
         """Refresh the catalog periodically, and drop expired pages from the cache."""

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from contracts.formatting import count_of
 from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
-from signals.rule_progress import RuleGroup
+from signals.rule_progress import RuleGroup, RuleProgress
+from sinks.worker_reports import RelayReport
 
 if TYPE_CHECKING:  # commands import this module, too
     from pipeline.owned_partitions import OwnedPartition
@@ -56,6 +57,11 @@ class WorkerState:
     """Free and total bytes of the lake's disk; None if unknown."""
     rule_lags: Mapping[tuple[str, RuleGroup], int] = field(default_factory=dict)
     """How far rollback rules are behind the clock, by flag and kind; empty unless this worker evaluates them."""
+    rule_progress: Sequence[RuleProgress] | None = None
+    """None unless this worker evaluates the rules."""
+    relay: RelayReport | None = None
+    late_links: Sequence[tuple[str, str]] = ()
+    """The name and the flag key of each late link, of the relay and the rules."""
     lossy_settings: Sequence[TopicProblem] = ()
     """The topics' settings that lose events or may do so."""
     lost_fields: Sequence[tuple[tuple[str, str, str], str]] = ()

@@ -112,6 +112,9 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_unjoined_total": PrometheusMetric(
         "counter", ("reason",), "Valid records that belong to no fact: late, duplicate and so on."
     ),
+    "evidence_unguarded": PrometheusMetric(
+        "gauge", ("link", "flag_key"), "1 while the relay, or the rules of a flag, are too late to guard it."
+    ),
     "evidence_rules_lag_seconds": PrometheusMetric(
         "gauge",
         ("flag_key", "rules"),
@@ -332,6 +335,8 @@ def _faults(worker: WorkerState) -> Iterator[tuple[str, tuple[str, ...]]]:
         yield "evidence_invalid_flag_files", (file,)
     for problem in worker.lossy_settings:
         yield "evidence_lossy_topic_settings", (problem.topic, problem.setting, problem.severity)
+    for link in worker.late_links:
+        yield "evidence_unguarded", link
     for field, form in worker.lost_fields:
         yield "evidence_valueless_fields", (*field, form)
 

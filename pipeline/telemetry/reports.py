@@ -7,19 +7,23 @@ at each moment. Once a checkpoint has passed these offsets, the lake is complete
 import logging
 import socket
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from contracts.errors import EvidenceError
 from pipeline.owned_partitions import VERSION, OwnedPartition
 from pipeline.telemetry.health import WorkerState, why_not_ready
+from signals.rule_progress import RuleProgress
+from sinks.guard_chain import relay_link, rules_link
 from sinks.storage import Storage
 from sinks.worker_reports import (
     OwnedPartitionReport,
+    RulesReport,
     WorkerReport,
     WorkerStatus,
     complete_through,
     delete_reports,
+    newest_rules,
     read_reports,
     write_report,
 )
@@ -45,6 +49,7 @@ class WorkerReporter:
         self._storage = storage
         self._id = worker_id
         self._complete_through = {number: complete_through(reports, number) or now for number in range(partitions)}
+        self._rules = newest_rules(reports)
         self._superseded = [report for report in reports if not report.is_running(now)]
         self._marks = defaultdict[int, list[_EndMark]](list)
         self._published: WorkerReport | None = None
@@ -59,6 +64,8 @@ class WorkerReporter:
             number = owned.partition.number
             self._advance(owned, worker)
             partitions[number] = OwnedPartitionReport(owned.lag, problems.get(number, ""))
+        if worker.rule_progress is not None:
+            self._rules = self._report_rules(worker.rule_progress, worker.now)
 
         return WorkerReport(
             id=self._id,
@@ -69,6 +76,8 @@ class WorkerReporter:
             checkpoint_interval=worker.checkpoint_interval,
             complete_through=dict(self._complete_through),
             owned=partitions,
+            relay=worker.relay,
+            rules=self._rules,
         )
 
     def is_due(self, report: WorkerReport) -> bool:
@@ -90,6 +99,29 @@ class WorkerReporter:
                 self._superseded = []
         except EvidenceError as error:
             log.warning("pages will say that this worker is missing: %s", error)
+
+    def late_links(self, now: int) -> list[tuple[str, str]]:
+        """Return the name and flag key of the late links that this worker follows: the relay and the rules."""
+        report = self._published
+        if report is None or 0 not in report.owned:
+            return []
+        links = [rules_link(rules, report.max_delay) for rules in self._rules]
+        if report.relay:
+            links.append(relay_link(report.relay, report.max_delay))
+        late = [link.problem for link in links if link.is_late(now)]
+        return [*dict.fromkeys((problem.link, problem.flag_key or "") for problem in late)]
+
+    def _report_rules(self, progress: Sequence[RuleProgress], now: int) -> list[RulesReport]:
+        """Return the reports of the rules. Each continues the previous report of the same rules."""
+        known = {(report.flag, report.rules): report for report in self._rules}
+        reports = []
+        for row in progress:
+            previous = known.get((row.flag, row.rules)) or RulesReport(row.flag, row.rules, None, since=now)
+            failing_since = (previous.failing_since or now) if row.problem else None
+            reports.append(
+                RulesReport(row.flag, row.rules, row.evaluated_through, previous.through, row.problem, failing_since)
+            )
+        return reports
 
     def _advance(self, owned: OwnedPartition, worker: WorkerState) -> None:
         """Mark the present ends of a partition's topics, and drop the marks that its last checkpoint has passed."""

@@ -23,9 +23,11 @@ from readout.observed import (
     ObservedRelease,
     RecordLosses,
 )
-from signals.responses import RollbackReader, read_presences
+from signals.responses import RollbackReader
 from sinks.committing.contract_store import ContractStore, planned_flag
-from sinks.pipeline_health import HealthReader
+from sinks.health_reader import HealthReader
+from sinks.pipeline_health import FlagGuard
+from sinks.responder_presence import read_presences
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
@@ -79,14 +81,14 @@ def observe_snapshot(
 
     gates = current_results(storage, history.contract)
     early_traffic = [*find_early_traffic(reader, history)]
-    pipeline_health = HealthReader(storage).read(to_microseconds(now))
-    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=pipeline_health.problem)
+    guard = HealthReader(storage).read(to_microseconds(now)).guard_of(observed.flag_key)
+    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=guard.problem)
     if observed.is_superseded:
         releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
         by_key = {release.experiment_key: release for release in releases}
         observed = replace(observed, ended=by_key.get(history.contract.experiment_key))
     elif not observed.imported:
-        observed = _add_present_state(observed, reader, history, metadata)
+        observed = _add_present_state(observed, reader, history, metadata, guard)
     return Observation(observed, population)
 
 
@@ -133,14 +135,18 @@ def _observe_experiment(
 
 
 def _add_present_state(
-    observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata
+    observed: ObservedRelease,
+    reader: SnapshotReader,
+    history: ExperimentHistory,
+    metadata: FlagMetadata,
+    guard: FlagGuard,
 ) -> ObservedRelease:
     """Add what only a running experiment has: its release plan, the last hour, and the state of its rollbacks."""
     storage = open_storage(reader.whole.location)
     contract = history.contract
     now = observed.as_of
     now_us = to_microseconds(now)
-    presences = [*read_presences(storage)]
+    presences = read_presences(storage)
     winner = None
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         winner = planned.winner
@@ -155,18 +161,11 @@ def _add_present_state(
     is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
     if health and (winner or not is_testing):
         has_control = False
+    protection = protection_of(contract, presences, now, activity=activity, has_control=has_control, health=health)
     return replace(
         observed,
         right_now=activity,
         model_health=health,
         rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),
-        protection=protection_of(
-            contract,
-            presences,
-            now,
-            activity=activity,
-            has_control=has_control,
-            health=health,
-            has_workers=not observed.pipeline_problem,
-        ),
+        protection=protection.under(guard),
     )

@@ -13,13 +13,12 @@ from contracts.release_steps import Step
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.release.traffic import UnitCount, judge_traffic, segments_to_count
 from readout.observe.early_traffic import has_eligible_users
-from readout.observe.live.protection import running_responders
 from readout.observe.release_checks import read_check
 from readout.observe.resumed_units import earlier_days, find_resumed
 from readout.release_result import ObservedPlan, ReleaseCheck, SplitTraffic
-from signals.responses import read_presences
 from signals.signal import Signal
 from sinks.committing.withdrawals import PlanWithdrawals
+from sinks.responder_presence import read_presences, running_responders
 from sinks.sql_text import literal
 from sinks.storage import open_storage
 from unit_metrics.history.history import ExperimentHistory

@@ -87,7 +87,7 @@ def health_verdict(readout: BaseReadout) -> HealthVerdict | None:
 def _why_unknown(readout: BaseReadout) -> str:
     health = readout.model_health
     if readout.pipeline_problem:
-        return "The lake lacks the newest requests."
+        return f"{readout.pipeline_problem.title}."
     if health is None or health.rule is None:
         return "Add the rule gross_harm to rollbackWhen, so that workers learn what is usual."
     if not health.usual:

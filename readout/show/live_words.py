@@ -10,16 +10,14 @@ from readout.decide.explain.release_steps import command
 from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import BaseReadout, FullReadout
-from signals.responses import ResponderMode
 from sinks.pipeline_health import PipelineProblem
+from sinks.responder_presence import ResponderMode
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
 RESTART: Final = (
     "Fix the cause, and wait for the signal to end. Then give the variation traffic again in your flag service. To "
     "leave the incident out of the results, mark its time as offline in the flag file's states."
 )
-
-UNWATCHED: Final = "No rollback rule can be relied on until the workers have caught up."
 
 _RESPONDERS: Final[Mapping[ResponderMode, str]] = {
     "rolls_back": "If a rule fires, the responder rolls this flag back.",
@@ -45,7 +43,11 @@ def how_to_restart(readout: BaseReadout) -> str:
 def describe_protection(protection: ProtectionStatus, now: datetime, problem: PipelineProblem | None = None) -> str:
     """Say which rules watch the flag, and what a responder would do if a rule fired."""
     if problem:
-        return UNWATCHED
+        return f"This flag is guarded only through {clock_time(problem.since, now)} UTC. Do not rely on its rules."
+    if protection.rule_error:
+        return f"A rollback rule cannot be evaluated: {protection.rule_error}."
+    if protection.inactive_rules and not protection.is_evaluated:
+        return f"Not active: {shortlist(protection.inactive_rules)}. No running worker has evaluated these rules yet."
 
     notes = []
     if protection.learning_rules:

@@ -59,7 +59,7 @@ def render_gate(result: GateResult, width: int) -> RenderableType:
 
 
 def _pipeline_alert(readout: BaseReadout) -> Iterator[Text]:
-    """Yield a red notice while workers are missing, stuck or far behind."""
+    """Yield a red notice while the flag is not guarded."""
     if problem := readout.pipeline_problem:
         yield Text.assemble((f"{problem.title}\n", "bold red"), f"{problem.impact} {safe_text(problem.fix)}\n")
 

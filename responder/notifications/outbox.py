@@ -74,13 +74,19 @@ class Outbox:
         self._record_deliveries()
 
     def forget(self, directory: str, keep: Collection[str]) -> None:
-        """Allow the notifications of a directory to be sent again, except those in `keep`."""
-        for file in self._storage.list(directory):
-            name = file.partition(_CLAIM)[0]
-            if name not in keep:
-                self._waiting.pop(name, None)
-                self._unrecorded.discard(name)
-                self._storage.delete(file)
+        """Allow the notifications of a directory to be sent again, except those in `keep`.
+
+        Raises StorageUnavailable. Call it again then, since the lake may still list them as sent.
+        """
+
+        def is_forgotten(name: str) -> bool:
+            return name.startswith(f"{directory}/") and name.partition(_CLAIM)[0] not in keep
+
+        for name in filter(is_forgotten, [*self._waiting, *self._unrecorded]):
+            self._waiting.pop(name, None)
+            self._unrecorded.discard(name)
+        files = self._deadline.call(partial(self._storage.list, directory))
+        self._deadline.call(partial(self._storage.delete, *filter(is_forgotten, files)))
 
     def _record_deliveries(self) -> None:
         with suppress(StorageUnavailable):  # the next call tries again

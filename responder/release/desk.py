@@ -8,14 +8,13 @@ from contracts.errors import EvidenceError, UnknownFlag
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.release_summaries import ReleaseSummary, summarize_releases
-from readout.observe.live.protection import running_responders
 from readout.observe.step_readouts import keep_readout
 from readout.result import BaseReadout
 from responder.release.approvals import StepNotPossible, new_stop
 from responder.release.tracker import last_plan
-from signals.responses import ResponderPresence, read_presences
 from sinks.committing.contract_store import ContractRelease, ContractStore, planned_flag, releases_of
 from sinks.committing.lineage import read_lake_id
+from sinks.responder_presence import ResponderPresence, read_presences, running_responders
 from sinks.storage import Storage
 
 

@@ -1,46 +1,91 @@
-"""Tells people when workers are missing, stuck or far behind: no rule protects users then. Times are µs."""
+"""Tells people when flags are not guarded, whichever link of the chain has failed. Times are µs."""
 
 import logging
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
+from contracts.durations import MINUTE, SECOND
+from contracts.errors import StorageUnavailable
+from contracts.formatting import count_of
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
+from sinks.committing.step_store import log_id
 from sinks.folders import Folder
-from sinks.pipeline_health import HealthReader
+from sinks.health_reader import HealthReader
+from sinks.pipeline_health import PipelineProblem
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
 
 _DIRECTORY: Final = f"{Folder.RESPONSES}/pipeline"
+_MAIN_OUTAGE: Final = f"{_DIRECTORY}/outage"
+"""Workers are behind after an outage of the lake, so both share one notification."""
 
-START_TIME: Final = 20_000_000
+START_TIME: Final = 20 * SECOND
 """How long a new responder waits for workers that were started together with it."""
+
+_RECOVERY_TIME: Final = 2 * MINUTE
+"""The other links depend on the workers and the lake. After an outage of those, they get this long to catch up."""
 
 
 class PipelineWatch:
-    """Sends one notification per outage, even if a missing worker returns and is then behind."""
+    """Sends one notification per outage of a link. It judges what `health` last read, so it never waits for the lake.
+
+    A link must stay late for one more report of the workers. So a restart or a short storage error pages nobody.
+    """
 
     def __init__(self, storage: Storage, health: HealthReader, notifier: Notifier, pages_url: str, now: int) -> None:
         self._health = health
         self._outbox = Outbox(storage, notifier)
         self._link = f"{pages_url.rstrip('/')}/pipeline/"
         self._starts_at = now + START_TIME
-        self._had_problem: bool | None = None
+        self._recovers_until = 0
+        self._told: set[str] = set()
+        """The names of the outages that go on, and that people know of."""
+        self._has_ended_outages = True
+        """Whether the lake may list the notification of an outage that is over, which would silence the next one."""
 
     def step(self, now: int) -> None:
-        """Notify people of a new outage, or note that the last outage has ended. Call it every few seconds."""
+        """Notify people of new outages, and note the outages that have ended. Call it every few seconds."""
         if now < self._starts_at:
             return
-        self._outbox.flush(now)
-        problem = self._health.read_problem(now)
-        if bool(problem) == self._had_problem:
-            return
+        ongoing = {*map(_outage_name, self._health.judge(now).problems)}
+        if _MAIN_OUTAGE in self._told:
+            self._recovers_until = now + _RECOVERY_TIME
+        if not self._told <= ongoing:
+            log.info("an outage of the pipeline has ended")
+            self._told &= ongoing
+            self._has_ended_outages = True
+        if self._has_ended_outages:
+            with suppress(StorageUnavailable):  # the next step tries again
+                self._outbox.forget(_DIRECTORY, keep=ongoing)
+                self._has_ended_outages = False
 
-        if problem:
-            log.warning("%s. %s", problem.title, problem.fix)
-            lines = [problem.impact, "Automatic release steps wait.", problem.fix]
-            notification = Notification(problem.title, lines, self._link, needs_action=True)
-            self._outbox.send(f"{_DIRECTORY}/outage", notification, now)
-        else:
-            self._outbox.forget(_DIRECTORY, keep=())
-        self._had_problem = bool(problem)
+        self._outbox.flush(now)
+        lasting = self._health.judge(now, patience=self._health.read_interval).problems
+        due = ongoing - self._told if now >= self._recovers_until else {_MAIN_OUTAGE} - self._told
+        if untold := [problem for problem in lasting if _outage_name(problem) in due]:
+            self._tell([problem for problem in untold if problem.link == untold[0].link], now)
+
+    def _tell(self, problems: Sequence[PipelineProblem], now: int) -> None:
+        """Send one notification about one link. A hung worker may stop the rules of many flags at once."""
+        first = problems[0]
+        log.warning("%s. %s", first.title, first.fix)
+        lines = [first.impact, "Automatic release steps wait.", first.fix]
+        if other_flags := {problem.flag_key for problem in problems} - {first.flag_key}:
+            lines.append(f"The same applies to {count_of(len(other_flags), 'other flag')}.")
+
+        self._outbox.send(_outage_name(first), Notification(first.title, lines, self._link, needs_action=True), now)
+        self._told.update(map(_outage_name, problems))
+
+
+def _outage_name(problem: PipelineProblem) -> str:
+    """Return the name of a problem's notification."""
+    match problem.link:
+        case "worker" | "lake":
+            return _MAIN_OUTAGE
+        case "relay" | "responder":
+            return f"{_DIRECTORY}/{problem.link}"
+        case "rules":
+            return f"{_DIRECTORY}/rules-{log_id(str(problem.flag_key))}"

@@ -27,8 +27,9 @@ from responder.respond.rollback_loop import RollbackLoop
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.signal_feed import SignalFeed
 from responder.rollbacks.traffic_watch import TrafficWatch
-from signals.responses import ResponderMode, ResponderPresence, write_presence
 from signals.signal import Signal
+from sinks.health_reader import HealthReader
+from sinks.responder_presence import ResponderMode, ResponderPresence, write_presence
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -70,7 +71,8 @@ class ResponderProcess:
         self.clock = world.clock
         self.notifier = world.notifier
         self.signals = SignalFeed(world.open_reader(), settings.signals_topic, world.publish)
-        self.readouts = ReadoutSchedule(settings, world.open_reader(), world.compute, readout_interval)
+        self.health = HealthReader(storage)
+        self.readouts = ReadoutSchedule(settings, world.open_reader(), world.compute, readout_interval, self.health)
 
         traffic = TrafficWatch(settings, world.open_reader())
         release_policy = replace(policy, service=world.release_service)
@@ -78,7 +80,7 @@ class ResponderProcess:
         self.tracker = self._witnesses.tracker
 
         reports = RollbackReports(storage, policy, world.notifier, world.show)
-        self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags)
+        self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags, self.health)
         self.conductor = ReleaseConductor(self._witnesses, lambda: self.rollbacks.followed, world.notifier, world.show)
 
         self._announcer = None
@@ -90,7 +92,7 @@ class ResponderProcess:
             outbox = Outbox(storage, world.notifier)
             self.access = AccessChecks(policy.service, lambda: self.rollbacks.book, outbox, policy.pages_url)
 
-        self.pipeline = PipelineWatch(storage, self.readouts.health, world.notifier, policy.pages_url, self.clock())
+        self.pipeline = PipelineWatch(storage, self.health, world.notifier, policy.pages_url, self.clock())
         self._last_presence: object = None
 
     @property
@@ -108,7 +110,8 @@ class ResponderProcess:
         repeat_in_background("the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
         repeat_in_background("the traffic", self.update_traffic, 2, stop)
         repeat_in_background("the readouts", self.update_readouts, 1, stop)
-        repeat_in_background("the workers' reports", lambda: self.pipeline.step(self.clock()), 2, stop)
+        repeat_in_background("the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
+        repeat_in_background("the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)
         repeat_in_background("the routine checks", self._check, 2, stop)
 
         while not stop.is_set():
@@ -136,7 +139,7 @@ class ResponderProcess:
             self._announcer.announce_if_changed(readout, self.clock())
 
     def record_presence(self) -> None:
-        """Tell readouts that a responder is running: once a minute, and when an access check has a new result."""
+        """Tell readers that a responder is running: once a minute, and when an access check has a new result."""
         access = dict(self.access.results) if self.access else {}
         state = (self.succeeded_at // MINUTE, access)
         if not self.succeeded_at or state == self._last_presence:
@@ -149,7 +152,7 @@ class ResponderProcess:
         try:
             write_presence(self._witnesses.storage, presence)
         except EvidenceError as error:
-            log.warning("readouts will say that no responder is running: %s", error)
+            log.warning("the status and the pages will say that no responder is working: %s", error)
 
     def _check(self) -> None:
         self.record_presence()

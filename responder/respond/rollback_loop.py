@@ -36,18 +36,26 @@ from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.state import Rollback, stop_payload
 from responder.traffic.rollbacks import RollbackEvidence
 from signals.signal import Signal
+from sinks.health_reader import HealthReader
 
 log = logging.getLogger(__name__)
 
 _TIME_TO_RECORD: Final = 5_000_000  # how long another responder may take to record its rollback in the journal
+_TIME_TO_CONFIRM: Final = 2 * MINUTE  # how long workers may take to report that the rules have caught up
 
 
 class RollbackLoop:
     """Follows all rollbacks of one pipeline. One thread calls `step`; any thread may read the public attributes."""
 
     def __init__(
-        self, policy: ResponsePolicy, witnesses: ReleaseWitnesses, reports: RollbackReports, flag_directory: Path
+        self,
+        policy: ResponsePolicy,
+        witnesses: ReleaseWitnesses,
+        reports: RollbackReports,
+        flag_directory: Path,
+        health: HealthReader,
     ) -> None:
+        self._health = health
         self._policy = policy
         self._witnesses = witnesses
         self._tracker = witnesses.tracker
@@ -82,7 +90,7 @@ class RollbackLoop:
         self.stepped_at = clock()
 
     def _take_signals(self, signals: Sequence[Signal], now: int) -> None:
-        """Add each new signal of the last day to a rollback. Also note ended signals, and reread the flag files."""
+        """Add each new signal that is open or of the last day to a rollback. Note ends, and reread the flag files."""
         self._ended_ids.update(signal.id for signal in signals if signal.ended is not None)
         if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
@@ -90,7 +98,8 @@ class RollbackLoop:
         self.followed = [rollback for rollback in self.followed if self._is_watched(rollback, now)]
 
         for signal in signals:
-            if signal.id not in self._seen_ids and signal.time >= now - DAY:
+            is_history = signal.time < now - DAY and signal.id in self._ended_ids
+            if signal.id not in self._seen_ids and not is_history:
                 self._seen_ids.add(signal.id)
                 self._take_signal(signal, now)
 
@@ -158,8 +167,11 @@ class RollbackLoop:
         signal = max(
             rollback.signals, key=lambda signal: (signal.id not in self._ended_ids, signal.rollback_helps, signal.time)
         )
-        if objection := self._objection(signal, rollback.target, clock()):
+        if objection := self._objection(signal, rollback.target):
             return rollback.given_up(objection, clock())
+        if signal.time < clock() - HOUR and not self._is_confirmed(rollback, clock()):
+            may_be_recovering = self._health.records.reports and clock() < rollback.opened_at + _TIME_TO_CONFIRM
+            return rollback if may_be_recovering else rollback.given_up("the signal is more than an hour old", clock())
 
         own_changes = [*self._own_changes.get(signal.flag_key, ())]
         if flag:
@@ -237,7 +249,7 @@ class RollbackLoop:
             return rollback.after_failure(str(error), now, needs_person=True)
         return rollback.given_up(str(error), now)
 
-    def _objection(self, signal: Signal, target: str, now: int) -> str | None:
+    def _objection(self, signal: Signal, target: str) -> str | None:
         """Return why a signal does not justify a rollback."""
         contract = self._contract(signal.flag_key)
         affected = contract.candidates if contract and signal.variation is None else [signal.variation]
@@ -247,10 +259,16 @@ class RollbackLoop:
             f"a rollback would serve {target}, which is itself affected": target in affected,
             f"a rollback would serve {target}, which is no healthier": not signal.rollback_helps,
             "the signal ended before the flag could be changed": signal.id in self._ended_ids,
-            "the signal is more than an hour old": signal.time < now - HOUR,
             "the release was restarted after the signal": self._is_outdated(signal),
         }
         return next((objection for objection, applies in objections.items() if applies), None)
+
+    def _is_confirmed(self, rollback: Rollback, now: int) -> bool:
+        """Return whether the harm of an old signal is known to go on, as after a long outage of a worker or responder.
+
+        It is if the flag's rules were just evaluated, since they would have ended the signal. This lasts for an hour.
+        """
+        return now < rollback.opened_at + HOUR and self._health.judge(now).guard_of(rollback.flag_key).is_active
 
     def _verify(self, rollback: Rollback, now: int) -> Rollback:
         if not rollback.is_verifying:

@@ -21,6 +21,7 @@ from operations.status import (
     RefusedCount,
     blockers,
     disk_blockers,
+    health_blockers,
     partition_states,
     read_status,
 )
@@ -28,13 +29,16 @@ from pipeline.read.continuity import check_continuity
 from pipeline.runtime.settings import Settings
 from pipeline.write.checkpoint import first_manifest
 from signals.responses import RollbackRecord
-from signals.rule_progress import RuleProgress
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
+from sinks.guard_chain import ChainRecords, assess_health
+from sinks.pipeline_health import PipelineHealth
 from sinks.storage import LocalStorage
+from sinks.worker_reports import RulesReport
 from tests.support.dead_letters.lakes import lab_on_disk
 from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, exposure, outcome
+from tests.support.pipeline.reports import worker_report
 from tests.support.pipeline.worker_states import MINUTE, SECOND
 from tests.support.readout.releases import Play, at
 from tests.support.signals.example import SIGNAL
@@ -60,15 +64,18 @@ def topics(topic_id: str = "", **end: int) -> dict[str, TopicOffsets]:
 READ: Final = topics(exposures=2, outcomes=1)
 
 
-def state(
-    manifest: Manifest | None, ends: Mapping[str, TopicOffsets] = READ, now: int = NOON + SECOND
-) -> PartitionStatus:
-    [found] = partition_states({0: manifest} if manifest else {}, ends, now, MINUTE)
+def state(manifest: Manifest | None, ends: Mapping[str, TopicOffsets] = READ, health=()) -> PartitionStatus:
+    [found] = partition_states({0: manifest} if manifest else {}, ends, health)
     return found
 
 
-def test_a_partition_read_to_its_end_is_healthy_whatever_the_age_of_its_checkpoint(manifest: Manifest) -> None:
-    found = state(manifest, now=NOON + 100 * HOUR)
+def health_at(now, *rules):
+    """Return the health of a worker that has last reported at noon."""
+    return assess_health(ChainRecords([worker_report(NOON, rules=rules)]), now)
+
+
+def test_a_partition_read_to_its_end_has_no_lag(manifest: Manifest) -> None:
+    found = state(manifest)
     assert (found.state, found.lag) == ("moves", {"exposures": 0, "outcomes": 0, "guardrails": 0})
 
 
@@ -77,16 +84,21 @@ def test_the_lag_counts_records_that_are_not_in_the_lake(manifest: Manifest) -> 
     assert (found.state, found.lag) == ("moves", {"exposures": 3, "outcomes": 0, "guardrails": 4})
 
 
-def test_a_partition_is_stuck_if_records_wait_longer_than_a_checkpoint_may_take(manifest: Manifest) -> None:
-    behind = topics(exposures=5, outcomes=1)
-    assert state(manifest, behind, NOON + 5 * MINUTE).state == "moves"
-    found = state(manifest, behind, NOON + 5 * MINUTE + SECOND)
-    assert found.state == "stuck"
-    [problem] = blockers([], [], {}, [found], [], NOON + 5 * MINUTE + SECOND)
-    assert problem.text == "Partition 0: 3 records wait, and the last checkpoint was 5 minutes ago."
-    found = state(manifest, topics(exposures=3, outcomes=1), NOON + HOUR)
-    [problem] = blockers([], [], {}, [found], [], NOON + HOUR)
-    assert problem.text.startswith("Partition 0: 1 record waits, and")
+def test_a_partition_is_stuck_when_the_pages_say_that_its_worker_is_missing(manifest: Manifest) -> None:
+    healthy, missing = health_at(NOON + 150 * SECOND), health_at(NOON + 151 * SECOND)
+    assert [state(manifest, READ, health.partitions[:1]).state for health in (healthy, missing)] == ["moves", "stuck"]
+
+    assert [*health_blockers(healthy, [])] == []
+    [problem] = health_blockers(missing, [])
+    assert problem.text.startswith("No worker is running. Records since 7 Jun, 12:00 UTC may be missing")
+
+
+def test_without_any_report_the_status_is_not_healthy_and_waiting_records_are_a_problem(manifest: Manifest) -> None:
+    assert shown(status(state(manifest), health=PipelineHealth()))[0].startswith("○ No worker has reported")
+    assert [*health_blockers(PipelineHealth(), [state(manifest)])] == []
+
+    [problem] = health_blockers(PipelineHealth(), [state(manifest, topics(exposures=3, outcomes=1))])
+    assert problem.text == "No worker has reported, and 1 record waits."
 
 
 def test_a_partition_without_a_checkpoint_is_new() -> None:
@@ -95,7 +107,7 @@ def test_a_partition_without_a_checkpoint_is_new() -> None:
 
 
 def test_without_brokers_the_lag_is_not_known(manifest: Manifest) -> None:
-    found = state(manifest, {}, NOON + HOUR)
+    found = state(manifest, {})
     assert (found.lag, found.state) == ({}, "moves")
 
 
@@ -109,22 +121,22 @@ def test_status_reports_topics_with_the_same_names_on_another_cluster(manifest: 
     elsewhere = topics("another", exposures=900)
     with pytest.raises(TopicsUnfit) as refusal:
         check_continuity(manifest, elsewhere, manifest.lake_id)
-    [problem] = blockers([refusal.value], [], elsewhere, [], [], NOON)
+    [problem] = blockers([refusal.value], [], elsewhere, [])
     assert problem.text.startswith("Workers cannot start: topic exposures was deleted and recreated, or is on another")
     assert problem.fix.endswith("evidence topics adopt")
     assert state(manifest, elsewhere).lag == {}, "their offsets say nothing about this lake"
-    assert list(blockers([], TOPICS, READ, [], [], NOON)) == []
+    assert list(blockers([], TOPICS, READ, [])) == []
 
 
 def test_status_reports_a_missing_topic() -> None:
-    assert list(blockers([], [*TOPICS, "outcomes.dlq"], READ, [], [], NOON)) == [
+    assert list(blockers([], [*TOPICS, "outcomes.dlq"], READ, [])) == [
         PipelineBlocker("The topic outcomes.dlq does not exist.", "evidence topics create")
     ]
 
 
 def test_status_reports_an_invalid_flag_file() -> None:
     wrong = ContractError("flags/a.yaml", 7, "flag.key", "is missing; add it")
-    [problem] = blockers([], [], {}, [], [wrong], NOON)
+    [problem] = blockers([], [], {}, [wrong])
     assert problem.text.startswith("flags/a.yaml:7: flag.key: is missing; add it. Workers use the last valid version")
     assert problem.fix.endswith("evidence contracts check flags/a.yaml")
 
@@ -156,6 +168,7 @@ def status(*partitions: PartitionStatus, **changes: Any) -> PipelineStatus:  # a
         "refused": [],
         "problems": [],
         "totals": {},
+        "health": PipelineHealth("healthy"),
     }
     return PipelineStatus(**(fields | changes))
 
@@ -277,15 +290,18 @@ def test_watching_refreshes_until_it_is_stopped(tmp_path: Path, monkeypatch: pyt
     assert "No Kafka broker answers at 127.0.0.1:1" in console.file.getvalue()
 
 
-def test_the_screen_names_flags_whose_rules_are_behind() -> None:
-    rules = [RuleProgress("a", "window", NOON - MINUTE), RuleProgress("b", "window", NOON - HOUR)]
-    rules += [RuleProgress("a", "segment", NOON - HOUR), RuleProgress("b", "segment", None)]
-    console = Console(file=io.StringIO(), width=200)
-    console.print(render_status(PipelineStatus(NOON, "lake", "id", "group", "brokers", [], [], [], {}, rules=rules)))
-    text = " ".join(console.file.getvalue().split())
-    assert "Rollback rules are behind b →" in text
-    assert "window rules evaluated up to 1 hour ago: b evaluated up to 1 minute ago: a" in text
-    assert "segment rules not evaluated yet: b evaluated up to 1 hour ago: a" in text
+def test_the_screen_says_through_which_time_each_flag_is_guarded(manifest: Manifest) -> None:
+    health = health_at(
+        NOON,
+        RulesReport("a", "window", NOON - MINUTE, since=0),
+        RulesReport("b", "window", NOON - HOUR, since=0),
+        RulesReport("c", "window", None, since=NOON, problem="cannot evaluate the rule slow of c: a bug"),
+    )
+    text = " ".join(shown(status(state(manifest), now=NOON, health=health, problems=[*health_blockers(health, [])])))
+    text = " ".join(text.split())
+    assert "The rollback rules of b are not evaluated. Harm since 7 Jun, 11:00 UTC" in text
+    assert "A rollback rule fails c cannot evaluate the rule slow of c: a bug" in text
+    assert "guarded through not known yet: c 1 hour ago: b 1 minute ago: a" in text
 
 
 @pytest.mark.parametrize(("free", "is_full"), [(0, True), (20 * 10**6, True), (10**9, False)])

@@ -17,7 +17,7 @@ from confluent_kafka.admin import AdminClient
 from cli.main import main
 from contracts.times import to_datetime
 from pipeline.runtime.clock import Clock
-from sinks.pipeline_health import HealthReader
+from sinks.health_reader import HealthReader
 from sinks.storage import open_storage
 from tests.support.commands import environment
 from tests.support.deployment.deployment import Deployment, exposure, outcome, pair

@@ -18,6 +18,7 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.times import format_time
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.relay_progress import RelayWatch, relay_dead_letter_topic, relay_group, retry_group
+from pipeline.runtime.settings import Settings
 from responder.rollbacks.signal_feed import publish_copy
 from tests.support.commands import environment, running
 from tests.support.deployment.deployment import Deployment, exposure, guardrail, pair
@@ -172,3 +173,15 @@ def test_a_responder_that_may_only_read_signals_merely_warns_about_the_copy_of_a
 
 def test_the_relay_is_retired(company):
     assert company.run("relay --retire").returncode == 0
+
+
+def test_a_responder_that_may_write_to_no_topic_at_all_merely_warns_too(own_apache, caplog):
+    """The broker then refuses its producer an ID, which librdkafka treats as a fatal error."""
+    settings = Settings(bootstrap_servers=own_apache.secure, **secure_settings(own_apache, "PLAIN"))
+    admin = AdminClient({"bootstrap.servers": own_apache.bootstrap})
+    admin.create_topics([NewTopic(settings.signals_topic, 1)])[settings.signals_topic].result()
+    allow(own_apache, ResourceType.TOPIC, "*", "Read")
+    allow(own_apache, ResourceType.BROKER, "kafka-cluster", "Describe")
+
+    publish_copy(settings, SIGNAL)
+    assert re.search("authorization failed; let the responder write to", caplog.text)

@@ -12,7 +12,7 @@ from confluent_kafka.admin import NewTopic
 from contracts.errors import RegistryUnavailable
 from contracts.partitioners import murmur2_partition
 from contracts.source_files import read_source_file
-from contracts.times import format_time, parse_time
+from contracts.times import format_time, parse_time, to_datetime
 from operations.relay import relay as relay_module
 from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
 from operations.relay.relay import Relay
@@ -174,7 +174,10 @@ def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
     deployment.read_to_end()
     assert deployment.facts() == []
     status = read_status(relayed.settings, Clock().now())
-    assert status.problems[0].text.startswith(f"The relay is 10 days behind in {topic}: 1 record waits")
+    [problem] = [problem for problem in status.health.problems if problem.link == "relay"]
+    assert problem.title == f"The relay is behind in {topic}"
+    assert (to_datetime(status.now) - problem.since).days in {9, 10}
+    assert (status.fine, status.sources[0].waiting) == (False, 1)
 
     relayed.relay_to_end()
     expose_now(deployment)

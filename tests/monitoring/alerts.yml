@@ -41,21 +41,29 @@ tests:
       - {series: 'evidence_topic_partitions{instance="b"}', values: 12x10}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidencePartitionsUnowned",alertstate="firing"}', eval_time: 8m}]
 
-  - name: EvidenceRulesBehind fires for rules that stand still, not for hourly ones, and links to its runbook
-    interval: 1m
+  - name: EvidenceRulesBehind fires once per flag, not for a moment's delay, and links to its runbook
+    interval: 15s
     external_labels: {evidence_url: "https://tools.example.com/evidence"}
     input_series:
-      - {series: 'evidence_rules_lag_seconds{flag_key="route",rules="window"}', values: 60+60x20}
-      - {series: 'evidence_rules_lag_seconds{flag_key="route",rules="segment"}', values: 3600+60x20}
+      - {series: 'evidence_unguarded{link="rules",flag_key="route"}', values: 1 stale _x10 1x20}
+      - {series: 'evidence_responder_unguarded{link="rules",flag_key="route"}', values: _x14 1x20}
     alert_rule_test:
-      - {alertname: EvidenceRulesBehind, eval_time: 12m}
+      - {alertname: EvidenceRulesBehind, eval_time: 2m}
+      - {alertname: EvidenceUnguarded, eval_time: 6m}
       - alertname: EvidenceRulesBehind
-        eval_time: 19m
+        eval_time: 6m
         exp_alerts:
-          - exp_labels: {flag_key: route, rules: window, severity: page}
+          - exp_labels: {flag_key: route, severity: page}
             exp_annotations:
-              summary: The window rules of route are 20m 0s behind.
+              summary: The rollback rules of route are not evaluated.
               runbook_url: https://tools.example.com/evidence/docs/alerts.md#evidencerulesbehind
+  - name: EvidenceUnguarded names the link
+    interval: 1m
+    input_series: [{series: 'evidence_responder_unguarded{link="lake"}', values: 1x10}]
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceUnguarded",alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceUnguarded",alertstate="firing",link="lake",severity="page"}', value: 1}]
 
   - name: EvidenceCheckpointOverdue fires
     interval: 1m

@@ -18,8 +18,9 @@ from readout.show import words
 from readout.show.live_words import describe_protection, source_hints
 from readout.show.web.overview import FlagRow, by_urgency, summarize
 from readout.show.web.page import page
-from signals.responses import ResponderPresence, RollbackRecord
+from signals.responses import RollbackRecord
 from signals.store import SignalStore
+from sinks.responder_presence import ResponderPresence
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split, status
 from tests.support.signals.example import SIGNAL
 from unit_metrics.history.history import DeclaredSplit

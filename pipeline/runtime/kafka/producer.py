@@ -367,10 +367,14 @@ def deliver(
         else:
             problems.append(error.str())
 
-    for record in records:
-        record.produce(producer, record.timestamp, partial(on_delivery, record))
     try:
+        for record in records:
+            record.produce(producer, record.timestamp, partial(on_delivery, record))
         producer.flush(timeout_s + 1)
-    except KafkaException as failure:  # a fatal error of the producer
-        problems.append(failure.args[0].str())
+    except (KafkaException, SystemError) as failure:
+        # After a fatal error, the client still calls `on_delivery`. Python then wraps that error in a SystemError.
+        fatal = failure.__cause__ if isinstance(failure, SystemError) else failure
+        if not isinstance(fatal, KafkaException):
+            raise
+        problems.append(fatal.args[0].str())
     return accepted, problems[-1]

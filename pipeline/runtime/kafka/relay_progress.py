@@ -20,6 +20,7 @@ from contracts.records import TopicOffsets
 from pipeline.runtime.kafka.group_offsets import committed_offsets, subscribed_topics
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of, topic_exists
 from pipeline.runtime.settings import Settings
+from sinks.worker_reports import RelayReport
 
 log = logging.getLogger(__name__)
 
@@ -67,6 +68,12 @@ class RelayProgress:
     @property
     def through(self) -> int:
         return min(source.through for source in self.sources)
+
+    @property
+    def report(self) -> RelayReport:
+        """The source topic that is furthest behind."""
+        source = min(self.sources, key=lambda source: source.through)
+        return RelayReport(source.topic, source.through, source.trouble)
 
     def backlog(self, now: int) -> int:
         """Return the number of unrelayed records in the source topics where the relay is lagging."""

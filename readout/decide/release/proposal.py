@@ -46,7 +46,7 @@ def release_progress(
     harmed = [*dict.fromkeys([*_harmed_segments(readout), *observed.signalled_segments])]
     harmed = [segment for segment in harmed if segment not in history.split.excluded]
     obstacles = [*find_obstacles(flag, readout, observed)]
-    next_stage = _held_for_workers(_propose_stage(flag, readout, obstacles, unexplained), readout)
+    next_stage = _held_while_unguarded(_propose_stage(flag, readout, obstacles, unexplained), readout)
     return ReleaseProgress(
         version=flag.file.version,
         candidate=flag.candidate,
@@ -64,7 +64,7 @@ def release_progress(
         has_responder=observed.has_responder,
         resume=None if observed.is_withdrawn else _propose_resumption(flag, observed, obstacles),
         candidate_seen_at=observed.candidate_seen_at,
-        finish=_held_for_workers(propose_finish(flag, readout, observed), readout),
+        finish=_held_while_unguarded(propose_finish(flag, readout, observed), readout),
         cleanup=describe_cleanup(flag, observed.check.audiences) if history.finish else None,
         is_finished=history.finish is not None,
         releases=summarize_releases(flag.records, history.experiment_key),
@@ -141,8 +141,8 @@ def _propose_resumption(
     return replace(step, status="early")
 
 
-def _held_for_workers(step: ProposedStep | None, readout: BaseReadout) -> ProposedStep | None:
-    """Return a stage or a finish. If it is automatic, it waits while the lake is not up to date."""
+def _held_while_unguarded(step: ProposedStep | None, readout: BaseReadout) -> ProposedStep | None:
+    """Return a stage or a finish. If it is automatic, it waits while the flag is not guarded."""
     problem = readout.pipeline_problem
     if step and problem and step.is_automatic and step.status == "ready":
         return replace(step, status="early", waits_for=f"{problem.title}. {problem.impact}")

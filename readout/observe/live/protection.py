@@ -2,8 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
-from typing import Final, get_args
+from datetime import datetime
+from typing import get_args
 
 from contracts.flag_files import (
     ComparisonRule,
@@ -22,12 +22,10 @@ from contracts.request_fields import COST_FIELD, LATENCY_FIELD
 from contracts.times import to_microseconds
 from readout.live_result import ModelHealth, ProtectionStatus, RecentActivity
 from readout.observed import ObservedSignal
-from signals.responses import ResponderMode, ResponderPresence, RollbackRecord
+from signals.responses import RollbackRecord
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
+from sinks.responder_presence import ResponderMode, ResponderPresence, running_responders
 from unit_metrics.history.traffic import TrafficCounts
-
-_MAX_SILENCE: Final = timedelta(minutes=3)
-"""A responder records its presence in the lake once a minute. After this time without that, it counts as stopped."""
 
 
 def rollbacks_in_effect(
@@ -53,11 +51,6 @@ def rollbacks_in_effect(
     return rollbacks
 
 
-def running_responders(presences: Iterable[ResponderPresence], now: datetime) -> list[ResponderPresence]:
-    """Return the responders that have recorded their presence in the last three minutes."""
-    return [presence for presence in presences if now - presence.seen_at < _MAX_SILENCE]
-
-
 def protection_of(  # noqa: PLR0913 - all that rules depend on
     contract: Contract,
     presences: Sequence[ResponderPresence],
@@ -65,24 +58,20 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
     *,
     activity: RecentActivity | None = None,
     has_control: bool = True,
-    has_workers: bool = True,
     health: ModelHealth | None = None,
 ) -> ProtectionStatus:
-    """Return which rules can fire now, and what a responder would do.
+    """Return which rules can fire now if the flag is guarded, and what a responder would do.
 
-    `has_control` is whether users are split with control, and `has_workers` whether workers keep the lake up to date.
-    `health` is that of the variation with nearly all users.
+    `has_control` is whether users are split with control. `health` is that of the variation with nearly all users.
     """
     state = contract.state_at(to_microseconds(now)) if as_compared(contract).states else "ab"
     active = {
-        name: rule
-        for name, rule in contract.rollback_rules.items()
-        if has_workers and _can_fire(rule, state, has_control=has_control)
+        name: rule for name, rule in contract.rollback_rules.items() if _can_fire(rule, state, has_control=has_control)
     }
 
     # Between tests, the rule for gross harm needs a history instead of a control.
     learning = []
-    if has_workers and health and health.rule and not has_control:
+    if health and health.rule and not has_control:
         if health.usual:
             active = {health.rule: contract.rollback_rules[health.rule]} | active
         else:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from contracts.formatting import count_of, digits
 from readout.dead_letter_result import OpenDeadLetters
-from readout.format import moment, plain
+from readout.format import moment, plain, shortlist
 from readout.pipeline_result import PipelineOverview, RecordFlow
 from readout.show.web.axes import BarSection, TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
@@ -15,6 +15,8 @@ from sinks.pipeline_health import PipelineHealth
 _MAX_FAULTS: Final = 5  # with a colour of their own
 _OTHER_FAULTS: Final = "other faults"
 _MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions
+
+_LINK_TITLES: Final = {"relay": "Relay", "worker": "Workers", "rules": "Rollback rules", "responder": "Responder"}
 
 
 class _Fate(NamedTuple):
@@ -35,6 +37,7 @@ def pipeline_page(status: PipelineOverview) -> str:
         status=status,
         title=title,
         lead=lead,
+        link_titles=_LINK_TITLES,
         fates=[*_fates(status.records)] if status.records else [],
         chart=_letter_chart(letters) if letters and letters.steps else None,
     )
@@ -51,7 +54,10 @@ def _heading(health: PipelineHealth) -> tuple[str, str]:
         return "Waiting for a worker", "Some partitions have no worker. That is normal during a restart."
 
     workers = count_of(sum(worker.is_running for worker in health.workers), "worker")
-    return "The workers are up to date", f"{workers} for {count_of(len(health.partitions), 'partition')}."
+    lead = f"{workers} for {count_of(len(health.partitions), 'partition')}."
+    if waiting := [flag_key for flag_key, guard in health.flags.items() if not guard.is_active]:
+        lead += f" The rollback rules of {shortlist(waiting)} are not active."
+    return "The workers are up to date", lead
 
 
 def _fates(flow: RecordFlow) -> Iterator[_Fate]:

@@ -13,14 +13,13 @@ from markupsafe import Markup
 
 from contracts.formatting import amount, count_of
 from readout import format as figures
-from readout.show.live_words import UNWATCHED, ago
+from readout.show.live_words import ago
 from sinks.pipeline_health import PipelineProblem
 
 _AGE: Final = "<!-- age -->"
 """Where `layout.html` shows the age of a page."""
 
 _PIPELINE_PROBLEM: Final = re.compile(r'<aside id="pipeline-problem".*?</aside>', re.DOTALL)
-_PROTECTION: Final = re.compile(r'<p class="watched .*?</p>', re.DOTALL)
 
 REFRESH_SCRIPT: Final = files(__package__).joinpath("refresh.js").read_text("utf-8")
 
@@ -51,9 +50,7 @@ def with_age(page: str, age: PageAge, now: datetime) -> str:
 
 
 def with_pipeline_problem(page: str, problem: PipelineProblem | None, root: str) -> str:
-    """Return a cached page with the present warning about the workers, if any. It then calls no rule active."""
-    if problem:
-        page = _PROTECTION.sub(f'<p class="watched not_shown">{UNWATCHED}</p>', page, count=1)
+    """Return a cached page with the present warning that flags are not guarded, if any."""
     return _PIPELINE_PROBLEM.sub(lambda _: render("pipeline_problem.html", root, problem=problem), page, count=1)
 
 

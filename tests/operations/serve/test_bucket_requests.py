@@ -11,7 +11,7 @@ from operations.serve.content import CatalogReader, render_readout
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
-from sinks.pipeline_health import HealthReader
+from sinks.health_reader import HealthReader
 from sinks.storage import open_storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
 from sinks.worker_reports import WorkerReport, write_report

@@ -1,9 +1,11 @@
 """Without workers, the responder notifies once, and takes no automatic step."""
 
-from contracts.durations import HOUR, MINUTE
+import threading
+
+from contracts.durations import HOUR, MINUTE, SECOND
 from responder.respond.pipeline_watch import PipelineWatch
-from sinks.pipeline_health import HealthReader
-from sinks.worker_reports import write_report
+from sinks.health_reader import HealthReader
+from sinks.worker_reports import RulesReport, write_report
 from tests.support.flag_services.splits import FlagdFlag
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import NOON
@@ -17,24 +19,54 @@ def test_each_outage_is_announced_once_even_if_the_responder_restarts():
     for hour, state in enumerate(states):
         now = NOON + hour * HOUR
         write_report(storage, worker_report(now + MINUTE, **state))
-        watch = PipelineWatch(storage, HealthReader(storage), inbox, "http://pages", now)
+        health = HealthReader(storage)
+        watch = PipelineWatch(storage, health, inbox, "http://pages", now)
         for minute in range(3):
+            health.refresh(now + minute * MINUTE)
             watch.step(now + minute * MINUTE)
 
     assert [notification.title for notification in inbox] == ["No worker is running", "The workers are behind"]
     assert inbox[0].link == "http://pages/pipeline/"
 
 
-def test_a_dead_worker_is_found_on_time_without_reading_its_report_before():
-    storage, report = MemoryStorage(), worker_report(NOON)
+def test_the_rules_of_many_flags_cause_one_notification():
+    storage, inbox = MemoryStorage(), Inbox()
+    rules = [RulesReport(flag, "window", None, since=NOON - HOUR) for flag in "abc"]
+    write_report(storage, worker_report(NOON, rules=rules))
+    health = HealthReader(storage)
+    watch = PipelineWatch(storage, health, inbox, "http://pages", NOON - MINUTE)
+    for now in (NOON, NOON + MINUTE):
+        health.refresh(now)
+        watch.step(now)
+
+    [notification] = inbox
+    assert notification.lines[-1] == "The same applies to 2 other flags."
+
+
+def test_a_dead_worker_is_found_on_time_with_few_requests():
+    calls = []
+    storage, report = MemoryStorage(lambda *call: calls.append(call)), worker_report(NOON)
     write_report(storage, report)
     health, limit = HealthReader(storage), min(report.complete_through.values()) + report.max_delay
-    assert health.read_problem(NOON) is None
 
-    write_report(storage, worker_report(NOON - HOUR))  # it would show a problem
-    assert health.read_problem(limit) is None
-    write_report(storage, report)
-    assert health.read_problem(limit + 1).status == "missing"
+    assert not any(health.read(now).problem for now in range(NOON, limit + 1, SECOND))
+    assert (calls.count(("list", "workers")), calls.count(("list", "responders"))) == (6, 3)
+    assert health.read(limit + 1).status == "missing"
+
+
+def test_a_lake_that_hangs_does_not_delay_the_judgement():
+    storage, is_hanging, may_answer = MemoryStorage(), threading.Event(), threading.Event()
+    write_report(storage, worker_report(NOON))
+    health = HealthReader(storage)
+    assert health.read(NOON).status == "healthy"
+
+    storage.on_call = lambda *_: (is_hanging.set(), may_answer.wait(60))
+    reader = threading.Thread(target=health.refresh, args=(NOON + MINUTE,))
+    reader.start()
+    assert is_hanging.wait(60)
+    assert health.read(NOON + 3 * MINUTE).problem.title == "The lake cannot be read"
+    may_answer.set()
+    reader.join()
 
 
 def test_an_automatic_step_waits_for_the_workers(tmp_path):

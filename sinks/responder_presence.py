@@ -1,0 +1,56 @@
+"""What each responder records about itself in the lake, so that readers can tell whether signals are acted on."""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Final, Literal
+
+import msgspec
+
+from sinks.folders import Folder
+from sinks.storage import Storage
+
+MAX_SILENCE: Final = timedelta(minutes=3)
+"""A responder records its presence once a minute. After this time without that, it counts as stopped."""
+
+ResponderMode = Literal["rolls_back", "cannot_roll_back", "notifies"]
+"""What a responder does about a flag's severe signal. `cannot_roll_back` means that its access check has failed."""
+
+
+class ResponderPresence(msgspec.Struct, frozen=True):
+    """The last sign of life of a responder."""
+
+    seen_at: datetime
+    """When it had last read and handled all signals."""
+    mode: ResponderMode
+    access: Mapping[str, bool] = {}
+    """By flag: whether the last check of the access to the flag service has passed."""
+    sets_splits: bool = False
+    """Whether the responder takes the steps of release plans in the flag service."""
+
+    def mode_for(self, flag_key: str) -> ResponderMode:
+        lacks_access = self.mode == "rolls_back" and self.access.get(flag_key) is False
+        return "cannot_roll_back" if lacks_access else self.mode
+
+
+def running_responders(presences: Iterable[ResponderPresence], now: datetime) -> list[ResponderPresence]:
+    """Return the responders that have recorded their presence in the last three minutes."""
+    return [presence for presence in presences if now - presence.seen_at <= MAX_SILENCE]
+
+
+def write_presence(storage: Storage, presence: ResponderPresence) -> None:
+    """Write the responder's presence. Each mode has its own file, so a dry run cannot hide a real responder."""
+    storage.replace(f"{Folder.RESPONDERS}/{presence.mode}.json", msgspec.json.encode(presence))
+
+
+def read_presences(storage: Storage) -> list[ResponderPresence]:
+    presences = []
+    for name in storage.list(Folder.RESPONDERS):
+        with suppress(FileNotFoundError, msgspec.DecodeError):
+            presences.append(msgspec.json.decode(storage.read(name), type=ResponderPresence))
+    return presences
+
+
+def retire_responders(storage: Storage) -> None:
+    """Delete all presences, so that no responder is expected. A running responder writes its presence again."""
+    storage.delete(*storage.list(Folder.RESPONDERS))
