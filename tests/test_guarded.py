@@ -29,6 +29,9 @@ CAUSES = {
 HARMLESS = {("relay", "without the lake"), ("responder", "without the lake")}
 """The faults despite which the candidate is rolled back."""
 
+DENIALS = [(folder, "all requests") for folder in Folder]
+DENIALS += [(folder, "writes") for folder in Folder if {"worker", "respond"} & {*folder.writers}]
+
 
 @pytest.fixture
 def deployment(tmp_path, monkeypatch):
@@ -80,8 +83,7 @@ def test_harm_is_stopped_or_a_person_is_told_whichever_part_fails(deployment, pa
     assert deployment.pages == pages
 
 
-@pytest.mark.parametrize("folder", Folder)
-@pytest.mark.parametrize("requests", ["writes", "all requests"])
+@pytest.mark.parametrize(("folder", "requests"), DENIALS)
 def test_harm_is_stopped_or_a_person_is_told_whichever_folder_is_denied(deployment, folder, requests):
     deployment.deny_folder(folder, reads=requests != "writes")
     deployment.candidate_fails = True

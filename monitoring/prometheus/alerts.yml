@@ -150,7 +150,7 @@ groups:
 
       # Both alerts follow the same judgement as `evidence status`. The responder sees all links, a worker only two.
       - alert: EvidenceUnguarded
-        expr: max by (link) (evidence_responder_unguarded{link!="rules"} or evidence_unguarded{link!="rules"})
+        expr: max by (link) (evidence_responder_late_links{link!="rules"} or evidence_late_links{link!="rules"})
         for: 30s
         labels: {severity: page}
         annotations:
@@ -158,7 +158,7 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunguarded'
 
       - alert: EvidenceRulesBehind
-        expr: max by (flag_key) (evidence_responder_unguarded{link="rules"} or evidence_unguarded{link="rules"})
+        expr: max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"})
         for: 30s
         labels: {severity: page}
         annotations:

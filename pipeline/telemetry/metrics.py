@@ -112,7 +112,7 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_unjoined_total": PrometheusMetric(
         "counter", ("reason",), "Valid records that belong to no fact: late, duplicate and so on."
     ),
-    "evidence_unguarded": PrometheusMetric(
+    "evidence_late_links": PrometheusMetric(
         "gauge", ("link", "flag_key"), "1 while the relay, or the rules of a flag, are too late to guard it."
     ),
     "evidence_rules_lag_seconds": PrometheusMetric(
@@ -336,7 +336,7 @@ def _faults(worker: WorkerState) -> Iterator[tuple[str, tuple[str, ...]]]:
     for problem in worker.lossy_settings:
         yield "evidence_lossy_topic_settings", (problem.topic, problem.setting, problem.severity)
     for link in worker.late_links:
-        yield "evidence_unguarded", link
+        yield "evidence_late_links", link
     for field, form in worker.lost_fields:
         yield "evidence_valueless_fields", (*field, form)
 

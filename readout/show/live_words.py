@@ -47,7 +47,8 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     if protection.rule_error:
         return f"A rollback rule cannot be evaluated: {protection.rule_error}."
     if protection.inactive_rules and not protection.is_evaluated:
-        return f"Not active: {shortlist(protection.inactive_rules)}. No running worker has evaluated these rules yet."
+        inactive = f"Not active: {shortlist(protection.inactive_rules)}. No running worker has just evaluated them."
+        return " ".join([inactive, *_unmeasured_harms(protection)])
 
     notes = []
     if protection.learning_rules:
@@ -58,10 +59,7 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
         remedy = f". {' '.join(notes)}" if notes else ": add rollbackWhen."
         return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
 
-    sentences = [f"Active rules: {shortlist(protection.rules)}.", *notes]
-    for field, variations in protection.unmeasured.items():
-        harm = "slow" if field == LATENCY_FIELD else "expensive"
-        sentences.append(f"No request of {join_names(variations)} has {field}, so {harm} answers would go unnoticed.")
+    sentences = [f"Active rules: {shortlist(protection.rules)}.", *notes, *_unmeasured_harms(protection)]
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")
     if protection.responder:
@@ -70,6 +68,12 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
         since = f" since {clock_time(protection.responder_seen_at, now)} UTC" if protection.responder_seen_at else ""
         sentences.append(f"No responder has been seen{since}: run evidence respond.")
     return " ".join(sentences)
+
+
+def _unmeasured_harms(protection: ProtectionStatus) -> Iterator[str]:
+    for field, variations in protection.unmeasured.items():
+        harm = "slow" if field == LATENCY_FIELD else "expensive"
+        yield f"No request of {join_names(variations)} has {field}, so {harm} answers would go unnoticed."
 
 
 def has_counted_values(readout: BaseReadout) -> bool:

@@ -16,7 +16,7 @@ RESPONDER_METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_responder_lag_seconds": PrometheusMetric(
         "gauge", (), "Time since all signals were last read and handled."
     ),
-    "evidence_responder_unguarded": PrometheusMetric(
+    "evidence_responder_late_links": PrometheusMetric(
         "gauge", ("link", "flag_key"), "1 for each link that leaves a flag unguarded; without `flag_key`, all flags."
     ),
     "evidence_responder_rollback_failure_timestamp_seconds": PrometheusMetric(
@@ -55,7 +55,7 @@ class ResponderHealth:
         yield "evidence_responder_lag_seconds", [], self._elapsed_since(process.succeeded_at) / 1e6
         problems = process.health.judge(process.clock()).problems
         for link, flag_key in dict.fromkeys((problem.link, problem.flag_key or "") for problem in problems):
-            yield "evidence_responder_unguarded", [link, flag_key], 1
+            yield "evidence_responder_late_links", [link, flag_key], 1
         for flag, time in process.rollbacks.failed_at.copy().items():
             yield "evidence_responder_rollback_failure_timestamp_seconds", [flag], time / 1e6
         for channel, seconds in process.notifier.failed_at.copy().items():

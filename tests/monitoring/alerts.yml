@@ -45,8 +45,8 @@ tests:
     interval: 15s
     external_labels: {evidence_url: "https://tools.example.com/evidence"}
     input_series:
-      - {series: 'evidence_unguarded{link="rules",flag_key="route"}', values: 1 stale _x10 1x20}
-      - {series: 'evidence_responder_unguarded{link="rules",flag_key="route"}', values: _x14 1x20}
+      - {series: 'evidence_late_links{link="rules",flag_key="route"}', values: 1 stale _x10 1x20}
+      - {series: 'evidence_responder_late_links{link="rules",flag_key="route"}', values: _x14 1x20}
     alert_rule_test:
       - {alertname: EvidenceRulesBehind, eval_time: 2m}
       - {alertname: EvidenceUnguarded, eval_time: 6m}
@@ -59,7 +59,7 @@ tests:
               runbook_url: https://tools.example.com/evidence/docs/alerts.md#evidencerulesbehind
   - name: EvidenceUnguarded names the link
     interval: 1m
-    input_series: [{series: 'evidence_responder_unguarded{link="lake"}', values: 1x10}]
+    input_series: [{series: 'evidence_responder_late_links{link="lake"}', values: 1x10}]
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceUnguarded",alertstate="firing"}'
         eval_time: 1m

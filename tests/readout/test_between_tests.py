@@ -9,6 +9,8 @@ from readout.show.web.page import page
 from signals.route_histories import write_histories
 from signals.statistics.usual import Figures, HourSummary, RouteHistory
 from signals.store import Acknowledgement, SignalStore
+from sinks.worker_reports import RulesReport, write_report
+from tests.support.pipeline.reports import worker_report
 from tests.support.readout.releases import MINUTE, Play, at
 from tests.support.signals.example import SIGNAL
 
@@ -28,7 +30,11 @@ def test_the_page_follows_a_model_from_too_little_history_to_an_accepted_change(
     result = play.read()
     assert all(text in page(result) for text in ("is working as usual", "The last week", "the limit is 2,400 ms"))
     assert "The last week" not in page(result, compares=True)
-    assert (summarize(result).health, result.protection.rules) == ("usual", ["gross_harm"])
+    assert (summarize(result).health, result.protection.rules) == ("usual", []), "no worker has reported"
+
+    now = to_microseconds(result.as_of)
+    write_report(play.storage, worker_report(now, rules=[RulesReport("route", "window", now, since=now)]))
+    assert play.read().protection.rules == ["gross_harm"]
 
     store, time = SignalStore(play.storage), to_microseconds(at(1))
     warning = SIGNAL.model_copy(

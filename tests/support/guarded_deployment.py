@@ -237,7 +237,7 @@ class GuardedDeployment:
     def late_links(self):
         """Return the links that the responder's metric names."""
         samples = ResponderHealth(self.responder, 0).samples()
-        return [labels[0] for name, labels, _ in samples if name == "evidence_responder_unguarded"]
+        return [labels[0] for name, labels, _ in samples if name == "evidence_responder_late_links"]
 
     # the parts
 

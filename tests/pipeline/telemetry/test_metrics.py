@@ -61,7 +61,7 @@ def test_a_scrape_has_the_defined_metrics_and_no_others() -> None:
 
 @pytest.mark.parametrize("name", METRICS)
 def test_names_end_in_base_units(name: str) -> None:
-    units = ("records", "seconds", "bytes", "events", "partitions", "files", "fields", "settings", "total")
+    units = ("records", "seconds", "bytes", "events", "partitions", "files", "links", "fields", "settings", "total")
     assert name.endswith(units) or name == "evidence_ready"
 
 

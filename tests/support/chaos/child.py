@@ -5,6 +5,7 @@
 - `CHAOS_FULL_WHILE=path`: the disk is full while this file exists
 - `CHAOS_FILE_SIZE=4096`: no file may become larger (RLIMIT_FSIZE)
 - `CHAOS_CLOCK=5`: the wall clock jumps by up to two days, back and forth; 5 is the seed
+- `CHAOS_RULES=path`: the threads of the rollback rules have the fault that this file names, while it exists
 - `CHAOS_HURRY=1`: failed storage and brokers are retried soon; topics are checked every second
 
 Without these variables, the worker runs unchanged.
@@ -17,6 +18,7 @@ import resource
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -28,11 +30,13 @@ import pipeline.worker
 import pipeline.write.checkpoint
 import sinks.storage.local
 from cli.main import command
+from contracts.errors import KafkaUnavailable, StorageUnavailable
 from pipeline.partition import PartitionReader
 from pipeline.read.consumer import WholeFetchConsumer
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 from pipeline.write.partition_buffer import PartitionBuffer
+from signals.evaluation.windows import WindowEvaluator
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.compaction import TableCompactor
 from sinks.storage import open_storage
@@ -119,6 +123,25 @@ def _jump(seed: int) -> None:
     _replace(Clock, "now", now)
 
 
+def _break_rules(fault_file: Path) -> None:
+    """Make each look at the lake by the rollback rules die, hang, or fail to reach Kafka or the lake."""
+    errors = {
+        "killed": SystemExit(),
+        "without Kafka": KafkaUnavailable("no Kafka broker answers; check the network"),
+        "without the lake": StorageUnavailable("cannot list manifests: AccessDenied; check the permissions"),
+    }
+    record_offsets = WindowEvaluator.record_offsets
+
+    def record_unless_broken(evaluator: WindowEvaluator) -> None:
+        with suppress(FileNotFoundError):
+            while (fault := fault_file.read_text()) not in errors:
+                time.sleep(0.5)
+            raise errors[fault]
+        record_offsets(evaluator)
+
+    _replace(WindowEvaluator, "record_offsets", record_unless_broken)
+
+
 def _replace(place: object, name: str, by: Callable[..., object]) -> None:
     setattr(place, name, by)
 
@@ -138,6 +161,8 @@ def _inject_faults() -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, (int(variables["CHAOS_FILE_SIZE"]),) * 2)
     if "CHAOS_CLOCK" in variables:
         _jump(int(variables["CHAOS_CLOCK"]))
+    if "CHAOS_RULES" in variables:
+        _break_rules(Path(variables["CHAOS_RULES"]))
     if "CHAOS_HURRY" in variables:
         setattr(pipeline.scheduler, "RETRY_S", RETRY_S)  # noqa: B010  # it is Final
         setattr(pipeline.runtime.kafka.producer, "RETRY_S", RETRY_S)  # noqa: B010

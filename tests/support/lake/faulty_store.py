@@ -5,13 +5,14 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, urlsplit
 
 BUSY = b"<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>"
+DENIED = b"<Error><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"
 
 
 @dataclass
@@ -29,6 +30,8 @@ class FaultyStore:
     lost: float = 0.0
     late: float = 0.0
     late_s: float = 1.0
+    denies: Callable[[str, str], bool] = lambda _method, _path: False
+    """The requests that get a 403."""
     requests: Counter[str] = field(default_factory=Counter)
     """By kind, as S3 bills them: PUT, COPY, LIST, GET, HEAD, DELETE."""
     faults: Counter[str] = field(default_factory=Counter)
@@ -71,6 +74,9 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         store.requests[self._kind()] += 1
         time.sleep(store.latency_s)
+        if store.denies(self.command, self.path):
+            self._send(403, [("Content-Type", "application/xml")], b"" if self.command == "HEAD" else DENIED)
+            return
         if chance < store.refused:
             store.faults["refused"] += 1
             self._send(503, [("Content-Type", "application/xml")], BUSY)
@@ -86,6 +92,11 @@ class _Handler(BaseHTTPRequestHandler):
         self._send(status, headers, answer)
 
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = _answer  # noqa: N815 - names of the base class
+
+    def finish(self) -> None:
+        if self._connection:
+            self._connection.close()
+        super().finish()
 
     def _kind(self) -> str:
         if "x-amz-copy-source" in self.headers:

@@ -56,6 +56,7 @@ def worker(*partitions: OwnedPartition, **changes: Any) -> WorkerState:
         "invalid_flag_files": ("flags/other.yaml",),
         "lossy_settings": [TopicProblem("error", "outcomes", "is compacted", "delete instead", "cleanup.policy")],
         "lost_fields": [(("route", "done", "resolved"), "text")],
+        "late_links": [("rules", "route")],
         "disk": (1, 10),
     }
     return WorkerState(**(fields | changes))
