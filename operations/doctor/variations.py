@@ -20,6 +20,7 @@ from operations.doctor.units import match_id_variants, shared_id
 from readout.decide.proofs.traffic_split import find_ratio_mismatch
 from readout.observe.splits import period_rows_of_times
 from readout.statistics import proportions_differ
+from unit_metrics.history.calendar import RECENT
 from unit_metrics.history.history import DeclaredSplit
 from unit_metrics.kernel.spans import ALL_TIME
 
@@ -81,11 +82,16 @@ def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
 
 
 def check_early_traffic(flag: FlagSample) -> Iterator[CheckResult]:
-    """Check that no candidate is served while the release still awaits its first live state."""
+    """Check that no candidate is served while the release still awaits its first live state.
+
+    Traffic that ended over a week ago needs no action. It may be from an earlier use of the flag's key.
+    """
     contract = flag.contract
     if contract.control is None or any(event.time >= contract.live_since for event in flag.exposures):
         return
-    if early := [event for event in flag.exposures if event.variation in contract.candidates]:
+
+    early = [event for event in flag.exposures if event.variation in contract.candidates]
+    if any(flag.topics.now - event.time < RECENT for event in early):
         names = " and ".join(sorted({event.variation for event in early}))
         yield DoctorFinding(
             "early_traffic", f"{len(early):,} exposures of {names} are from before the first live state."

@@ -30,9 +30,11 @@ def find_early_traffic(
 ) -> Iterator[EarlyTraffic]:
     """Yield each candidate that had exposures before the first live state, as when a flag was switched on early.
 
-    `last_step` is the last step that a release plan has taken. The log explains the traffic up to that step, and the
-    traffic of earlier routes. Any other traffic suggests that steps are lost, as in a lake that was rebuilt.
-    Users whom the flag file excludes, such as testers, may try a candidate at any time.
+    `last_step` is the last step that a release plan has taken. The log explains the traffic up to that step. Later
+    traffic suggests that steps are lost, as in a lake that was rebuilt.
+
+    The calls of an earlier route belong to another candidate with the same name. Users whom the flag file excludes,
+    such as testers, may try a candidate at any time.
     """
     traffic = history.traffic
     contract = history.contract
@@ -42,14 +44,14 @@ def find_early_traffic(
     explained_until = to_microseconds(last_step.since) + PROPAGATION if last_step and last_step.since else 0
     before_live = TimeSpan(explained_until, contract.live_since).intersection(history.span)
     is_early = before_live.contains(traffic.last)
-    for name in contract.candidates:
-        rows = is_early & traffic.is_variation(name)
-        if last_step:
-            rows &= ~traffic.route.where(lambda *ran, route=contract.variations[name]: bool(route.drift(*ran)))
+    # A flag that is used again may have had no calls for a month. Then its new flag file is the last sign of life.
+    last_activity = max(int(traffic.last.max(initial=0)), history.calendar.changed_at.get(contract.version, 0))
 
+    for name in contract.candidates:
+        rows = is_early & traffic.is_variation(name) & ~history.calls_of_earlier_routes(name)
         extent = traffic.extent(rows)
         if extent and has_eligible_users(reader, history, name, extent):
-            is_recent = bool(traffic.last.max() - extent.until < DAY)
+            is_recent = last_activity - extent.until < DAY
             last_call = to_datetime(extent.until - 1)  # `until` is exclusive
             yield EarlyTraffic(name, int(traffic.calls[rows].sum()), last_call, is_recent)
 

@@ -23,10 +23,16 @@ from readout.observed import (
 from signals.signal import Signal
 from signals.store import IssueReview
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import had_current_route
+from unit_metrics.tasks.reader import SnapshotReader
 
 
 def observe_signals(
-    history: ExperimentHistory, signals: Sequence[Signal], reviews: Mapping[str, IssueReview], now: int
+    reader: SnapshotReader,
+    history: ExperimentHistory,
+    signals: Sequence[Signal],
+    reviews: Mapping[str, IssueReview],
+    now: int,
 ) -> Iterator[ObservedSignal]:
     """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
 
@@ -41,7 +47,7 @@ def observe_signals(
             continue
 
         review = reviews.get(signal.id)
-        holds = _holds_release(signal, review, history, now)
+        holds = _holds_release(signal, review, reader, history, now)
         if holds or signal.time >= history.span.since:
             yield ObservedSignal(
                 id=signal.id,
@@ -59,7 +65,9 @@ def observe_signals(
             )
 
 
-def _holds_release(signal: Signal, review: IssueReview | None, history: ExperimentHistory, now: int) -> bool:
+def _holds_release(
+    signal: Signal, review: IssueReview | None, reader: SnapshotReader, history: ExperimentHistory, now: int
+) -> bool:
     """Return whether a signal blocks the next step of its release.
 
     Most signals do so while they are open. A signal with a review does so until it is acknowledged, or until its route
@@ -68,11 +76,11 @@ def _holds_release(signal: Signal, review: IssueReview | None, history: Experime
     """
     if review is None:
         return signal.is_open(now)
-    if signal.variation is not None and not history.had_current_route(signal.variation, signal.time):
+
+    is_open_issue = signal.kind == "severe_issue" and signal.is_open(now)
+    if review.acknowledgement is not None and not is_open_issue:
         return False
-    if review.acknowledgement is None:
-        return True
-    return signal.kind == "severe_issue" and signal.is_open(now)
+    return signal.variation is None or had_current_route(reader, history, signal.variation, signal.time)
 
 
 def _subject(rule: RollbackRule | None) -> str | None:

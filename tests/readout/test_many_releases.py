@@ -7,19 +7,21 @@ import msgspec
 import pyarrow.parquet as pq
 import pytest
 
-from contracts.durations import DAY
+from contracts.durations import DAY, HOUR
 from contracts.partitioners import murmur2_partition
 from contracts.times import to_microseconds
 from operations.results.export import ExportDestination, FlagExport
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observe.lake import observe, observe_snapshot
+from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.snapshot import list_snapshot
 from sinks.time_selection import TimeSelection
 from tests.support.lake.released import Release
 from tests.support.readout.releases import COST, SOLVED, Play, at, metric, split
+from tests.support.signals.example import SIGNAL
 from unit_metrics.history import selection
 from unit_metrics.tasks.reader import LakePart
 from unit_metrics.views import read_experiment
@@ -73,6 +75,54 @@ def weekly_releases(root, release, window, fact_window):
     return play
 
 
+def irregular_releases(root, seed):
+    """Play three tests of the variation `candidate`, with pauses, early and late deploys, rollbacks and severe issues.
+
+    The candidates are drawn from three routes, so a route may return. The service may also run an unplanned model.
+    """
+    draw = random.Random(seed)  # noqa: S311
+    routes = [{"modelRoute": model, "promptVersion": "p1"} for model in ("gpt-4.1", "gpt-5", "o3")]
+    deployed = routes[0]
+    play = Play(root, routes={"candidate": deployed}, key="test0", states=[("ab", 0), ("decision", 6)])
+    store = SignalStore(play.storage)
+
+    def serve(days, share, per_day=24):
+        nonlocal today
+        for day, unit, variation in play.units(today, today + days, days * per_day, split(share)):
+            play.call(day, unit, variation, ran=deployed if variation == "candidate" else None)
+        if days and share and draw.random() < 0.3:
+            time = to_microseconds(at(today + days / 2))
+            issue = SIGNAL.model_copy(
+                update={"id": f"{time:x}"[::-1], "flag_key": "route", "kind": "severe_issue", "time": time}
+            )
+            store.add(issue)
+            store.end(issue.model_copy(update={"ended": time + HOUR}))
+        today += days
+
+    today = 0
+    serve(6, 0.5)
+    for key in ("test1", "test2"):
+        serve(draw.choice([0, 4, 10]), 0, per_day=draw.choice([0, 4, 4]))
+
+        planned = draw.choice(routes)
+        deploy = draw.choice(["early", "on time", "late", "late", "wrong"])
+        if deploy == "early":
+            deployed = planned
+            serve(2, 0.5)
+        play.edit(day=today, key=key, routes={"candidate": planned}, states=[("ab", today), ("decision", today + 9)])
+        if deploy == "wrong":
+            deployed = {"modelRoute": "unplanned"}
+        elif deploy != "late":
+            deployed = planned
+        serve(3, 0.5)
+
+        deployed = planned
+        serve(1, 0.5)
+        serve(5, draw.choice([0, 0.5, 0.5]))
+    play.work()
+    return play
+
+
 def read_results(play, keys):
     """Return the JSON of each experiment's readout, and the number of files that it has selected."""
 
@@ -121,6 +171,43 @@ def test_skipping_files_changes_no_result(tmp_path, monkeypatch, release, window
     units = units.replace("window_start", "epoch_us(window_start)")
     of_week = [row for row in play.ask(units.format("")) if row[0] == past]
     assert play.ask(units.format(f"WHERE experiment_key = '{past}'")) == of_week != []
+
+
+@pytest.mark.parametrize("seed", [0, 14, 16])
+def test_pauses_and_deploys_at_other_times_need_no_skipped_day(tmp_path, monkeypatch, seed):
+    play = irregular_releases(tmp_path, seed)
+    results, selected = read_results(play, ["test1", None])
+
+    monkeypatch.setattr(selection, "FIRST_MARGIN", 1_000 * DAY)
+    expected, all_files = read_results(play, ["test1", None])
+    assert results == expected
+    assert sum(selected) < sum(all_files)
+
+
+def test_a_late_deploy_after_a_pause_does_not_count_the_last_candidate_for_the_new_one(tmp_path):
+    play = Play(tmp_path, states=[("ab", 0), ("decision", 4)])
+    play.traffic(0, 4, 40, gain=-0.2)
+    play.traffic(4, 14, 20, split(0))
+    play.edit(day=14, key="second", states=[("ab", 14)], prompt="p2")
+    for day, unit, variation in play.units(14, 17, 600):
+        play.call(day, unit, variation, 0.6 if variation == "control" else 0.3, ran={"promptVersion": "p1"})
+    play.traffic(17.01, 20, 1_500, gain=0.2)
+
+    result = play.read()
+    assert sum(result.units.values()) == pytest.approx(1_500, abs=5)
+    assert result.proposal == "expand"
+
+
+@pytest.mark.parametrize(
+    ("prompt", "written", "next_step"), [("p2", 5, None), ("p2", 35, None), ("p1", 35, None), ("p1", 5, "pause")]
+)
+def test_a_new_flag_file_is_paused_only_for_recent_traffic_of_its_route(tmp_path, prompt, written, next_step):
+    play = Play(tmp_path)
+    play.traffic(0, 5, 40)
+    play.expose(5, "fell back", "candidate", modelRoute="small", fallbackUsed=True)
+    play.edit(day=written, states=[("offline", written)], prompt=prompt)
+    play.now = written
+    assert play.read().next_step == next_step
 
 
 @pytest.mark.parametrize("is_finished", [False, True])

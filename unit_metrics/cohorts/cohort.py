@@ -114,14 +114,15 @@ class Cohort:
         """The spans in which each variation got no traffic while another variation did, as after a rollback."""
         traffic = self.history.traffic
         slot_starts = [*traffic.slot_times.tolist(), ALL_TIME.until]
-        all_calls = traffic.by_slot(np.ones(len(traffic.calls), bool))
+        is_since_start = self.history.is_since_start
+        all_calls = traffic.by_slot(is_since_start)
 
         # A unit's calls come in bursts, so more calls must be absent before a stop is significant.
         moments = self.summarise_both(_sum_calls)
         burst = moments.squares / moments.calls if moments.calls else 1.0
 
         def stops_of(name: str) -> list[TimeSpan]:
-            runs = find_stops(all_calls, traffic.by_slot(traffic.is_variation(name)), burst)
+            runs = find_stops(all_calls, traffic.by_slot(is_since_start & traffic.is_variation(name)), burst)
             return [TimeSpan(slot_starts[run.start], slot_starts[run.stop]) for run in runs]
 
         return ControlAndCandidate(*map(stops_of, self.names))

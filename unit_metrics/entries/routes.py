@@ -13,7 +13,6 @@ from contracts.model_names import is_snapshot_of
 from sinks.formats.arrays import DictionaryColumn, Integers
 from unit_metrics.history.call_reports import CallReport, RouteReport
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.traffic import TrafficCounts
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.calls import CallMark, Codes, classify_model, mark_other_models, routes_with_model
 
@@ -56,7 +55,7 @@ class CallClassifier:
             compared=_ComparedRoutes({name: routes[name] for name in compared}, compared[0]),
             numbered=numbered,
             planned_routes=planned,
-            planned_since=np.array([_first_answer(traffic, name, planned.get(name, ())) for name in numbered]),
+            planned_since=np.array([_first_answer(history, name, planned.get(name, ())) for name in numbered]),
             declared_routes=routes_with_model(history.contract),
             evaluations={*evaluations.values},
         )
@@ -160,8 +159,9 @@ class _ComparedRoutes:
         return is_snapshot_of(route.model_route, alias.model_route)
 
 
-def _first_answer(traffic: TrafficCounts, variation: str, planned: Sequence[Route]) -> int:
-    """Return when a model of these routes first answered in a variation."""
+def _first_answer(history: ExperimentHistory, variation: str, planned: Sequence[Route]) -> int:
+    """Return when a model of these routes first answered in a variation, from the experiment's start on."""
+    traffic = history.traffic
     if variation not in traffic.variation.values:  # saves compiling a pattern for each retired model
         return NEVER
     is_planned = traffic.route.where(
@@ -169,4 +169,5 @@ def _first_answer(traffic: TrafficCounts, variation: str, planned: Sequence[Rout
             CallMark.PLANNED_MODEL in classify_model(model, settings, planned, ())
         )
     )
-    return int(traffic.first[is_planned & traffic.is_variation(variation) & ~traffic.is_incident].min(initial=NEVER))
+    is_answer = traffic.is_variation(variation) & ~traffic.is_incident & history.is_since_start
+    return int(traffic.first[is_planned & is_answer].min(initial=NEVER))

@@ -59,11 +59,6 @@ class ExperimentCalendar:
         """Return the versions of the experiments that follow an experiment."""
         return _experiments_until(key, reversed(self.versions))[::-1]
 
-    def version_at(self, time: int) -> Contract:
-        """Return the newest version that was written by a time, or else the first version."""
-        written = [version for version in self.versions if self.changed_at.get(version.version, 0) <= time]
-        return written[-1] if written else self.versions[0]
-
     @cached_property
     def _by_experiment(self) -> dict[str, list[Contract]]:
         experiments: dict[str, list[Contract]] = {}

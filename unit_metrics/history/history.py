@@ -17,7 +17,7 @@ from contracts.changes import is_shared_change
 from contracts.errors import UnknownExperiment
 from contracts.flag_files import State
 from contracts.flags import Contract, Route, unit_kind
-from sinks.formats.arrays import Booleans
+from sinks.formats.arrays import Booleans, DictionaryColumn
 from unit_metrics.history.calendar import ExperimentCalendar
 from unit_metrics.history.survey import FlagSurvey
 from unit_metrics.history.traffic import TrafficCounts
@@ -107,6 +107,14 @@ class ExperimentHistory:
         following = next((contract for contract in later if _is_other_experiment(contract, self.contract)), None)
         return TimeSpan(self._start_of(self.contract), self._start_of(following) if following else ALL_TIME.until)
 
+    @cached_property
+    def is_since_start(self) -> Booleans:
+        """Which rows of the traffic are from the experiment's start or later.
+
+        Only these rows may decide anything about its units, because it varies how many earlier days are read.
+        """
+        return self.traffic.last >= self.span.since
+
     def comparison_start(self, candidate: str) -> int:
         """Return when a candidate's comparison began: after the last call with a replaced route or assignment unit."""
         traffic = self.traffic
@@ -161,19 +169,33 @@ class ExperimentHistory:
                 yield name
 
     def had_current_route(self, variation: str, time: int) -> bool:
-        """Return whether a variation has run its current route ever since a time."""
-        if time < self.covered.since:  # that traffic was not read
-            earlier = self.calendar.version_at(time).variations.get(variation)
-            current = self.contract.variations.get(variation)
-            if earlier and current and earlier.conflicts(current):
-                return False
-
+        """Return whether a variation has run its current route ever since a time, as far as the survey shows."""
         traffic = self.traffic
         before = traffic.extent(self._ran_replaced_route & traffic.is_variation(variation))
         if before is None:
             return True
         after = traffic.extent(traffic.is_variation(variation) & (traffic.first >= before.until))
         return after is not None and time >= after.since
+
+    def calls_of_earlier_routes(self, variation: str) -> Booleans:
+        """Return which of a variation's calls belong to a route that only an earlier flag file planned for it.
+
+        A call that shows no route, such as a fallback, belongs to the route of the file that it was read under.
+        """
+        traffic = self.traffic
+        route = self.contract.variations[variation]
+        earlier = [
+            contract
+            for contract in self._earlier_contracts
+            if contract.variations.get(variation, route).conflicts(route)
+        ]
+        is_current = self._ran_route_of(self.contract)
+        shows_route = traffic.route.where(lambda *report: any(report)) & ~traffic.is_incident
+
+        is_of_earlier_route = _read_under(traffic, earlier) & ~(is_current & shows_route)
+        for contract in earlier:
+            is_of_earlier_route |= self._ran_route_of(contract) & ~is_current
+        return is_of_earlier_route & traffic.is_variation(variation)
 
     def has_calls_under(self, contracts: Collection[Contract], span: TimeSpan) -> bool:
         """Return whether any call in a span was read under one of these versions."""
@@ -251,10 +273,9 @@ class ExperimentHistory:
     def _switched_at(self, before: Contract, after: Contract) -> int | None:
         """Return the time that best separates calls on the old routes from calls on the new routes."""
         traffic = self.traffic
-        ran = traffic.variation.zip_with(traffic.route)
         answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
-        old = answers * ran.where(partial(_is_planned_route, before))
-        new = answers * ran.where(partial(_is_planned_route, after))
+        old = answers * self._ran_route_of(before)
+        new = answers * self._ran_route_of(after)
 
         lead_of_old = np.cumsum(old - new)
         return int(traffic.last[lead_of_old.argmax()]) + 1 if lead_of_old.max(initial=0) else None
@@ -279,28 +300,43 @@ class ExperimentHistory:
         return self._ran_route_replaced_in([self.contract])
 
     def _ran_route_replaced_in(self, current: Sequence[Contract]) -> Booleans:
-        """Return which calls ran a route that only an earlier flag file planned.
+        """Return which calls ran a route that only an earlier flag file planned, before the new route took over.
 
-        Correcting a misspelled name does not count as replacing a route.
+        The flag files alone say which routes are old, since the last call under an earlier file may be in a skipped
+        day. If the file was edited before the deployment, the old route continues until the new route first runs. Later
+        calls on the old route are drift. Correcting a misspelled name replaces nothing, as no call ran that name.
         """
         traffic = self.traffic
-        ran = traffic.variation.zip_with(traffic.route)
-        is_current = np.logical_or.reduce([ran.where(partial(_is_planned_route, contract)) for contract in current])
+        is_current = np.logical_or.reduce([self._ran_route_of(contract) for contract in current])
+        is_old = np.zeros(len(is_current), bool)
         is_replaced = np.zeros(len(is_current), bool)
-        was_ever_planned = np.zeros(len(is_current), bool)
-        for version in self.versions[: self._position(self.contract)]:
-            was_planned = ran.where(partial(_is_planned_route, version.contract)) & ~is_current & ~traffic.is_incident
-            is_replaced |= was_planned & _read_under(traffic, [version.contract])
-            was_ever_planned |= was_planned
+        for contract in self._earlier_contracts:
+            was_planned = self._ran_route_of(contract) & ~is_current & ~traffic.is_incident
+            is_old |= was_planned
+            is_replaced |= was_planned & _read_under(traffic, [contract])
 
-        # If the file was edited before the deployment, the old route continues until the new route first runs.
-        shows_route = ~traffic.is_incident & ~traffic.is_evaluation
+        # In this experiment, the new route must take over again: whether it ran in a skipped day is unknown.
+        is_new = is_current & ~traffic.is_incident & ~traffic.is_evaluation
         for name in self.contract.variations:
             is_variation = traffic.is_variation(name)
-            if old := traffic.extent(is_replaced & is_variation):
-                new = traffic.extent(is_current & is_variation & shows_route & (traffic.first >= old.until))
-                is_replaced |= was_ever_planned & is_variation & (traffic.last < (new.since if new else ALL_TIME.until))
+            before_edit = traffic.extent(is_replaced & is_variation)
+            is_after_edit = traffic.first >= (before_edit.until if before_edit else ALL_TIME.since)
+            for calls in (is_variation & ~self.is_since_start, is_variation & self.is_since_start):
+                new = traffic.extent(calls & is_new & is_after_edit)
+                is_replaced |= calls & is_old & (traffic.last < (new.since if new else ALL_TIME.until))
         return is_replaced & traffic.variation.where(self.contract.variations.__contains__)
+
+    def _ran_route_of(self, contract: Contract) -> Booleans:
+        """Return which calls report nothing that differs from their variation's route in a flag file."""
+        return self._variations_and_routes.where(partial(_is_planned_route, contract))
+
+    @cached_property
+    def _variations_and_routes(self) -> DictionaryColumn:
+        return self.traffic.variation.zip_with(self.traffic.route)
+
+    @cached_property
+    def _earlier_contracts(self) -> list[Contract]:
+        return self.contracts[: self._position(self.contract)]
 
     def _is_replaced_unit(self, version: str, reported_unit: str | None) -> bool:
         previous_unit = self._by_version[version].unit

@@ -55,6 +55,23 @@ def open_experiment(
             days = wider
 
 
+def had_current_route(reader: SnapshotReader, history: ExperimentHistory, variation: str, time: int) -> bool:
+    """Return whether a variation has run its current route ever since a time, which may be in a skipped day.
+
+    The flag files cannot tell, since a deployment may come before or after the edit. The days around that time usually
+    show a replaced route. Only if they do not, all later days are read.
+    """
+    if time - DAY >= history.covered.since or history.covered.since == ALL_TIME.since:
+        return history.had_current_route(variation, time)
+
+    for span in (TimeSpan(time - DAY, time + DAY), TimeSpan(time - DAY, ALL_TIME.until)):
+        with reader.reopen(TimeSelection([span])) as days:
+            earlier = ExperimentHistory.read(days, history.calendar, history.contract, span)
+        if not earlier.had_current_route(variation, time):
+            return False
+    return True
+
+
 @dataclass(frozen=True)
 class _ExperimentDays:
     """An estimate of the days that an experiment needs."""
