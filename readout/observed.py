@@ -394,6 +394,8 @@ class ObservedRelease:
     """Sentences about the data that retention has deleted."""
     lacks_deciding_data: bool = False
     """Whether retention has deleted compared units, or their values of the primary metric or a guardrail metric."""
+    retention_warnings: Sequence[str] = ()
+    """Sentences about the retention periods that are too short for this test."""
     imported: ImportFindings | None = None
     """If the test was imported from files: what the import could not determine. Such a test gets no new units."""
     traces: Sequence[TraceRow] = ()

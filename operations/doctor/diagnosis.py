@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from contracts.errors import ContractError, KafkaError, SettingsError
+from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError
 from operations.dead_letters.reading import parse_time_or_age
 from operations.doctor.clocks import check_clocks
 from operations.doctor.exposures import check_exposures
@@ -16,6 +16,7 @@ from operations.doctor.records import (
     check_keys,
     check_partitioners,
     check_refusals,
+    check_retention,
     check_settings,
     check_topics,
 )
@@ -27,11 +28,13 @@ from operations.doctor.units import check_event_ids, check_shared_ids, check_sou
 from operations.doctor.variations import check_early_traffic, check_variations
 from operations.memory import gc_disabled
 from pipeline.flags_in_use import known_flags
+from pipeline.retention_watch import known_shortfalls
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.kafka.topics import lossy_settings, offsets_since
 from pipeline.runtime.settings import Settings
-from sinks.storage import open_storage
+from sinks.storage import Storage, open_storage
+from unit_metrics.history.retention_needs import RetentionShortfall
 
 DEFAULT_RECORDS: Final = 2_000
 """Records to read per partition. Three topics with 12 partitions give 72,000 records, which take seconds to read."""
@@ -39,6 +42,7 @@ DEFAULT_RECORDS: Final = 2_000
 _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_topics,
     check_settings,
+    check_retention,
     check_partitioners,
     check_keys,
     check_clocks,
@@ -71,7 +75,8 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
     if records is not None and since is not None:
         raise SettingsError("--records and --since both say how much to read; give one of them")
     start = parse_time_or_age(since, now)
-    files = known_flags(settings.flags, open_storage(settings.lake))
+    storage = open_storage(settings.lake)
+    files = known_flags(settings.flags, storage)
     if not files.contracts:
         raise files.errors[0]
     reader = KafkaReader(settings)
@@ -81,6 +86,7 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
         sample = take_sample(reader, settings, files.contracts, limits, now)
         with suppress(KafkaError):  # the sample has the topics that cannot be read
             sample = replace(sample, lossy_settings=lossy_settings(settings, files.contracts))
+        sample = replace(sample, short_retention=_short_retention(settings, storage, now))
         return run_checks(sample, files.errors)
 
 
@@ -108,3 +114,11 @@ def run_checks(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) 
             if passed := "; ".join(result.seen for result in flag_results if isinstance(result, PassedCheck)):
                 results.append(PassedCheck(f"{key}: {passed}"))
     return DoctorReport(sample, results)
+
+
+def _short_retention(settings: Settings, storage: Storage, now: int) -> list[RetentionShortfall] | None:
+    """Return the retention periods that are too short; None if the lake, which the doctor can do without, fails."""
+    try:
+        return known_shortfalls(settings, storage, now)
+    except EvidenceError:
+        return None

@@ -75,6 +75,15 @@ def check_settings(sample: TopicsSample) -> Iterator[CheckResult]:
         yield DoctorFinding("topic_may_lose_events", "Settings of topics may lose events.", by_severity["warning"])
 
 
+def check_retention(sample: TopicsSample) -> Iterator[CheckResult]:
+    """Report the workers' retention periods that are too short for a test."""
+    if sample.short_retention is None:
+        yield NotChecked("whether retention is long enough for the tests, as the lake cannot be read")
+    elif sample.short_retention:
+        details = [FindingDetail(str(shortfall)) for shortfall in sample.short_retention]
+        yield DoctorFinding("short_retention", "Retention deletes data that a test needs.", details)
+
+
 def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
     """Check that each key is in the partition that Java's partitioner chooses."""
     total = wrong = 0

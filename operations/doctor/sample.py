@@ -25,6 +25,7 @@ from pipeline.join.preview import preview_join
 from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
+from unit_metrics.history.retention_needs import RetentionShortfall
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.lake.duplicates import find_duplicates
 
@@ -159,6 +160,8 @@ class TopicsSample:
     now: int
     lossy_settings: Sequence[TopicProblem] = ()
     """The topics' settings that lose events or may do so."""
+    short_retention: Sequence[RetentionShortfall] | None = ()
+    """The retention periods that are too short for a test; None if the lake cannot be read."""
 
     @property
     def topics(self) -> tuple[SampledTopic, SampledTopic, SampledTopic]:

@@ -50,7 +50,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         question=_question(contract, observed),
         next_step="pause" if has_severe_signal else None,
         next_steps={},
-        notes=[*observed.notes, *describe_skipped_steps(contract, observed)],
+        notes=[*observed.notes, *describe_skipped_steps(contract, observed), *observed.retention_warnings],
         ended=observed.ended,
         gates=observed.gates,
         timeline=observed.timeline,

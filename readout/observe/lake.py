@@ -26,9 +26,11 @@ from readout.observed import (
 from signals.responses import RollbackReader, read_presences
 from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.pipeline_health import HealthReader
+from sinks.retention_record import recorded_policy
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.retention_needs import find_shortfalls
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -135,18 +137,23 @@ def _observe_experiment(
 def _add_present_state(
     observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata
 ) -> ObservedRelease:
-    """Add what only a running experiment has: its release plan, the last hour, and the state of its rollbacks."""
+    """Add what only a running experiment has: its release plan, the last hour, rollbacks and retention warnings."""
     storage = open_storage(reader.whole.location)
     contract = history.contract
     now = observed.as_of
     now_us = to_microseconds(now)
     presences = [*read_presences(storage)]
     winner = None
+    file = contract
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         winner = planned.winner
+        file = planned.file
         plan = observe_plan(reader, history, planned, metadata.signals, now)
         early_traffic = [*find_early_traffic(reader, history, planned.history.last_taken)]
         observed = replace(observed, plan=plan, early_traffic=early_traffic)
+
+    manifests = reader.whole.snapshot.manifests
+    shortfalls = find_shortfalls(recorded_policy(storage), [file], ContractStore(storage), manifests, now_us)
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
     activity = ActivityReader(storage, contract).read(now_us)
@@ -157,6 +164,7 @@ def _add_present_state(
         has_control = False
     return replace(
         observed,
+        retention_warnings=[*map(str, shortfalls)],
         right_now=activity,
         model_health=health,
         rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),

@@ -40,6 +40,10 @@ class RetentionPolicy:
     """The retention period of all rows except facts: joined, unjoined, refused and open records alike."""
     facts: int | None = None
 
+    @property
+    def deletes_rows(self) -> bool:
+        return self.events is not None or self.facts is not None
+
     def cutoffs(self, now: int) -> dict[str, int]:
         """Return each table's cutoff: the start of the first day (UTC) that is kept."""
         spans = {table: self.facts if table == "facts" else self.events for table in TABLES}

@@ -34,3 +34,13 @@ def test_a_worker_merges_the_files_of_a_past_day(
         assert worker.wait() == 0
     assert deployment.places_with_fate() == sorted(set(deployment.places_with_fate()))
     assert deployment.evidence("verify").returncode == 0
+
+
+def test_a_worker_warns_before_it_deletes_the_units_of_a_test(embedded: str, deploy: Callable[..., Deployment]) -> None:
+    deployment = deploy(embedded, partitions=1, keep_facts="7d")
+    deployment.publish(pair("u", 0))
+    log = deployment.read_to_end("--close-windows").stderr
+    assert log.index("set EVIDENCE_KEEP_FACTS=") < log.index("deleted expired rows")
+
+    without_setting = deployment.with_settings(keep_facts=None)
+    assert "EVIDENCE_KEEP_FACTS=" in without_setting.evidence("doctor", "--json").stdout

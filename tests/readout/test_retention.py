@@ -1,5 +1,6 @@
 """A readout says so if it needs rows that were deleted because of their age, and never takes them for zeros."""
 
+import re
 from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
@@ -9,13 +10,17 @@ import pytest
 
 from contracts.durations import DAY
 from contracts.flags import load_contract
+from contracts.times import to_microseconds
+from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observed import ObservedRelease
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractRelease, ContractStore
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.retention_record import record_policy
 from sinks.storage import LocalStorage
 from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
+from tests.support.readout.releases import COST, SOLVED, Play, at, said
 from unit_metrics.views import connect
 
 ADDED = "    answers: {event: done, kind: mean, aggregate: count, window: 1h, goal: increase}\n  primaryMetric"
@@ -68,3 +73,29 @@ def test_units_whose_facts_were_deleted_are_not_counted(tmp_path: Path) -> None:
 
 def test_no_retention_warning_appears_if_no_needed_data_was_deleted(tmp_path: Path) -> None:
     assert observed_after(tmp_path, RetentionPolicy(events=11 * DAY, facts=11 * DAY)).deleted == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rows", ["events", "facts"])
+def test_a_readout_warns_before_a_deletion_and_never_calls_deleted_data_covered(tmp_path: Path, rows: str) -> None:
+    play = Play(tmp_path, metrics={"solved": SOLVED | {"window": "1d"}, "cost": COST}, factWindow="1h")
+    play.traffic(0, 10, 300)
+    policy = RetentionPolicy(**{rows: 7 * DAY})
+    record_policy(play.storage, policy)
+
+    before = play.read()
+    [days] = re.findall(rf"set EVIDENCE_KEEP_{rows.upper()}=(\d+)d", said(before))
+    assert data_quality(before).text.startswith("Each metric's data covers 100% of the units")
+
+    retention = RetentionEnforcer(play.storage, policy, clock=lambda: to_microseconds(at(10)), new_id=lambda: "ab")
+    retention.expire(recover_partition(play.storage, 0))
+    record_policy(play.storage, RetentionPolicy(**{rows: int(days) * DAY}))
+
+    after = readout(observe(tmp_path, "route", at(10)))
+    assert "too short" not in said(after)
+    assert data_quality(after).text.startswith("Retention has deleted data of the first units.")
+    assert data_quality(after).status == "not_shown"
+
+
+def data_quality(result):
+    return next(proof for proof in result.proofs if proof.name == "evidence")

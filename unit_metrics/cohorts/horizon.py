@@ -16,7 +16,7 @@ from sinks.formats.arrays import Integers
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.silences import find_silences
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
-from unit_metrics.lake.metrics import EventName, has_same_definition
+from unit_metrics.lake.metrics import EventName, is_stored_in_facts
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.warehouse_views import read_tables, relation_name
 from unit_metrics.tasks.reader import SnapshotReader
@@ -109,7 +109,7 @@ class DataHorizon:
         ends_of_versions_without_metric = [
             version.used.until
             for version in history.versions
-            if version.used and not any(has_same_definition(metric, stored) for stored in version.contract.fact_metrics)
+            if version.used and not is_stored_in_facts(metric, version.contract)
         ]
         return min(self.events_since, max(ends_of_versions_without_metric, default=0))
 

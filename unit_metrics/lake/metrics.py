@@ -143,10 +143,11 @@ def has_same_definition(metric: Metric, other: Metric) -> bool:
     )
 
 
+def is_stored_in_facts(metric: Metric, version: Contract) -> bool:
+    """Return whether the facts of a version of a flag file have a metric's value."""
+    return any(has_same_definition(metric, stored) for stored in version.fact_metrics)
+
+
 def _versions_with_metric(metric: Metric, versions: Sequence[Contract]) -> list[str] | None:
-    carriers = [
-        contract.version
-        for contract in versions
-        if any(has_same_definition(metric, carried) for carried in contract.fact_metrics)
-    ]
+    carriers = [contract.version for contract in versions if is_stored_in_facts(metric, contract)]
     return None if len(carriers) == len(versions) else carriers

@@ -27,7 +27,8 @@ def prove_data_quality(assessment: CandidateAssessment) -> Proof:
         *_lost_record_objections(assessment),
         *_metric_objections(assessment, metrics),
     ]
-    return Proof("evidence", _summarise(assessment, metrics), objections)
+    is_complete = not _has_deleted_data(assessment)
+    return Proof("evidence", _summarise(assessment, metrics), objections, is_complete)
 
 
 def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
@@ -84,9 +85,18 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
     covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
     coverage = share(covered) if covered == 1 else f"at least {share(covered)}"
     text = f"Each metric's data covers {coverage} of the units; {_describe_missing_records(assessment)}."
+    if _has_deleted_data(assessment):
+        text = (
+            f"Retention has deleted data of the first units. Apart from that, {_describe_missing_records(assessment)}."
+        )
     if unexposed := sum(assessment.unexposed):
         text += f" Units with outcomes before any exposure: {unexposed:,}."
     return text
+
+
+def _has_deleted_data(assessment: CandidateAssessment) -> bool:
+    """Return whether retention has deleted compared units, or their values of any metric."""
+    return assessment.observed.lacks_deciding_data or bool(assessment.observed.deleted)
 
 
 def _describe_missing_records(assessment: CandidateAssessment) -> str:

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from contracts.durations import DAY
 from contracts.errors import KafkaError
 from contracts.flags import load_contract
 from contracts.partitioners import crc32_partition, fnv1a_partition
@@ -357,6 +358,7 @@ def test_every_kind_of_finding_has_a_test_case() -> None:
     elsewhere = {"unequal_partitions", "empty_topic", "missing_topic", "unreadable_topic", "invalid_flag_files"}
     elsewhere |= {"attempts_without_trace", "requests_from_pauses", "unmatched_model_names", "early_traffic"}  # below
     elsewhere |= {"stalled_canary", "topic_loses_events", "topic_may_lose_events"}  # in test_stalls_and_settings.py
+    elsewhere |= {"short_retention"}  # in tests/pipeline/test_retention_watch.py
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 
 
@@ -440,6 +442,14 @@ def test_only_candidate_traffic_is_reported_before_the_first_live_state() -> Non
     assert "early_traffic" in found(healthy(), contracts=offline)
     assert "early_traffic" not in found(map(to("", lost, "candidate"), healthy()), contracts=offline)
     assert found(healthy(), contracts=[replace(CONTRACT, states=(("ab", 0), ("offline", 1)))]) == []
+
+
+def test_early_traffic_that_ended_over_a_week_ago_is_not_reported() -> None:
+    offline = [replace(CONTRACT, states=(("offline", 0),))]
+    sent = healthy(units=50, hours=1)
+    for age, is_reported in ((7 * DAY, True), (8 * DAY, False)):
+        findings = examined(topics_of(sent), offline, now=BEGIN + age).findings
+        assert ("early_traffic" in [finding.id for finding in findings]) == is_reported
 
 
 def test_cancelled_requests_are_reported_as_such_and_not_as_missing_outcomes() -> None:

@@ -70,7 +70,8 @@ class Play:
     def contract(self, **changes):
         fields = {name: value for name, value in (self.fields | changes).items() if value is not None}
         prompt = fields.pop("prompt")
-        fields["states"] = [{"state": state, "from": at(day).isoformat()} for state, day in fields["states"]]
+        if "states" in fields:
+            fields["states"] = [{"state": state, "from": at(day).isoformat()} for state, day in fields["states"]]
         routes = {
             name: {"modelRoute": model, "promptVersion": prompt if name == "candidate" else "p1"}
             for name, model in MODELS.items()

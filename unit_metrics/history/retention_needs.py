@@ -1,0 +1,171 @@
+"""Finds retention periods that are too short for a test. Workers, status, doctor and readouts all ask here.
+
+A test needs its first units until it is decided. For example, a test runs for 21 days, and its last units are followed
+for one more day. With `NOTICE`, a retention period under 25 days is too short, and 50 days are advised.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise, takewhile
+from typing import Final, Literal
+
+from contracts.durations import DAY
+from contracts.flag_files import State
+from contracts.flags import Contract, Metric
+from contracts.formatting import duration
+from contracts.planned_flags import PlannedFlag
+from sinks.committing.contract_store import ContractStore
+from sinks.committing.manifest import Manifest
+from sinks.maintenance.retention import RetentionPolicy
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.lake.metrics import is_stored_in_facts
+
+NOTICE: Final = 3 * DAY
+"""A test's data must stay this long after its last metric window has ended, and after the present."""
+
+TIME_TO_DECIDE: Final = 28 * DAY
+"""How long after its last metric window a test may await its decision. The advised period includes this time."""
+
+_COMPARED_STATES: Final[tuple[State, ...]] = ("internal", "canary", "ab")
+
+Rows = Literal["events", "facts"]
+
+
+@dataclass(frozen=True, slots=True)
+class RetentionShortfall:
+    """A retention period that is too short for the test of a flag."""
+
+    flag_key: str
+    rows: Rows
+    period: int
+    """The present retention period, in µs."""
+    advised_days: int
+
+    @property
+    def text(self) -> str:
+        return (
+            f"Retention of {duration(self.period)} is too short for the test of {self.flag_key}: "
+            f"the {self.rows} of its first units do not last until its decision."
+        )
+
+    @property
+    def fix(self) -> str:
+        return f"set EVIDENCE_KEEP_{self.rows.upper()}={self.advised_days}d or more on all workers, and restart them"
+
+    def __str__(self) -> str:
+        return f"{self.text} To keep them, {self.fix}."
+
+
+def find_shortfalls(
+    policy: RetentionPolicy, files: Iterable[Contract], store: ContractStore, manifests: Sequence[Manifest], now: int
+) -> list[RetentionShortfall]:
+    """Return each period that is too short for a running or planned test, with the longest advice first.
+
+    `files` are flag files as their authors wrote them, so with their release plans. Raises StorageUnavailable.
+    """
+    if not policy.deletes_rows:
+        return []
+
+    tested = (file for file in files if file.control and file.all_metrics)
+    flags = (_TestedFlag.read(file, store, manifests) for file in tested)
+    shortfalls = [shortfall for flag in flags for shortfall in flag.shortfalls(policy, now)]
+    return sorted(shortfalls, key=lambda shortfall: shortfall.advised_days, reverse=True)
+
+
+@dataclass(frozen=True, slots=True)
+class _TestedFlag:
+    """What the lake knows about the current experiment of a flag."""
+
+    contract: Contract
+    """The flag file, with states in place of a release plan."""
+    planned: PlannedFlag | None
+    first_fact: int | None
+    """When the first fact began that may belong to the experiment; None if no such fact is known."""
+    needs_events: bool
+    """Whether facts cannot stand in for the events of every metric."""
+
+    @classmethod
+    def read(cls, file: Contract, store: ContractStore, manifests: Sequence[Manifest]) -> "_TestedFlag":
+        planned = PlannedFlag(file, store.steps.read(file.flag_key)) if file.plan else None
+        contract = planned.contract() if planned else file
+
+        released = [release.version for release in store.releases() if release.flag_key == file.flag_key]
+        newest_first = map(store.load, reversed(released))
+        own = [*takewhile(lambda version: version.experiment_key == file.experiment_key, newest_first)]
+
+        # If the file was edited late, its states also claim facts that were read under earlier experiments.
+        claimed = released if contract.states else [version.version for version in own]
+        starts = [start for version in claimed for start in _first_facts(manifests, version)]
+
+        stored_under = [contract, *(version for version in own if _first_facts(manifests, version.version))]
+        has_flagless_events = any(manifest.totals.get("by_unit") or manifest.deleted_names for manifest in manifests)
+        needs_events = has_flagless_events or any(
+            _needs_events(metric, stored_under) for metric in contract.plain_metrics
+        )
+        return cls(contract, planned, min(starts, default=None), needs_events)
+
+    def shortfalls(self, policy: RetentionPolicy, now: int) -> Iterator[RetentionShortfall]:
+        ages = [*self._ages_when_complete(now)]
+        if not ages:
+            return
+
+        advised_days = -(-(max(ages) + TIME_TO_DECIDE) // DAY)  # rounded up
+        periods: dict[Rows, int | None] = {"events": policy.events if self.needs_events else None}
+        periods["facts"] = policy.facts
+        for rows, period in periods.items():
+            if period is not None and period < max(ages) + NOTICE:
+                yield RetentionShortfall(self.contract.flag_key, rows, period, advised_days)
+
+    def _ages_when_complete(self, now: int) -> Iterator[int]:
+        """Yield for each undecided phase the age of its first day when its last metric window ends, or now if later."""
+        contract = self.contract
+        window = contract.window.minimum
+        if contract.state_at(now) == "cleanup":
+            return
+
+        is_stopped = self.planned is not None and self.planned.history.is_stopped
+        if self.planned and self.planned.plan.test and (is_stopped or not self.planned.test_end):
+            yield self.planned.plan.test + DAY + window  # the test is yet to come, and may end at the next midnight
+        if is_stopped:
+            return
+
+        for phase in self._phases(now):
+            complete_at = phase.until + window
+            if now < complete_at + TIME_TO_DECIDE:
+                first_day = phase.since // DAY * DAY  # retention deletes a day as soon as its start expires
+                yield max(complete_at, now) - first_day
+
+    def _phases(self, now: int) -> Iterator[TimeSpan]:
+        """Yield the entry times of the phase that readouts compare now, and of later phases.
+
+        A phase that no state follows lasts until now, and an A/B test at least until its decision date.
+        """
+        contract = self.contract
+        states = contract.states or [("ab", self.first_fact or now)]
+        ladder = [*states, ("offline", ALL_TIME.until)]
+        begun = [state for state, since in states if state in _COMPARED_STATES and since <= now]
+
+        for phase in _COMPARED_STATES:
+            spans = [TimeSpan(since, until) for (state, since), (_, until) in pairwise(ladder) if state == phase]
+            if not spans or (spans[-1].until <= now and phase != begun[-1]):
+                continue
+
+            since = max(spans[0].since, self.first_fact or 0)
+            until = spans[-1].until
+            if until == ALL_TIME.until:
+                decision_time = contract.decision_time if phase == "ab" else None
+                until = max(since, now, decision_time or 0)
+            yield TimeSpan(since, until)
+
+
+def _first_facts(manifests: Iterable[Manifest], version: str) -> list[int]:
+    """Return when the first fact of a version of a flag file began, for each partition that has one."""
+    by_partition = (manifest.first_windows or {} for manifest in manifests)
+    return [starts[version] for starts in by_partition if version in starts]
+
+
+def _needs_events(metric: Metric, versions: Iterable[Contract]) -> bool:
+    """Return whether a metric has no value without events, given the flag files under which facts are stored."""
+    if metric.table:
+        return metric.table.traces_of is not None
+    return metric.per_call or not all(is_stored_in_facts(metric, version) for version in versions)
