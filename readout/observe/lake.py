@@ -28,9 +28,11 @@ from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import FlagGuard
 from sinks.responder_presence import read_presences
+from sinks.retention_record import recorded_policy
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.retention_needs import find_shortfalls
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -122,7 +124,7 @@ def _observe_experiment(
         routes=dict(contract.variations),
         untested=[*history.untested_candidates()],
         phase=history.phase_at(now_us),
-        signals=[*observe_signals(history, metadata.signals, metadata.reviews, now_us)],
+        signals=[*observe_signals(reader, history, metadata.signals, metadata.reviews, now_us)],
         is_superseded=history.span.until != ALL_TIME.until,
         experiments=[*timeline.list_experiments(history)],
         imported=metadata.imported,
@@ -141,18 +143,23 @@ def _add_present_state(
     metadata: FlagMetadata,
     guard: FlagGuard,
 ) -> ObservedRelease:
-    """Add what only a running experiment has: its release plan, the last hour, and the state of its rollbacks."""
+    """Add what only a running experiment has: its release plan, the last hour, rollbacks and retention warnings."""
     storage = open_storage(reader.whole.location)
     contract = history.contract
     now = observed.as_of
     now_us = to_microseconds(now)
     presences = read_presences(storage)
     winner = None
+    file = contract
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         winner = planned.winner
+        file = planned.file
         plan = observe_plan(reader, history, planned, metadata.signals, now)
         early_traffic = [*find_early_traffic(reader, history, planned.history.last_taken)]
         observed = replace(observed, plan=plan, early_traffic=early_traffic)
+
+    manifests = reader.whole.snapshot.manifests
+    shortfalls = find_shortfalls(recorded_policy(storage), [file], ContractStore(storage), manifests, now_us)
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
     activity = ActivityReader(storage, contract).read(now_us)
@@ -164,6 +171,7 @@ def _add_present_state(
     protection = protection_of(contract, presences, now, activity=activity, has_control=has_control, health=health)
     return replace(
         observed,
+        retention_warnings=[*map(str, shortfalls)],
         right_now=activity,
         model_health=health,
         rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),
