@@ -197,6 +197,7 @@ class DeadLetter(msgspec.Struct, frozen=True, gc=False):
     flag: str | None = None  # the flag that the record names, even if no such flag exists
     variation: str | None = None
     generation: int = 1  # the lake's generation when the record was read
+    is_from_lake: bool = False  # rebuilt from a row, without the times, worker and headers of its rejection
 
     @staticmethod
     def from_record(key: bytes | None, value: bytes | None, headers: Headers) -> "DeadLetter | None":
@@ -231,6 +232,16 @@ class DeadLetter(msgspec.Struct, frozen=True, gc=False):
     @property
     def position(self) -> Position:
         return self.generation, self.topic, self.partition, self.offset
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether the record's value is lost: Kafka no longer has the dead letter, and the lake has no copy."""
+        return self.is_from_lake and self.value is None
+
+    @property
+    def has_whole_record(self) -> bool:
+        """Whether the record can be replayed, which takes its whole value."""
+        return self.cut is None and not self.is_expired
 
     @property
     def longest_part(self) -> int:

@@ -1,6 +1,6 @@
 """The commands of `evidence dlq`, which count, show, replay and dismiss dead letters."""
 
-# ruff: noqa: PLC0415 - `ls` starts a second sooner without the decoder and DuckDB
+# ruff: noqa: PLC0415 - `ls` starts sooner without the decoder, and `history` without DuckDB
 
 import json
 import sys
@@ -25,10 +25,8 @@ from contracts.text import safe_text
 from operations.dead_letters.corrections import OldValues, RecordCorrection
 from operations.dead_letters.reading import (
     DeadLetterFilter,
-    former_topics,
     letter_kinds,
     parse_time_or_age,
-    read_letters,
 )
 from operations.dead_letters.settled import SettledLetters
 from operations.memory import rare_gc
@@ -112,16 +110,17 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show one dead letter: its field errors, headers and value, and the command that settles it."""
-    from operations.dead_letters.exposures import describe_nearest_exposure
+    from operations.dead_letters.exposures import find_exposure_gap
 
     settings = load()
     letter = _read_letter(settings, at)
-    advice = _load_adviser(settings).advise(letter)
-    fixes = [each._asdict() for each in advice]
-    exposure = None
+    gap = None
     if letter.reason == "no_exposure":
         with suppress(EvidenceError):  # this machine may have no lake
-            exposure = describe_nearest_exposure(settings.lake, letter)
+            gap = find_exposure_gap(settings.lake, letter)
+    exposure = gap.describe() if gap else None
+    advice = _load_adviser(settings).advise(letter, gap)
+    fixes = [each._asdict() for each in advice]
 
     _show(as_json, output.letter_json(letter) | {"fixes": fixes, "exposure": exposure}, output.letter_table(letter))
     if exposure and not as_json:
@@ -215,7 +214,7 @@ def dismiss(  # noqa: PLR0913, PLR0917
     undo: Annotated[bool, typer.Option("--undo", help="Restore dismissed dead letters.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only count the matching dead letters.")] = False,
 ) -> None:
-    """Hide dead letters that you do not plan to fix. Their records stay in Kafka."""
+    """Hide dead letters that you do not plan to fix. Their records are not deleted."""
     from operations.dead_letters.replay import find_replayed
 
     letter_filter = _build_filter(reason, flag, at, since, until, field, like)
@@ -225,7 +224,7 @@ def dismiss(  # noqa: PLR0913, PLR0917
     ledger = ReplayLedger(open_storage(settings.lake), uuid4().hex)
     reader = KafkaReader(settings)
     sent = ledger.read_sent(lambda since: find_replayed(reader, since), settle=not dry_run)
-    matching = (letter.position for letter in _read_matching(settings, reader, letter_filter))
+    matching = (letter.position for letter in _read_matching(settings, reader, replace(letter_filter, is_undo=undo)))
     if undo:
         letters = PositionSet(position for position in matching if position in ledger.dismissed)
     else:
@@ -279,7 +278,9 @@ def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead lett
     is_like_example = None
     if like is not None:
         settings = load()
-        is_like_example = _load_adviser(settings).like(_read_letter(settings, like))
+        example = _read_letter(settings, like)
+        is_like_example = _load_adviser(settings).like(example)
+        reasons = reasons or [example.reason]
 
     now = Clock().now()
     return DeadLetterFilter(
@@ -312,12 +313,12 @@ def _load_adviser(settings: Settings) -> "DeadLetterAdviser":
 
 
 def _read_matching(settings: Settings, reader: TopicReader, letter_filter: DeadLetterFilter) -> Iterator[DeadLetter]:
-    former = [*former_topics(settings)]
+    from operations.dead_letters.selection import select_letters
+
     starts = None
     # A dead letter is published when its record is refused, so --since can be looked up by Kafka timestamp.
     if letter_filter.since is not None:
-        starts = offsets_since(
-            settings, {topic + DLQ_SUFFIX for topic in (*settings.topics, *former)}, letter_filter.since
-        )
+        queues = {topic + DLQ_SUFFIX for topic in letter_kinds(settings)}
+        starts = offsets_since(settings, queues, letter_filter.since)
     with progress_bar("letters") as progress, rare_gc():
-        yield from read_letters(reader, settings.topics, letter_filter, starts, progress, former=former)
+        yield from select_letters(settings, reader, letter_filter, starts, progress)

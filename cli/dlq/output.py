@@ -24,6 +24,7 @@ SHOWN_CHARACTERS: Final = 4_000
 # Refused records can have arbitrary flag keys and variations. Groups beyond this limit are counted together.
 _MAX_GROUPS: Final = 1_000
 _MAX_VALUES: Final = 10  # the number of old values shown per field
+_UNKNOWN: Final = "unknown"
 _OTHERS: Final = "(others)"
 _IDS: Final = {"unitId": "unit ID", "eventId": "event ID"}
 _NO_ID: Final = frozenset({"null", '""'})  # as JSON
@@ -125,21 +126,27 @@ def letter_table(letter: DeadLetter) -> Table:
         path = ".".join(map(str, problem["loc"])) or "(value)"
         problem_rows.append((f"  {path}", problem["msg"]))
 
+    history = _history_json(letter)
+    rejection = f"{history['refused_at']} by group {letter.group}, version {letter.version}"
     rows = [
         ("record", letter.origin),
         ("reason", f"{letter.reason}: {letter.message}"),
         *problem_rows,
         ("flag", letter.flag or "-"),
         ("variation", letter.variation or "-"),
-        ("published", format_time(letter.timestamp_us)),
-        ("rejected", f"{format_time(letter.failed_at_us)} by group {letter.group}, version {letter.version}"),
-        ("replays", str(letter.replay_count)),
+        ("published", history["published_at"] or _UNKNOWN),
+        ("rejected", _UNKNOWN if letter.is_from_lake else rejection),
+        ("replays", _UNKNOWN if letter.is_from_lake else str(letter.replay_count)),
     ]
     table = Table.grid(padding=(0, 2, 0, 0))
     table.add_column(style="dim", no_wrap=True)
     table.add_column(overflow="fold")
     for name, text in rows:
         table.add_row(Text(safe_text(name)), Text(shorten(safe_text(text), SHOWN_CHARACTERS)))
+    if letter.is_expired:
+        table.add_row("value", _UNKNOWN)
+        return table
+
     record = [("header", safe_text(name) + ": ", value) for name, value in letter.original_headers]
     for name, prefix, data in (("key", "", letter.key), *record, ("value", "", letter.value)):
         table.add_row(name, Text(prefix + shorten(safe_bytes(data), SHOWN_CHARACTERS)))
@@ -158,11 +165,8 @@ def letter_json(letter: DeadLetter) -> dict[str, Any]:
         "errors": read_problems(letter.details),
         "flag": letter.flag,
         "variation": letter.variation,
-        "group": letter.group,
-        "pipeline_version": letter.version,
-        "refused_at": format_time(letter.failed_at_us),
-        "published_at": format_time(letter.timestamp_us),
-        "replay_count": letter.replay_count,
+        **_history_json(letter),
+        "from_lake": letter.is_from_lake,
         "truncated": letter.cut is not None,
         "key": _bytes_to_json(letter.key),
         "value": _bytes_to_json(letter.value),
@@ -231,6 +235,22 @@ def history_table(entries: Iterable[LedgerEntry]) -> Table:
 
 def history_json(entries: Iterable[LedgerEntry]) -> list[dict[str, Any]]:
     return [entry._asdict() | {"at": format_time(entry.at) if entry.at else None} for entry in entries]
+
+
+def _history_json(letter: DeadLetter) -> dict[str, Any]:
+    """Return when a record was published and rejected, and by whom. What the lake has not stored is None."""
+    history = {
+        "group": letter.group,
+        "pipeline_version": letter.version,
+        "refused_at": format_time(letter.failed_at_us),
+        "published_at": format_time(letter.timestamp_us),
+        "replay_count": letter.replay_count,
+    }
+    if not letter.is_from_lake:
+        return history
+
+    is_in_refused = letter.stage != "close"  # only that table has the record's Kafka timestamp
+    return dict.fromkeys(history) | {"published_at": history["published_at"] if is_in_refused else None}
 
 
 def _bytes_to_json(data: bytes | None) -> object:

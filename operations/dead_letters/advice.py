@@ -26,6 +26,7 @@ from contracts.times import MAX_TIME, to_microseconds
 from contracts.wire_forms import FIELD_READERS, standardize
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.decisions import replay_headers, suggest_shift
+from operations.dead_letters.exposures import ExposureGap
 from pipeline.decode.shapes import MAX_SHAPES, read_shape
 from pipeline.decode.validator import RecordValidator, extract_names
 from pipeline.runtime.settings import Settings
@@ -75,15 +76,22 @@ class DeadLetterAdviser:
     kinds: Mapping[str, Kind]
     """The kind of event in each topic."""
 
-    def advise(self, letter: DeadLetter) -> list[Advice]:
+    def advise(self, letter: DeadLetter, exposure_gap: ExposureGap | None = None) -> list[Advice]:
         """Return the commands that could resolve a dead letter and all like it, the most likely first.
 
         These are replays with corrections that make the record valid, and a plain replay after a change of the flag
         files or settings. If neither can help, the advice is to dismiss the letters.
+
+        `exposure_gap` is for a letter with the reason `no_exposure`. It may show a wrong clock.
         """
         selection = _selection_options(letter)
         if letter.reason in _NO_REPLAY:
-            return [Advice(_NO_REPLAY[letter.reason], _command("dismiss", *selection))]
+            dismissal = Advice(_NO_REPLAY[letter.reason], _command("dismiss", *selection))
+            hours = exposure_gap and exposure_gap.hours_behind
+            if not hours or not letter.has_whole_record:
+                return [dismissal]
+            when = f"If the service's clock was {hours} h behind for all these records"
+            return [Advice(when, _command("replay", *selection, "--shift", f"{hours}h")), dismissal]
 
         repairs = self._likely_repairs(letter)
         if repairs == [[]]:
@@ -96,7 +104,7 @@ class DeadLetterAdviser:
             options = [word for step in steps for word in (step.option, step.value)]
             advice.append(Advice(f"If {assumptions}", _command("replay", *like, *options)))
 
-        if letter.reason in _REPLAY_FIRST and not letter.cut:
+        if letter.reason in _REPLAY_FIRST and letter.has_whole_record:
             when = _REPLAY_FIRST[letter.reason].format(flag=letter.flag, variation=letter.variation)
             # A replay cannot be undone, so guesses between several variations come last.
             are_guesses = letter.reason == "unknown_variation" and len(repairs) > 1
@@ -137,7 +145,7 @@ class DeadLetterAdviser:
         record = Record(0, letter.timestamp_us // 1_000, 0, letter.key, letter.value, letter.original_headers)
         kind = self.kinds[letter.topic]
         shaped = read_shape(kind, record, self.book)
-        if shaped is None or letter.cut or letter.reason == "too_large":
+        if shaped is None or not letter.has_whole_record or letter.reason == "too_large":
             return None
 
         if shaped.time is None:
@@ -174,7 +182,7 @@ class DeadLetterAdviser:
         return bool(route.drift(event.model_route, event.prompt_version, event.retrieval_profile))
 
     def _likely_repairs(self, letter: DeadLetter) -> list[list[_ReplayOption]]:
-        if letter.cut:  # a truncated record cannot be replayed
+        if not letter.has_whole_record:
             return []
         return [*islice(self._repairs(letter, []), _MAX_ALTERNATIVES)]
 

@@ -52,6 +52,7 @@ DecisionCode = Literal[
     "unjoined",
     "undecided",
     "truncated",
+    "expired",
     "clock",
     "refused",
 ]
@@ -67,6 +68,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "unjoined": "in the lake already; it counts once it falls into a fact window of its unit",
     "undecided": "not decided by the lake yet; run this again after the next checkpoint",
     "truncated": "only part of its value was kept; its service has to publish it again",
+    "expired": "its dead letter has expired, and the lake has no copy of its value; dismiss it",
     "clock": "has the time of a wrong clock; correct it",
     "refused": "would be rejected again",
 }
@@ -162,7 +164,9 @@ class ReplayJudge:
         return None
 
     def _decide_by_content(self, letter: DeadLetter, event: _ValidEvent | RecordRefusal, now: int) -> ReplayDecision:
-        """Decide by the decoded record: send it, unless it is truncated, refused again, deleted or in the future."""
+        """Decide by the decoded record: send it, unless it is incomplete, refused again, deleted or in the future."""
+        if letter.is_expired:
+            return ReplayDecision("expired")
         if letter.cut is not None:
             return ReplayDecision("truncated")
         if isinstance(event, RecordRefusal):

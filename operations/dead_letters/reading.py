@@ -33,6 +33,8 @@ class DeadLetterFilter:
     """Selects records by their first wrong field."""
     is_like_example: Callable[[DeadLetter], bool] | None = None
     """The test of `--like`."""
+    is_undo: bool = False
+    """Whether the command looks for dismissed letters."""
 
     def __post_init__(self) -> None:
         """Raise SettingsError for an unknown reason or a malformed position."""
@@ -42,6 +44,16 @@ class DeadLetterFilter:
         for origin in self.origins:
             if parse_position(origin) is None:
                 raise SettingsError(f"{origin[:80]!r} is not the position of a record; write it as outcomes/5/17")
+
+    @property
+    def selects_orphans(self) -> bool:
+        """Whether it selects the outcomes without an exposure that have no dead letter. They must be asked for."""
+        return "no_exposure" in self.reasons or bool(self.origins)
+
+    @property
+    def selects_settled(self) -> bool:
+        """Whether it selects settled records that only the lake has."""
+        return self.is_undo or bool(self.origins)
 
     def matches(self, letter: DeadLetter) -> bool:
         """Return whether a letter meets every criterion that is set."""
@@ -88,18 +100,20 @@ def read_letters(  # noqa: PLR0913 - what to read, and from where
     progress: Callable[[int, int], None] = lambda _done, _all: None,
     *,
     former: Sequence[str] = (),
+    seen: PositionSet | None = None,
 ) -> Iterator[DeadLetter]:
     """Yield the chosen dead letters of these topics, without duplicates.
 
     `starts` has the first offset to read by dead-letter topic and partition; partitions that it lacks are skipped.
     `progress` gets the number of records read, and the total. Skips records that this software did not write.
     `former` are the topics of earlier generations, whose letters may be in any partition of old or new topics.
+    `seen` gets the position of each letter that is read, chosen or not; letters that it already has are skipped.
     Raises TopicsUnfit if a dead-letter topic is missing.
     """
     spans = _spans_to_read(reader, sources, chosen, starts, former)
     done = 0
     total = sum(end - first for first, end in spans.values())
-    seen = PositionSet()
+    seen = PositionSet() if seen is None else seen
     for topic, _, records in reader.read(spans):
         for record in records:
             letter = DeadLetter.from_record(record.key, record.value, record.headers)

@@ -1,4 +1,4 @@
-"""Counts the dead letters that still need a person, from the lake. Their content is only in Kafka."""
+"""Counts the dead letters that still need a person, from the lake. `evidence dlq` selects from the same view."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -23,21 +23,29 @@ from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
 from unit_metrics.views import query_tables
 
-_OPEN_LETTERS: Final = f"""
-    CREATE VIEW open_letters AS
-    WITH letters AS (
-        SELECT reason, flag_key, variation, field, generation, topic, partition, "offset", epoch_us(record_time) AS time
+LETTER_TABLES: Final = ("refused", "unjoined")
+
+_LETTERS: Final = f"""
+    CREATE VIEW letters AS
+    WITH records AS (
+        SELECT
+            generation, topic, partition, "offset", reason, stage, flag_key, variation, unit_id, field,
+            epoch_us(record_time) AS time, true AS is_dead_letter
         FROM refused
         WHERE reason <> 'rerouted'
-        UNION ALL
-        SELECT reason, flag_key, variation, NULL, generation, topic, partition, "offset", epoch_us(event_time)
+        UNION ALL BY NAME
+        SELECT
+            generation, topic, partition, "offset", reason, 'close' AS stage, flag_key, variation, unit_id, event_id,
+            value, epoch_us(event_time) AS time, coalesce(is_dead_letter, true) AS is_dead_letter
         FROM unjoined
-        WHERE coalesce(is_dead_letter, reason IN ('late', 'no_exposure'))
+        WHERE reason IN ('late', 'no_exposure')
     )
-    FROM (SELECT *, "offset" // {BLOCK_SIZE} AS block FROM letters)
-    LEFT JOIN settled USING (generation, topic, partition, block)
-    WHERE (coalesce(bits, 0) >> ("offset" % {BLOCK_SIZE})::UBIGINT) & 1 = 0
+    SELECT * EXCLUDE (block, bits), (coalesce(bits, 0) >> ("offset" % {BLOCK_SIZE})::UBIGINT) & 1 = 1 AS is_listed
+    FROM (SELECT *, "offset" // {BLOCK_SIZE} AS block FROM records)
+    LEFT JOIN listed USING (generation, topic, partition, block)
 """  # noqa: S608 - our own SQL
+
+_OPEN_LETTERS: Final = "CREATE VIEW open_letters AS FROM letters WHERE is_dead_letter AND NOT is_listed"
 
 _GROUPS: Final = """
     SELECT
@@ -55,7 +63,7 @@ _MINUTES: Final = """
     GROUP BY ALL
 """
 
-_SETTLED: Final = pa.struct(
+_BLOCK: Final = pa.struct(
     {"generation": pa.int32(), "topic": pa.string(), "partition": pa.int32(), "block": pa.int64(), "bits": pa.uint64()}
 )
 
@@ -88,8 +96,7 @@ class DeadLetterCounter:
 
     def _count_except(self, settled: PositionSet, now: int) -> OpenDeadLetters:
         def read(connection: duckdb.DuckDBPyConnection) -> OpenDeadLetters:
-            blocks = pa.array(settled.blocks(), _SETTLED)
-            connection.register("settled", pa.Table.from_struct_array(blocks))
+            create_letter_view(connection, listed=settled)
             connection.execute(_OPEN_LETTERS)
 
             groups = []
@@ -102,7 +109,16 @@ class DeadLetterCounter:
             step, steps = _over_time(minutes, now)
             return OpenDeadLetters(groups, step // 1_000_000, steps)
 
-        return query_tables(self._lake, read, TableSelection(("refused", "unjoined")))
+        return query_tables(self._lake, read, TableSelection(LETTER_TABLES))
+
+
+def create_letter_view(connection: duckdb.DuckDBPyConnection, listed: PositionSet) -> None:
+    """Create the view `letters` of the `LETTER_TABLES`. A row is a record that was refused, late or without exposure.
+
+    `is_dead_letter` says whether a worker has sent its dead letter, and `is_listed` whether `listed` has its position.
+    """
+    connection.register("listed", pa.Table.from_struct_array(pa.array(listed.blocks(), _BLOCK)))
+    connection.execute(_LETTERS)
 
 
 def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:

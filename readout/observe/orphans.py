@@ -4,6 +4,7 @@ The join calls an outcome `no_exposure` if its exposure came too late, or is old
 remember. Such an outcome needs nobody.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -16,6 +17,7 @@ from contracts.positions import BLOCK_SIZE, PositionSet
 from readout.dead_letter_result import OrphanCount
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
+from sinks.replay_ledger import replayed_or_dismissed
 from sinks.snapshot import TableSelection, longest_window_of
 from sinks.storage import open_storage
 from unit_metrics.lake.connection import closed_on_error
@@ -53,9 +55,12 @@ _WITH_EXPOSURES: Final = """
 _WINDOWS: Final = pa.schema({"kind": pa.string(), "name": pa.string(), "length": pa.int64()})
 
 
-def letters_with_exposure(lake: str) -> PositionSet:
-    """Return the dead letters with the reason `no_exposure` whose exposure is in the lake by now."""
-    unmatched = f"{_UNMATCHED} AND is_dead_letter IS NOT false"
+def letters_with_exposure(lake: str, *, with_orphans: bool = False) -> PositionSet:
+    """Return the dead letters with the reason `no_exposure` whose exposure is in the lake by now.
+
+    `with_orphans` adds such events that are no dead letters.
+    """
+    unmatched = _UNMATCHED if with_orphans else f"{_UNMATCHED} AND is_dead_letter IS NOT false"
     select = f"SELECT {POSITION_BLOCKS} FROM outcomes WHERE has_exposure GROUP BY ALL"  # noqa: S608 - our own SQL
     positions = PositionSet()
     positions.add_blocks(_query_flags(lake, unmatched, select, since=0))
@@ -63,10 +68,19 @@ def letters_with_exposure(lake: str) -> PositionSet:
 
 
 def count_orphans(lake: str, since: int) -> list[OrphanCount]:
-    """Count the orphans since an event time (µs) that are no dead letters, by flag and event."""
+    """Count the orphans since an event time (µs) that are no dead letters and not settled, by flag and event."""
     unmatched = f"{_UNMATCHED} AND NOT is_dead_letter"
-    select = "SELECT flag_key, event, count(*) FROM outcomes WHERE NOT has_exposure GROUP BY ALL ORDER BY ALL"
-    return [OrphanCount(*row) for row in _query_flags(lake, unmatched, select, since)]
+    select = f"SELECT flag_key, event, {POSITION_BLOCKS} FROM outcomes WHERE NOT has_exposure GROUP BY ALL"  # noqa: S608
+    orphans = defaultdict[tuple[str, str], PositionSet](PositionSet)
+    for flag_key, event, *block in _query_flags(lake, unmatched, select, since):
+        orphans[flag_key, event].add_blocks([tuple(block)])
+    if not orphans:
+        return []
+
+    settled = replayed_or_dismissed(open_storage(lake)).blocks()
+    for positions in orphans.values():
+        positions.remove_blocks(settled)
+    return [OrphanCount(*group, len(orphans[group])) for group in sorted(orphans) if orphans[group]]
 
 
 def _query_flags(lake: str, unmatched: str, select: str, since: int) -> Iterator[Any]:

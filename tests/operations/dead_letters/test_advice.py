@@ -7,7 +7,7 @@ import pytest
 
 from contracts.flags import read_contracts
 from operations.dead_letters.advice import DeadLetterAdviser
-from operations.dead_letters.exposures import describe_nearest_exposure
+from operations.dead_letters.exposures import find_exposure_gap
 from pipeline.runtime.settings import Settings
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.decoding import decode, refusal
@@ -55,8 +55,8 @@ def test_an_old_exposure_is_not_reported_as_missing(tmp_path):
         lab.publish("outcomes", outcome(unit, 0))
     lake = str(joined(tmp_path / "lake", lab, everything=True))
 
-    assert "205 days before this record" in describe_nearest_exposure(lake, letter(offset=0, flag="route"))
-    assert "has no exposure of its unit" in describe_nearest_exposure(lake, letter(offset=1, flag="route"))
+    assert "205 days before this record" in find_exposure_gap(lake, letter(offset=0, flag="route")).describe()
+    assert "has no exposure of its unit" in find_exposure_gap(lake, letter(offset=1, flag="route")).describe()
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,45 @@
+"""Selects dead letters from both places that have them: their topics first, and then the lake."""
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+
+from contracts.dead_letters import DeadLetter
+from contracts.positions import PositionSet
+from operations.dead_letters.lake_letters import LakeLetters
+from operations.dead_letters.reading import DeadLetterFilter, former_topics, read_letters
+from pipeline.runtime.kafka.topic_reader import TopicReader
+from pipeline.runtime.settings import Settings
+from sinks.committing.lineage import newest_manifests
+from sinks.storage import open_storage
+
+
+def select_letters(
+    settings: Settings,
+    reader: TopicReader,
+    chosen: DeadLetterFilter,
+    starts: Mapping[tuple[str, int], int] | None = None,
+    progress: Callable[[int, int], None] = lambda _done, _all: None,
+) -> Iterator[DeadLetter]:
+    """Yield each chosen dead letter once. See `read_letters` for `starts` and `progress`.
+
+    The topics yield their settled letters too. The lake yields settled letters only if the filter asks for them.
+    """
+    former = [*former_topics(settings)]
+    seen = PositionSet()
+    read_topics = partial(read_letters, reader, settings.topics, chosen, progress=progress, former=former, seen=seen)
+    if not newest_manifests(open_storage(settings.lake)):  # this machine may have no lake
+        yield from read_topics(starts)
+        return
+
+    in_lake = LakeLetters(settings.lake, chosen)
+    yield from read_topics(starts)
+    in_lake.discard(seen)
+    if not chosen.selects_settled:
+        in_lake.discard_settled()
+
+    # The lake has other times than the topics, so a remaining record's letter may be before `starts`.
+    if in_lake and starts is not None:
+        yield from read_topics()
+        in_lake.discard(seen)
+
+    yield from (letter for letter in in_lake if letter.topic in (*settings.topics, *former))

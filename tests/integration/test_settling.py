@@ -1,0 +1,109 @@
+"""On-call can settle whatever a page counts, with the commands that the page shows."""
+
+import html
+import json
+import re
+import shlex
+import sys
+from dataclasses import replace
+
+import pytest
+from confluent_kafka import OFFSET_END, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from cli.main import main
+from contracts.dead_letters import DLQ_SUFFIX
+from pipeline.runtime.clock import Clock
+from readout.observe.dead_letters import DeadLetterCounter
+from readout.observe.orphans import count_orphans
+from readout.show.web.dead_letters import dead_letters_page
+from tests.support.commands import environment
+from tests.support.deployment.deployment import Deployment, exposure, outcome
+from tests.support.pipeline.lab import FLAG
+
+LONG_METRIC = FLAG.replace("24h", "7d") + "  factWindow: 1d\n"
+
+
+@pytest.fixture
+def run(monkeypatch, capsys):
+    """Give a function that runs a command line in this process, checks its exit code, and returns its output."""
+
+    def run_command(deployment, command, code=0):
+        for name, value in environment(deployment.settings).items():
+            monkeypatch.setenv(name, value)
+        monkeypatch.setattr(sys, "argv", shlex.split(command))
+        with pytest.raises(SystemExit) as ended:
+            main()
+        printed = capsys.readouterr()
+        assert (ended.value.code or 0) == code, printed
+        return printed.out
+
+    return run_command
+
+
+def first_advice(shown):
+    return re.search(r"^  (evidence dlq .+)", shown, re.MULTILINE)[1]
+
+
+def command_on_page(deployment):
+    """Return the first command on the page of dead letters; None if the page counts no dead letter."""
+    groups = DeadLetterCounter(deployment.settings.lake).count(Clock().now()).groups
+    command = re.search(r"<code>(evidence dlq .+?)</code>", dead_letters_page(None, groups, []))
+    return command and html.unescape(command[1])
+
+
+def expire_dead_letters(deployment):
+    queues = [topic + DLQ_SUFFIX for topic in deployment.settings.topics]
+    admin = AdminClient(deployment.settings.librdkafka())
+    for deletion in admin.delete_records([TopicPartition(queue, 0, OFFSET_END) for queue in queues]).values():
+        deletion.result()
+
+
+def test_expired_dead_letters_leave_the_page_by_its_own_commands(apache, tmp_path, run):
+    deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1)
+    refused = [
+        replace(outcome("a", 1), value=b"{"),
+        outcome("b", 1, flagKey="other"),
+        outcome("c", 1, timestamp="soon"),
+    ]
+    deployment.publish([*refused, outcome("nobody", 1), exposure("early", 6), outcome("early", 1.5)])
+    deployment.publish([exposure("today", 100)])
+    deployment.read_to_end("--close-windows")
+    expire_dead_letters(deployment)
+
+    assert sum(group["letters"] for group in json.loads(run(deployment, "evidence dlq ls --json"))) == 5
+    assert "has expired" in run(deployment, "evidence dlq replay --flag=other", code=4)
+    shown = json.loads(run(deployment, f"{command_on_page(deployment)} --json"))
+    assert (shown["from_lake"], shown["value"], shown["refused_at"]) == (True, None, None)
+
+    verbs = []
+    while command := command_on_page(deployment):
+        advice = first_advice(run(deployment, command))
+        run(deployment, advice)
+        verbs.append(advice.split()[2])
+        assert len(verbs) <= 4
+    assert verbs == ["dismiss", "dismiss", "dismiss", "replay"]
+    assert run(deployment, "evidence dlq ls") == "no dead letters\n"
+    assert run(deployment, "evidence dlq dismiss --reason not_json --undo") == "1 dead letter listed again\n"
+
+
+def test_outcomes_with_a_wrong_clock_are_repaired_without_dead_letters(apache, tmp_path, run):
+    deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1, flag=LONG_METRIC)
+    deployment.publish([exposure("early", 6), exposure("slow", 6), exposure("today", 300)])
+    deployment.publish([outcome("early", 1.5), outcome("slow", 78)])
+    deployment.read_to_end("--close-windows")
+    assert deployment.letters() == []
+    assert run(deployment, "evidence dlq ls") == "no dead letters\n"
+
+    [group] = json.loads(run(deployment, "evidence dlq ls --reason no_exposure --flag=route --json"))
+    advice = first_advice(run(deployment, f"evidence dlq show {group['newest']}"))
+    assert advice == "evidence dlq replay --reason no_exposure --flag route --shift 5h"
+    assert json.loads(run(deployment, f"{advice} --json"))["sent"] == 1
+    assert json.loads(run(deployment, f"{advice} --json"))["sent"] == 0
+    deployment.read_to_end("--close-windows")
+
+    times = {row["unit_id"]: f"{row['event_time']:%d %H:%M}" for row in deployment.rows("unjoined")}
+    assert times == {"early": "07 06:30", "slow": "10 06:00"}
+    assert count_orphans(deployment.settings.lake, since=0) == []
+    assert deployment.letters() == []
+    run(deployment, "evidence verify")
