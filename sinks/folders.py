@@ -10,23 +10,25 @@ from typing import Literal, NamedTuple, Self
 Writer = Literal["worker", "respond", "release", "signals", "gate", "dlq", "forget", "topics", "import", "export"]
 """A command of `evidence`. Commands that run a worker of their own, such as `import --local`, count as `worker` too."""
 
-UnitIds = Literal["never", "in_rows", "erased", "reported", "cached", "in_journal"]
+UnitIds = Literal["never", "in_rows", "erased", "fixed", "mirrored", "cached", "in_journal"]
 """Whether a folder may hold a unit's ID, and what `evidence forget` does about it.
 
 - `never`: no file has a unit's ID.
 - `in_rows`: the files are rewritten without the unit's rows, in a checkpoint.
-- `erased`: a pseudonym replaces the ID in the JSON files.
-- `reported`: the files must not change, so the command names them and exits 4.
+- `erased`: a pseudonym replaces the ID in the files' free text.
+- `fixed`: the files must not change, so the command names them and exits 4.
+- `mirrored`: the files repeat the flag service's rules, so an erased ID would return. The command exits 4.
 - `cached`: the files are copies of other files, and are deleted if they have the ID.
 - `in_journal`: the command deletes its own file when it ends.
 """
 
-Recovery = Literal["topics", "automatic", "none"]
+Recovery = Literal["topics", "automatic", "repeated", "copied"]
 """How a restored lake gets the files that were written after its backup.
 
 - `topics`: workers rebuild them from the topics.
 - `automatic`: they describe the present or are a cache, so their writer creates them again.
-- `none`: nothing can compute them again, so a restore copies them from the damaged lake.
+- `repeated`: they describe a change of the lake that the backup lacks, so a person runs the command again.
+- `copied`: nothing can compute them again, so a restore copies them from the damaged lake.
 """
 
 
@@ -61,50 +63,50 @@ class Folder(StrEnum):
     MANIFESTS = _Declaration(
         "manifests",
         "the files and offsets of each partition after each checkpoint",
-        writers=("worker", "forget", "topics"),
+        writers=("worker", "dlq", "forget", "topics"),
         unit_ids="never",
         recovery="topics",
     )
     SEGMENTS = _Declaration(
         "segments",
         "open events, and the residue of closed windows",
-        writers=("worker", "forget", "topics"),
+        writers=("worker", "dlq", "forget", "topics"),
         unit_ids="in_rows",
         recovery="topics",
     )
     TABLES = _Declaration(
         "tables",
         "Parquet files by table and day, and their Delta logs",
-        writers=("worker", "forget", "topics", "export"),
+        writers=("worker", "dlq", "forget", "topics", "export"),
         unit_ids="in_rows",
         recovery="topics",
     )
     ARCHIVES = _Declaration(
         "archives",
         "older entries of the lists in manifests",
-        writers=("worker", "forget", "topics"),
+        writers=("worker", "dlq", "forget", "topics"),
         unit_ids="never",
         recovery="topics",
     )
     STAGING = _Declaration(
         "staging",
         "files of checkpoints in progress",
-        writers=("worker", "forget", "topics"),
+        writers=("worker", "dlq", "forget", "topics"),
         unit_ids="in_rows",
         recovery="topics",
     )
     GENERATIONS = _Declaration(
-        "generations", "one file per change of topics", writers=("topics",), unit_ids="never", recovery="topics"
+        "generations", "one file per change of topics", writers=("topics",), unit_ids="never", recovery="repeated"
     )
     CONTRACTS = _Declaration(
-        "contracts", "every version of each flag file", writers=("worker",), unit_ids="reported", recovery="automatic"
+        "contracts", "every version of each flag file", writers=("worker", "gate"), unit_ids="fixed", recovery="copied"
     )
     RELEASES = _Declaration(
         "releases",
         "which version of each flag file is in use, and since when",
         writers=("worker",),
         unit_ids="never",
-        recovery="automatic",
+        recovery="copied",
     )
     RELEASE_INDEX = _Declaration(
         "release-index",
@@ -116,23 +118,23 @@ class Folder(StrEnum):
     PLANS = _Declaration(
         "plans",
         "every version of each flag file with a release plan",
-        writers=("worker",),
-        unit_ids="reported",
-        recovery="none",
+        writers=("worker", "gate"),
+        unit_ids="fixed",
+        recovery="copied",
     )
     STEPS = _Declaration(
         "steps",
         "each flag's log of release steps",
         writers=("respond", "release"),
-        unit_ids="reported",
-        recovery="none",
+        unit_ids="fixed",
+        recovery="copied",
     )
     STEP_READOUTS = _Declaration(
         "step-readouts",
         "the readout on which each release step was approved",
         writers=("respond", "release"),
-        unit_ids="reported",
-        recovery="none",
+        unit_ids="fixed",
+        recovery="copied",
     )
     WITHDRAWN = _Declaration(
         "withdrawn",
@@ -144,19 +146,19 @@ class Folder(StrEnum):
     RELEASE_CHECKS = _Declaration(
         "release-checks",
         "the split and the problems that the responder last found",
-        writers=("respond", "forget"),
-        unit_ids="erased",
+        writers=("respond",),
+        unit_ids="mirrored",
         recovery="automatic",
     )
     GATES = _Declaration(
-        "gates", "recorded results of the offline gate", writers=("gate",), unit_ids="never", recovery="none"
+        "gates", "recorded results of the offline gate", writers=("gate",), unit_ids="never", recovery="copied"
     )
     SIGNALS = _Declaration(
         "signals",
         "rollback signals, and their acknowledgements",
         writers=("worker", "signals", "forget"),
         unit_ids="erased",
-        recovery="topics",
+        recovery="copied",
     )
     RULE_PROGRESS = _Declaration(
         "rule-progress",
@@ -184,14 +186,14 @@ class Folder(StrEnum):
         "what the responder did, and which notifications it sent",
         writers=("respond", "forget"),
         unit_ids="erased",
-        recovery="none",
+        recovery="copied",
     )
     ROLLBACKS = _Declaration(
         "rollbacks",
         "the status of each rollback, for readouts",
         writers=("respond", "forget"),
         unit_ids="erased",
-        recovery="none",
+        recovery="copied",
     )
     RESPONDERS = _Declaration(
         "responders", "the responder's last sign of life", writers=("respond",), unit_ids="never", recovery="automatic"
@@ -218,25 +220,25 @@ class Folder(StrEnum):
         "the history of replayed and dismissed dead letters",
         writers=("dlq", "forget"),
         unit_ids="erased",
-        recovery="none",
+        recovery="copied",
     )
     IMPORTS = _Declaration(
         "imports",
         "the files, options and open questions of local imports",
         writers=("import", "forget"),
         unit_ids="erased",
-        recovery="none",
+        recovery="repeated",
     )
     EXPORTS = _Declaration(
-        "exports", "the destinations of exported results", writers=("export",), unit_ids="never", recovery="none"
+        "exports", "the destinations of exported results", writers=("export",), unit_ids="never", recovery="copied"
     )
     FORGOTTEN = _Declaration(
-        "forgotten", "salted hashes of forgotten units", writers=("forget",), unit_ids="never", recovery="none"
+        "forgotten", "salted hashes of forgotten units", writers=("forget",), unit_ids="never", recovery="repeated"
     )
     FORGETTING = _Declaration(
         "forgetting",
         "the journals of unfinished deletions",
         writers=("forget",),
         unit_ids="in_journal",
-        recovery="automatic",
+        recovery="repeated",
     )

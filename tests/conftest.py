@@ -25,7 +25,7 @@ from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, 
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
 from tests.support.requirements import CI, missing
 
-pytest_plugins = ["tests.support.durations"]
+pytest_plugins = ["tests.support.durations", "tests.support.lake.declared_folders"]
 
 BROKER_MARKS = {"embedded", "kafka"}
 TOOL_FIXTURES = {"browser", "node", "start_apache"}

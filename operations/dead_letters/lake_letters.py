@@ -97,7 +97,7 @@ class LakeLetters:
             "since": chosen.since,
             "until": chosen.until,
         }
-        return connection.execute(_POSITIONS, parameters).fetchall()
+        return [*connection.execute(_POSITIONS, parameters).fetchall()]
 
     def _in_parts(self) -> Iterator[PositionSet]:
         part = PositionSet()

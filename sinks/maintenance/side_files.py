@@ -1,51 +1,55 @@
-"""Erases forgotten IDs from the files of a lake that no manifest names: replay history, signals and the like."""
+"""Erases forgotten IDs from the files of a lake that no manifest names, as `Folder.unit_ids` says for each folder."""
 
 import json
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from sinks.committing.archives import table_files
 from sinks.committing.commit import COMPACTION_MARKER
 from sinks.committing.lineage import newest_manifests
+from sinks.folders import Folder, UnitIds
 from sinks.maintenance.mentions import MentionEraser
 from sinks.storage import Storage, parallel_map
+from sinks.storage.bundles import bundled_texts
 
-_FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why", "findings", "where", "metrics"})
-"""The fields of replays, signals and imports that may quote a record or a person."""
+_FREE_TEXT: Final = frozenset({"set", "segment", "summary", "scoped", "why", "findings", "where", "metrics", "detail"})
+"""The JSON fields that may quote a record or a person. An ID in any other field is reported, since code may read it."""
 
-_IMMUTABLE_FILES: Final = {
-    "contracts": ("stored flag file", "facts"),
-    "plans": ("stored flag file", "release steps"),
-    "steps": ("release step", "later steps"),
-    "step-readouts": ("readout of a release step", "past decisions"),
-}
-"""By directory: what its files are called, and what depends on them. They may name included or excluded users."""
+_FIXED: Final = "it cannot be changed, since facts or release steps depend on it"
+_MIRRORED: Final = (
+    "a rule of the flag names it, so the responder would write it again; remove it in the flag service, and run this "
+    "command again in a minute. If no responder follows the flag any more, delete the file"
+)
+_NOT_FREE_TEXT: Final = "it is in a field that cannot be changed; edit or delete the file"
 
 
 def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bool) -> int:
-    """Replace the IDs in signals and the history of replays and imports; return the number of files that had one."""
+    """Replace the IDs in histories such as signals, and delete the caches that have an ID. Count these files."""
 
     def erase_file(name: str) -> bool:
-        with suppress(FileNotFoundError, ValueError):  # empty marker files are not JSON, and are skipped
-            content = json.loads(storage.read(name))
-            erased = _erase(content, mentions, is_free_text=False)
-            if erased != content and not dry_run:
-                storage.replace(name, json.dumps(erased).encode())
-            return bool(erased != content)
-        return False
+        text = _read_text(storage, name)
+        erased = _erase_text(text, mentions)
+        if erased != text and not dry_run:
+            storage.replace(name, erased.encode())
+        return erased != text
 
-    return sum(parallel_map(erase_file, storage.list("replays", "signals", "imports")))
+    caches = [name for name in _files(storage, "cached") if any(map(mentions.in_text, bundled_texts(storage, name)))]
+    if caches and not dry_run:
+        storage.delete(*caches)
+    return len(caches) + sum(parallel_map(erase_file, _files(storage, "erased")))
 
 
 def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str]:
     """Yield a warning for each file that may contain a forgotten ID, but from which the ID cannot be erased."""
-    for directory, (title, dependents) in _IMMUTABLE_FILES.items():
-        for name in storage.list(directory):
-            if ids := mentions.in_text(storage.read(name).decode(errors="replace")):
-                yield f"the {title} {name} contains {min(ids)}; it cannot be changed, since {dependents} depend on it"
 
-    listed = storage.list("tables")
+    def after_erasure(text: str) -> set[str]:  # a dry run has not erased anything
+        return set().union(*map(mentions.in_text, _strings(_parse(_erase_text(text, mentions)))))
+
+    yield from _report(storage, "fixed", mentions.in_text, _FIXED)
+    yield from _report(storage, "mirrored", mentions.in_text, _MIRRORED)
+    yield from _report(storage, "erased", after_erasure, _NOT_FREE_TEXT)
+
+    listed = storage.list(Folder.TABLES)
     manifests = newest_manifests(storage)
     referenced = {file.name for manifest in manifests for file in table_files(storage, manifest)}
     referenced.update(*(manifest.replaced for manifest in manifests))
@@ -59,6 +63,43 @@ def unreachable_files(storage: Storage, mentions: MentionEraser) -> Iterator[str
             yield f"{name} was not searched, since no manifest names it; delete it"
 
 
+def _report(storage: Storage, unit_ids: UnitIds, find_ids: Callable[[str], set[str]], why: str) -> Iterator[str]:
+    names = _files(storage, unit_ids)
+    for name, ids in zip(names, parallel_map(lambda name: find_ids(_read_text(storage, name)), names), strict=True):
+        if ids:
+            yield f"{name} contains {min(ids)}; {why}"
+
+
+def _files(storage: Storage, unit_ids: UnitIds) -> list[str]:
+    return storage.list(*(folder for folder in Folder if folder.unit_ids == unit_ids))
+
+
+def _read_text(storage: Storage, name: str) -> str:
+    """Return the text of a file; empty if the file was deleted meanwhile."""
+    try:
+        return storage.read(name).decode(errors="replace")
+    except FileNotFoundError:
+        return ""
+
+
+def _parse(text: str) -> object:
+    """Return the JSON in a file, or else its text: the responder's journal has plain sentences."""
+    try:
+        return json.loads(text)
+    except ValueError:
+        return text
+
+
+def _erase_text(text: str, mentions: MentionEraser) -> str:
+    """Return a file's text with pseudonyms in its free text; the same text if it has nothing to replace."""
+    content = _parse(text)
+    if isinstance(content, str):
+        return mentions.erase(text)
+
+    erased = _erase(content, mentions, is_free_text=False)
+    return text if erased == content else json.dumps(erased)
+
+
 def _erase(node: object, mentions: MentionEraser, *, is_free_text: bool) -> object:
     if isinstance(node, dict):
         return {
@@ -67,3 +108,12 @@ def _erase(node: object, mentions: MentionEraser, *, is_free_text: bool) -> obje
     if isinstance(node, list):
         return [_erase(element, mentions, is_free_text=is_free_text) for element in node]
     return mentions.erase_value(node) if isinstance(node, str) and is_free_text else node
+
+
+def _strings(node: object) -> Iterator[str]:
+    """Yield the texts among the values of JSON. A number that equals an ID is an offset or a measurement."""
+    if isinstance(node, str):
+        yield node
+    elif isinstance(node, dict | list):
+        for child in node.values() if isinstance(node, dict) else node:
+            yield from _strings(child)

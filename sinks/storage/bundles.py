@@ -27,7 +27,7 @@ def read_files(storage: Storage, versions: Mapping[str, str]) -> dict[str, bytes
     if len(versions) > 1:  # a bundle saves no request for a single file
         any_name = next(iter(versions))
         directory, _, _ = any_name.partition("/")
-        bundle = _read_bundle(storage, directory)
+        bundle = _read_bundle(storage, _bundle_name(directory))
 
     copies = _current_copies(storage, versions, bundle)
     return {name: copy.content for name, copy in copies.items()}
@@ -38,10 +38,15 @@ def update_bundle(storage: Storage, directory: str) -> None:
     if isinstance(storage, LocalStorage):
         return
 
-    bundle = _read_bundle(storage, directory)
+    bundle = _read_bundle(storage, _bundle_name(directory))
     current = _current_copies(storage, storage.versions(directory), bundle)
     if current != bundle:
         storage.replace(_bundle_name(directory), zlib.compress(msgspec.msgpack.encode(current)))
+
+
+def bundled_texts(storage: Storage, name: str) -> list[str]:
+    """Return the texts of all copies in the bundle with this file name, even of outdated copies."""
+    return [copy.content.decode(errors="replace") for copy in _read_bundle(storage, name).values()]
 
 
 def _current_copies(storage: Storage, versions: Mapping[str, str], bundle: Mapping[str, _Copy]) -> dict[str, _Copy]:
@@ -54,9 +59,9 @@ def _current_copies(storage: Storage, versions: Mapping[str, str], bundle: Mappi
     return {name: copies[name] for name in versions}  # in the order of the listing
 
 
-def _read_bundle(storage: Storage, directory: str) -> dict[str, _Copy]:
+def _read_bundle(storage: Storage, name: str) -> dict[str, _Copy]:
     try:
-        return msgspec.msgpack.decode(zlib.decompress(storage.read(_bundle_name(directory))), type=dict[str, _Copy])
+        return msgspec.msgpack.decode(zlib.decompress(storage.read(name)), type=dict[str, _Copy])
     except (FileNotFoundError, zlib.error, ValueError):
         return {}
 

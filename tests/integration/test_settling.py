@@ -4,41 +4,28 @@ import html
 import json
 import re
 import shlex
-import sys
 from dataclasses import replace
 
-import pytest
 from confluent_kafka import OFFSET_END, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from cli.main import main
 from contracts.dead_letters import DLQ_SUFFIX
 from pipeline.runtime.clock import Clock
 from readout.observe.dead_letters import DeadLetterCounter
 from readout.observe.orphans import count_orphans
 from readout.show.web.dead_letters import dead_letters_page
-from tests.support.commands import environment
+from tests.support.commands import environment, run_here
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 from tests.support.pipeline.lab import FLAG
 
 LONG_METRIC = FLAG.replace("24h", "7d") + "  factWindow: 1d\n"
 
 
-@pytest.fixture
-def run(monkeypatch, capsys):
-    """Give a function that runs a command line in this process, checks its exit code, and returns its output."""
-
-    def run_command(deployment, command, code=0):
-        for name, value in environment(deployment.settings).items():
-            monkeypatch.setenv(name, value)
-        monkeypatch.setattr(sys, "argv", shlex.split(command))
-        with pytest.raises(SystemExit) as ended:
-            main()
-        printed = capsys.readouterr()
-        assert (ended.value.code or 0) == code, printed
-        return printed.out
-
-    return run_command
+def run(deployment, command, code=0):
+    """Run a command line, check its exit code, and return its output."""
+    ended = run_here(environment(deployment.settings), *shlex.split(command)[1:])
+    assert ended.returncode == code, ended
+    return ended.stdout
 
 
 def first_advice(shown):
@@ -59,7 +46,7 @@ def expire_dead_letters(deployment):
         deletion.result()
 
 
-def test_expired_dead_letters_leave_the_page_by_its_own_commands(apache, tmp_path, run):
+def test_expired_dead_letters_leave_the_page_by_its_own_commands(apache, tmp_path):
     deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1)
     refused = [
         replace(outcome("a", 1), value=b"{"),
@@ -87,7 +74,7 @@ def test_expired_dead_letters_leave_the_page_by_its_own_commands(apache, tmp_pat
     assert run(deployment, "evidence dlq dismiss --reason not_json --undo") == "1 dead letter listed again\n"
 
 
-def test_outcomes_with_a_wrong_clock_are_repaired_without_dead_letters(apache, tmp_path, run):
+def test_outcomes_with_a_wrong_clock_are_repaired_without_dead_letters(apache, tmp_path):
     deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1, flag=LONG_METRIC)
     deployment.publish([exposure("early", 6), exposure("slow", 6), exposure("today", 300)])
     deployment.publish([outcome("early", 1.5), outcome("slow", 78)])

@@ -118,7 +118,7 @@ def test_ids_that_are_not_found_or_cannot_be_removed_are_reported(tmp_path: Path
     erased = forget(world, "cust_0042", "7", "ann@example.com", "nobody")
 
     assert erased.not_found == ["nobody"]
-    for place in ("attribute seats", "attribute mail", "unit cust_0042:chat", "flag file contracts/", "copy.parquet"):
+    for place in ("attribute seats", "attribute mail", "unit cust_0042:chat", "contracts/", "copy.parquet"):
         assert sum(place in line for line in erased.remaining) == 1, place
     assert world.query("SELECT attributes FROM facts WHERE unit_id = 'u1'") == [
         ({"seats": "7", "mail": "jo.ann@example.com"},)

@@ -4,16 +4,20 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from io import StringIO
 from pathlib import Path
 from typing import Final
 
+import pytest
 from pydantic import SecretStr
 
+from cli.main import main
 from contracts.durations import parse_duration
 from pipeline.runtime.settings import PREFIX, Settings, describe_settings
 from tests.support import ROOT
 from tests.support.forked_workers import run_forked
+from tests.support.lake.declared_folders import watching_lake
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
 PYTHONPATH: Final = str(ROOT)
@@ -31,16 +35,29 @@ def run(
     variables: Mapping[str, str], *arguments: str, timeout_s: float = TIMEOUT_S
 ) -> subprocess.CompletedProcess[str]:
     """Run a command and wait until it ends. The most frequent command is forked, which is safe only on Linux."""
-    if arguments[:2] == ("worker", "--stop-at-end") and sys.platform == "linux":
-        return run_forked(arguments, _inherited() | dict(variables), timeout_s)
-    return subprocess.run(
-        [*EVIDENCE, *arguments],
-        env=_inherited() | dict(variables),
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=timeout_s,
-    )
+    with watching_lake(variables):
+        if arguments[:2] == ("worker", "--stop-at-end") and sys.platform == "linux":
+            return run_forked(arguments, _inherited() | dict(variables), timeout_s)
+        return subprocess.run(
+            [*EVIDENCE, *arguments],
+            env=_inherited() | dict(variables),
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=timeout_s,
+        )
+
+
+def run_here(variables: Mapping[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Like `run`, but in this process, which saves the seconds of its imports. Not for workers and servers."""
+    out, err = StringIO(), StringIO()
+    with pytest.MonkeyPatch.context() as patch, redirect_stdout(out), redirect_stderr(err):
+        for name, value in variables.items():
+            patch.setenv(name, value)
+        patch.setattr(sys, "argv", ["evidence", *arguments])
+        with pytest.raises(SystemExit) as ended:
+            main()
+    return subprocess.CompletedProcess(arguments, int(ended.value.code or 0), out.getvalue(), err.getvalue())
 
 
 @contextmanager
@@ -51,7 +68,8 @@ def running(variables: Mapping[str, str], *arguments: str, log: Path) -> Iterato
             [*EVIDENCE, *arguments], env=_inherited() | dict(variables), stdout=output, stderr=subprocess.STDOUT
         )
     try:
-        yield process
+        with watching_lake(variables):
+            yield process
     finally:
         process.kill()
         process.wait(STOP_S)

@@ -113,8 +113,8 @@ class Process(ResponderProcess):
 class Rehearsal:
     """One flag, its users, a worker and a responder. The clock is ahead of the real one, which real services use."""
 
-    def __init__(self, folder, flag, plan="canary: 5%, test: 14d"):
-        self.now = time.time_ns() // 1000 + HOUR
+    def __init__(self, folder, flag, plan="canary: 5%, test: 14d", now=None):
+        self.now = now or time.time_ns() // 1000 + HOUR
         self.flag, flag.clock = flag, self.clock
         self.file = folder / "flags" / "flag.yaml"
         self.file.parent.mkdir()

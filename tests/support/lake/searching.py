@@ -1,37 +1,25 @@
 """Searches all files of a lake for a pattern."""
 
 import re
+import zlib
 from io import BytesIO
-from typing import Final
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from sinks.folders import Folder
 from sinks.storage import Storage
-
-_DIRECTORIES: Final = (
-    "archives",
-    "contracts",
-    "manifests",
-    "releases",
-    "segments",
-    "signals",
-    "staging",
-    "tables",
-    "replays",
-    "forgotten",
-    "forgetting",
-    "generations",
-)
 
 
 def files_with(storage: Storage, pattern: str) -> list[str]:
     """Return the files that match the pattern anywhere, also in compressed columns."""
-    names = storage.list(*_DIRECTORIES)
+    names = storage.list(*Folder)
     return [name for name in names if re.search(pattern.encode(), plain(name, storage.read(name)))]
 
 
 def plain(name: str, data: bytes) -> bytes:
+    if name.endswith(".zlib"):
+        return zlib.decompress(data)
     is_parquet = data.startswith(b"PAR1") and data.endswith(b"PAR1")
     if not (is_parquet or name.endswith(".arrow")):
         return data
