@@ -80,7 +80,7 @@ def render_status(status: PipelineStatus) -> RenderableType:
     for risk in status.risks[:_MAX_RISKS]:
         parts += [Text(), Text(f"! {risk.text}", "yellow"), _command_hint(risk.fix)]
     if len(status.risks) > _MAX_RISKS:
-        parts.append(Text.assemble(f"{len(status.risks) - _MAX_RISKS} more", _command_hint("evidence topics check")))
+        parts.append(Text.assemble(f"{len(status.risks) - _MAX_RISKS} more", _command_hint("evidence doctor")))
     parts += _rule_errors(status)
     if status.refused:
         parts += [Text(), Text("Rejected in the last hour", "bold yellow"), _refusals_table(status)]

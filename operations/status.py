@@ -15,6 +15,7 @@ from contracts.times import to_microseconds
 from pipeline.flag_directory import FlagFiles
 from pipeline.flags_in_use import known_flags
 from pipeline.preflight import known_start_problems
+from pipeline.retention_watch import known_shortfalls
 from pipeline.runtime.kafka.relay_progress import (
     RelayProgress,
     SourceProgress,
@@ -148,7 +149,7 @@ class PipelineStatus:
     """The permission error, if any, that hides part of the relays' state."""
     rolled_back: Sequence[StoppedHarm] = ()
     risks: Sequence[PipelineBlocker] = ()
-    """The topics' settings that may lose events. Those that do lose events are `problems`."""
+    """Retention periods that are too short for a test, then the topics' settings that may lose events."""
     health: PipelineHealth = field(default_factory=PipelineHealth)
     """How far each flag is guarded. Its problems are among `problems`."""
 
@@ -212,7 +213,10 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         relay_dead_letters=kafka.relay_dead_letters,
         relay_unknown=kafka.relay_unknown,
         health=health,
-        risks=[_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"],
+        risks=[
+            *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
+            *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"),
+        ],
     )
 
 

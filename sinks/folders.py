@@ -200,7 +200,7 @@ class Folder(StrEnum):
     )
     WORKERS = _Declaration(
         "workers",
-        "each worker's last report: its partitions, their lag and their progress",
+        "each worker's report on its partitions, the relay and the rules; the retention periods",
         writers=("worker",),
         unit_ids="never",
         recovery="automatic",

@@ -5,11 +5,11 @@ from typing import Final
 
 import msgspec
 
+from sinks.folders import Folder
 from sinks.maintenance.retention import RetentionPolicy
 from sinks.storage import Storage
 
-_DIRECTORY: Final = "workers"
-_FILE: Final = f"{_DIRECTORY}/retention.json"
+_FILE: Final = f"{Folder.WORKERS}/retention.json"
 """Exists only while a retention period is set. Readers of the workers' reports skip it, as it is not a report."""
 
 
@@ -25,7 +25,7 @@ def record_policy(storage: Storage, policy: RetentionPolicy) -> None:
 
 def recorded_policy(storage: Storage) -> RetentionPolicy:
     """Return the retention periods that a worker has last recorded; they are unlimited if there is no record."""
-    if _FILE in storage.list(_DIRECTORY):  # a readout lists this directory anyway
+    if _FILE in storage.list(Folder.WORKERS):  # a readout lists this directory anyway
         with suppress(FileNotFoundError, msgspec.DecodeError):  # the next worker replaces a damaged file
             return msgspec.json.decode(storage.read(_FILE), type=RetentionPolicy)
     return RetentionPolicy()

@@ -44,3 +44,4 @@ def test_a_worker_warns_before_it_deletes_the_units_of_a_test(embedded: str, dep
 
     without_setting = deployment.with_settings(keep_facts=None)
     assert "EVIDENCE_KEEP_FACTS=" in without_setting.evidence("doctor", "--json").stdout
+    assert "EVIDENCE_KEEP_FACTS=" in without_setting.evidence("status").stdout
