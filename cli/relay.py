@@ -19,7 +19,7 @@ from contracts.text import safe_text
 from operations.relay.metrics import serving_metrics
 from operations.relay.publisher import TopicTally
 from operations.relay.relay import Relay
-from operations.relay.retry import RelayRetry, retire_relay
+from operations.relay.retry import RelayRetry, dismiss_relay_letters, retire_relay
 from operations.relay.sources import RelaySource
 from operations.relay.trial import SourceTrial, try_sources
 from pipeline.runtime.clock import Clock
@@ -47,6 +47,9 @@ def relay(  # noqa: PLR0913 - the options of the command
         str | None,
         typer.Option(metavar="DURATION", help="With --retry: relay all records up to this age again, such as 2d."),
     ] = None,
+    dismisses: Annotated[
+        bool, typer.Option("--dismiss", help="Hide the relay's dead letters that no retry can repair.")
+    ] = False,
     retires: Annotated[
         bool, typer.Option("--retire", help="Delete the relays' offsets, so that workers no longer wait for them.")
     ] = False,
@@ -56,8 +59,8 @@ def relay(  # noqa: PLR0913 - the options of the command
 
     With --stop-at-end or --retry, exits 4 if there are dead letters. With --try, exits 1 if a record would be rejected.
     """
-    if sum((stop_at_end, count is not None, retry, retires)) > 1:
-        raise SettingsError("--stop-at-end, --try, --retry and --retire exclude each other; choose one")
+    if sum((stop_at_end, count is not None, retry, dismisses, retires)) > 1:
+        raise SettingsError("--stop-at-end, --try, --retry, --dismiss and --retire exclude each other; choose one")
     if topic and count is None:
         raise SettingsError("--topic requires --try; add --try 20")
     if since is not None and not retry:
@@ -69,6 +72,9 @@ def relay(  # noqa: PLR0913 - the options of the command
         _preview(settings, count, topic or [], as_json=as_json)
     elif retry:
         _retry(settings, since, as_json=as_json)
+    elif dismisses:
+        dismiss_relay_letters(settings)
+        print_result("Dismissed the relay's dead letters. Readouts still count their records as lost.")
     elif retires:
         retire_relay(settings)
         print_result(
@@ -129,6 +135,8 @@ def _report(
         lines = [line for topic, tally in sorted(tallies.items()) for line in _tally_lines(topic, tally)]
         lines += _missing_field_lines(sources)
         lines += [f"{topic}: {count_of(count, 'record')} expired before the retry" for topic, count in expired.items()]
+        if expired:
+            lines.append("Expired records cannot be relayed. To hide their dead letters: evidence relay --dismiss")
         if has_letters:
             lines.append("After a fix, relay the dead letters with: evidence relay --retry")
         print_result("\n".join(map(safe_text, lines)) or "Nothing to relay.")

@@ -11,9 +11,8 @@ import msgspec
 
 from contracts.durations import HOUR
 from contracts.errors import EvidenceError
-from pipeline.runtime.kafka.group_offsets import committed_offsets
 from pipeline.runtime.kafka.ranges import read_ranges
-from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic, retry_group
+from pipeline.runtime.kafka.relay_progress import SettledOffsets, relay_dead_letter_topic
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses, write_relay_losses
@@ -44,7 +43,8 @@ class RelayLossRecorder:
                 log.warning("cannot count the relay's newest dead letters for readouts: %s", error)
 
     def _update(self, sources: set[str]) -> None:
-        retried, ends = waiting_offsets(self._settings)
+        retried, dismissed = SettledOffsets.read(self._settings)
+        ends = _end_offsets(self._settings)
         # After dead letters were retried, keep counting them as lost until the next call. That gives the retried events
         # time to reach the lake.
         earlier = self._retried
@@ -53,7 +53,7 @@ class RelayLossRecorder:
             return
         if (
             self._losses
-            and (self._losses.retried, self._losses.ends) == (retried, ends)
+            and (self._losses.retried, self._losses.dismissed, self._losses.ends) == (retried, dismissed, ends)
             and sources <= self._losses.sources
         ):
             return
@@ -61,18 +61,24 @@ class RelayLossRecorder:
         stored = read_relay_losses(self._storage) or RelayLosses()
         if stored.retried != retried or any(ends.get(n, 0) < end for n, end in stored.ends.items()):
             stored = RelayLosses((), retried, retried, stored.sources)
+        if dismissed != stored.dismissed:
+            stored = self._with_dismissal(stored, dismissed)
         letters = chain(stored.letters, read_letters(self._settings, stored.ends, ends))
-        losses = RelayLosses(merge_letters(letters, _group_of), retried, ends, stored.sources | sources)
+        losses = RelayLosses(merge_letters(letters, _group_of), retried, ends, stored.sources | sources, dismissed)
         write_relay_losses(self._storage, losses)
         self._losses = losses
+
+    def _with_dismissal(self, stored: RelayLosses, dismissed: Mapping[int, int]) -> RelayLosses:
+        """Count the letters up to these offsets, and mark all as dismissed, also those that Kafka has expired."""
+        ends = stored.ends | {number: max(end, stored.ends.get(number, 0)) for number, end in dismissed.items()}
+        letters = chain(stored.letters, read_letters(self._settings, stored.ends, ends))
+        marked = (msgspec.structs.replace(letter, is_dismissed=bool(dismissed)) for letter in letters)
+        return msgspec.structs.replace(stored, letters=merge_letters(marked, _group_of), ends=ends)
 
 
 def waiting_offsets(settings: Settings) -> tuple[dict[int, int], dict[int, int]]:
     """Return the start offsets and end offsets, by partition, of the relay's dead letters that await a retry."""
-    name = relay_dead_letter_topic(settings)
-    retried = {commit.partition: commit.offset for commit in committed_offsets(settings, retry_group(settings))}
-    topic = offsets_of(await_brokers(settings.librdkafka()), [name]).get(name)
-    return retried, dict(topic.end) if topic else {}
+    return SettledOffsets.read(settings).retried, _end_offsets(settings)
 
 
 def read_letters(settings: Settings, starts: Mapping[int, int], ends: Mapping[int, int]) -> Iterator[RelayLetter]:
@@ -85,5 +91,11 @@ def read_letters(settings: Settings, starts: Mapping[int, int], ends: Mapping[in
             continue  # not written by a relay
 
 
+def _end_offsets(settings: Settings) -> dict[int, int]:
+    name = relay_dead_letter_topic(settings)
+    topic = offsets_of(await_brokers(settings.librdkafka()), [name]).get(name)
+    return dict(topic.end) if topic else {}
+
+
 def _group_of(letter: RelayLetter) -> object:
-    return letter.topic, letter.reason, letter.lost, letter.timestamp * 1000 // HOUR
+    return letter.topic, letter.reason, letter.lost, letter.is_dismissed, letter.timestamp * 1000 // HOUR

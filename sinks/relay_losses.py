@@ -26,6 +26,8 @@ class RelayLetter(msgspec.Struct, frozen=True):
     """The events that the record would have become. Letters of version 0.3.0 lack this, and may concern any flag."""
     records: int = 1
     """How many records the letter represents, such as a range that expired unread."""
+    is_dismissed: bool = False
+    """Whether a person has given the records up. They still count as lost."""
 
     @property
     def position(self) -> str:
@@ -42,6 +44,8 @@ class RelayLosses(msgspec.Struct, frozen=True):
     ends: dict[int, int] = {}
     sources: frozenset[str] = frozenset()
     """All topics that were ever relayed, which `evidence forget` lists."""
+    dismissed: dict[int, int] = {}
+    """For each partition, the first offset that has not been dismissed."""
 
 
 def merge_letters(letters: Iterable[RelayLetter], key: Callable[[RelayLetter], object]) -> list[RelayLetter]:

@@ -1,4 +1,4 @@
-"""Relays records again after a fix, and retires the relay. Running relays need not stop for a retry."""
+"""Relays records again after a fix, dismisses dead letters, and retires the relay. A retry stops no relay."""
 
 import logging
 from collections import Counter
@@ -90,16 +90,12 @@ class RelayRetry:
                 self.publisher.retract(deletion)
             self.publisher.flush()
         name = relay_dead_letter_topic(self._settings)
-        self._commit([TopicPartition(name, number, end) for number, end in ends.items()])
+        _commit(self._settings, [TopicPartition(name, number, end) for number, end in ends.items()])
 
     def _relay(self, message: Message) -> None:
         topic = message.topic()
         mapped = self.sources[topic].read(message)
         self.publisher.relay([(message, mapped, self.publisher.tally(topic))], self.corrections)
-
-    @property
-    def _group(self) -> str:
-        return retry_group(self._settings)
 
     def _relay_letters(self, letters: dict[str, RelayLetter]) -> None:
         """Read the records of these dead letters again and relay them. `letters` is by position, and is changed.
@@ -128,18 +124,12 @@ class RelayRetry:
             else:  # another relay may have the topic's source file
                 self.publisher.refuse(msgspec.structs.replace(letter, reason="its topic has no source file here"))
 
-    def _commit(self, offsets: list[TopicPartition]) -> None:
-        """Commit the retry group's offsets in the dead-letter topic, so that these letters no longer wait."""
-        with closing(new_consumer(self._settings, self._group)) as consumer:
-            try:
-                consumer.poll(0)  # fetches the token of OAUTHBEARER
-                if offsets:
-                    consumer.commit(offsets=offsets, asynchronous=False)
-            except KafkaException as error:
-                problem = f"cannot commit to the group {self._group}: {error.args[0].str()}"
-                raise KafkaError(
-                    f"{problem}; the events are published, so only the count of dead letters stays too high"
-                ) from None
+
+def dismiss_relay_letters(settings: Settings) -> None:
+    """Hide all present dead letters from the status and the pages. Their records still count as lost."""
+    retried, ends = waiting_offsets(settings)
+    name = relay_dead_letter_topic(settings)
+    _commit(settings, [TopicPartition(name, number, retried.get(number, 0), str(end)) for number, end in ends.items()])
 
 
 def retire_relay(settings: Settings) -> None:
@@ -151,3 +141,16 @@ def retire_relay(settings: Settings) -> None:
     except KafkaException as error:
         if error.args[0].code() != Code.GROUP_ID_NOT_FOUND:
             raise KafkaError(f"cannot delete the group {group}: {error.args[0].str()}; stop all relays first") from None
+
+
+def _commit(settings: Settings, offsets: list[TopicPartition]) -> None:
+    """Commit the retry group's offsets in the dead-letter topic: see `SettledOffsets`."""
+    group = retry_group(settings)
+    with closing(new_consumer(settings, group)) as consumer:
+        try:
+            consumer.poll(0)  # fetches the token of OAUTHBEARER
+            if offsets:
+                consumer.commit(offsets=offsets, asynchronous=False)
+        except KafkaException as error:
+            problem = f"cannot commit to the group {group}: {error.args[0].str()}"
+            raise KafkaError(f"{problem}; nothing is lost, but the count of dead letters stays too high") from None

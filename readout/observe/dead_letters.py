@@ -122,9 +122,10 @@ def create_letter_view(connection: duckdb.DuckDBPyConnection, listed: PositionSe
 
 
 def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
-    """Return the relay's dead letters that may concern a flag, or all: one per topic and reason, the newest first."""
+    """Return the relay's open dead letters of a flag, or of all flags: one per topic and reason, the newest first."""
     storage = open_storage(lake)
-    letters = (read_relay_losses(storage) or RelayLosses()).letters
+    losses = read_relay_losses(storage) or RelayLosses()
+    letters = [letter for letter in losses.letters if not letter.is_dismissed]
     if letters and flag_key is not None:
         contracts = stored_contracts(storage, newest_manifests(storage), flag_key)
         if not contracts:

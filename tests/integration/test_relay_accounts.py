@@ -18,11 +18,14 @@ from operations.relay.retry import RelayRetry
 from operations.relay.trial import try_sources
 from pipeline.relay_loss_recorder import read_letters, waiting_offsets
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters
 from pipeline.runtime.kafka.topics import offsets_of
 from readout.decide.readout import readout
 from readout.observe.dead_letters import count_relay_letters
 from readout.observe.lake import observe
 from readout.show.web.dead_letters import dead_letters_page
+from sinks.relay_losses import read_relay_losses
+from sinks.storage import open_storage
 from tests.support.commands import EVIDENCE, environment
 from tests.support.lake.searching import plain
 from tests.support.pages import ROOT
@@ -178,6 +181,29 @@ def test_records_that_expire_unread_still_count_as_lost_after_a_retry(relayed, i
     RelayRetry(relayed.settings).dead_letters()
     [letter] = read_letters(relayed.settings, *waiting_offsets(relayed.settings))
     assert (letter.records, {event.flag for event in letter.lost}) == (3, {"route"})
+
+
+def test_dead_letters_that_no_retry_can_repair_are_dismissed_and_still_count_as_lost(relayed):
+    def open_and_lost():
+        relayed.relay_to_end()
+        relayed.deployment.read_to_end()
+        on_page = sum(letter.records for letter in count_relay_letters(relayed.settings.lake, None))
+        assert count_relay_dead_letters(relayed.admin, relayed.settings) == on_page
+        losses = read_relay_losses(open_storage(relayed.settings.lake))
+        return on_page, sum(letter.records for letter in losses.letters)
+
+    topic = relayed.source("calls", CALLS, 1)
+    relayed.publish(topic, [call(0), b"no JSON", b"nor this"])
+    assert open_and_lost() == (2, 2)
+    assert "evidence relay --dismiss" in dead_letters_page(None, [], count_relay_letters(relayed.settings.lake, None))
+
+    relayed.publish(topic, [b"before the worker has counted it"])
+    relayed.relay_to_end()
+    assert relayed.deployment.evidence("relay", "--dismiss").returncode == 0
+    assert open_and_lost() == (0, 3)
+
+    relayed.publish(topic, [b"a new one"])
+    assert open_and_lost() == (1, 4)
 
 
 def files_with(folder, text):

@@ -8,7 +8,7 @@ import logging
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple, Self
 
 import msgspec
 from confluent_kafka.admin import AdminClient
@@ -78,6 +78,24 @@ class RelayProgress:
     def backlog(self, now: int) -> int:
         """Return the number of unrelayed records in the source topics where the relay is lagging."""
         return sum(source.waiting for source in self.sources if source.is_behind(now))
+
+
+class SettledOffsets(NamedTuple):
+    """How far the relay's dead letters are settled, by partition of their topic.
+
+    The retry group commits the first as its offsets, and the second as their metadata. So a retry ends a dismissal.
+    """
+
+    retried: dict[int, int]
+    dismissed: dict[int, int]
+
+    @classmethod
+    def read(cls, settings: Settings) -> Self:
+        commits = committed_offsets(settings, retry_group(settings))
+        return cls(
+            {commit.partition: commit.offset for commit in commits if commit.offset},
+            {commit.partition: int(commit.metadata) for commit in commits if (commit.metadata or "").isdecimal()},
+        )
 
 
 class RelayLimit:
@@ -206,13 +224,17 @@ def check_sources_visible(client: AdminClient, settings: Settings, progress: Rel
 
 
 def count_relay_dead_letters(client: AdminClient, settings: Settings) -> int:
-    """Return how many dead letters of the relay wait for a retry. Raises KafkaError."""
+    """Return how many dead letters of the relay are neither retried nor dismissed. Raises KafkaError."""
     name = relay_dead_letter_topic(settings)
     topic = offsets_of(client, [name]).get(name)
     if topic is None:
         return 0
-    retried = {commit.partition: commit.offset for commit in committed_offsets(settings, retry_group(settings))}
-    return sum(max(end - max(topic.first[number], retried.get(number, 0)), 0) for number, end in topic.end.items())
+    settled = SettledOffsets.read(settings)
+    waiting = 0
+    for number, end in topic.end.items():
+        start = max(topic.first[number], settled.retried.get(number, 0), settled.dismissed.get(number, 0))
+        waiting += max(end - start, 0)
+    return waiting
 
 
 def read_mark(metadata: str | None) -> RelayMark:
