@@ -57,8 +57,12 @@ def applied_record(step: Step, service: ServiceSplit | None, now: datetime) -> S
     step = replace(step.settled("applied", now, ""), since=step.begun_at or now)
     if service is None:
         return step
-    own_rules = " and ".join(str(segment) for segment in service.split.excluded if segment not in step.split.excluded)
-    detail = f"The flag's own rules also leave out {own_rules}; add that to exclusions." if own_rules else ""
+
+    # A record never changes, so it names no value: a rule may target a user who is forgotten later.
+    attributes = sorted({segment.attribute for segment in {*service.split.excluded} - {*step.split.excluded}})
+    detail = ""
+    if attributes:
+        detail = f"The flag's own rules also leave out users by {' and '.join(attributes)}; add them to exclusions."
     return replace(step, revision=service.targeting.revision, other_rules=service.other_rules, detail=detail)
 
 

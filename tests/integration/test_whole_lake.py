@@ -8,6 +8,8 @@ import time
 from contextlib import contextmanager
 from urllib.request import urlopen
 
+import pytest
+
 from contracts.durations import DAY
 from contracts.times import format_time
 from operations.publishing import SyntheticMessage
@@ -115,6 +117,20 @@ def test_a_restore_keeps_what_only_the_lake_has_and_a_forgotten_user_is_in_no_fi
         release.work()
         release.respond(1)
     assert release.folders_with(USER) == set()
+
+
+@pytest.mark.slow
+def test_a_step_that_is_taken_while_a_rule_names_the_user_does_not_store_the_id(tmp_path):
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        flag.edit(lambda _: {"if": [{"in": [{"var": "targetingKey"}, [USER]]}, "control", None]})
+        release = Rehearsal(tmp_path, flag)
+        release.work()
+        release.advance()
+        release.respond()
+
+    assert "leave out users by targetingKey" in release.desk.read().history.current.detail
+    fixed_files = release.storage.list(*(folder for folder in Folder if folder.unit_ids == "fixed"))
+    assert [name for name in fixed_files if USER.encode() in release.storage.read(name)] == []
 
 
 def begin_the_canary(release):
