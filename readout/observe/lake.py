@@ -23,12 +23,16 @@ from readout.observed import (
     ObservedRelease,
     RecordLosses,
 )
-from signals.responses import RollbackReader, read_presences
+from signals.responses import RollbackReader
 from sinks.committing.contract_store import ContractStore, planned_flag
-from sinks.pipeline_health import HealthReader
+from sinks.health_reader import HealthReader
+from sinks.pipeline_health import FlagGuard
+from sinks.responder_presence import read_presences
+from sinks.retention_record import recorded_policy
 from sinks.storage import open_storage
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.retention_needs import find_shortfalls
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -79,14 +83,14 @@ def observe_snapshot(
 
     gates = current_results(storage, history.contract)
     early_traffic = [*find_early_traffic(reader, history)]
-    pipeline_health = HealthReader(storage).read(to_microseconds(now))
-    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=pipeline_health.problem)
+    guard = HealthReader(storage).read(to_microseconds(now)).guard_of(observed.flag_key)
+    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=guard.problem)
     if observed.is_superseded:
         releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
         by_key = {release.experiment_key: release for release in releases}
         observed = replace(observed, ended=by_key.get(history.contract.experiment_key))
     elif not observed.imported:
-        observed = _add_present_state(observed, reader, history, metadata)
+        observed = _add_present_state(observed, reader, history, metadata, guard)
     return Observation(observed, population)
 
 
@@ -120,7 +124,7 @@ def _observe_experiment(
         routes=dict(contract.variations),
         untested=[*history.untested_candidates()],
         phase=history.phase_at(now_us),
-        signals=[*observe_signals(history, metadata.signals, metadata.reviews, now_us)],
+        signals=[*observe_signals(reader, history, metadata.signals, metadata.reviews, now_us)],
         is_superseded=history.span.until != ALL_TIME.until,
         experiments=[*timeline.list_experiments(history)],
         imported=metadata.imported,
@@ -133,20 +137,29 @@ def _observe_experiment(
 
 
 def _add_present_state(
-    observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata
+    observed: ObservedRelease,
+    reader: SnapshotReader,
+    history: ExperimentHistory,
+    metadata: FlagMetadata,
+    guard: FlagGuard,
 ) -> ObservedRelease:
-    """Add what only a running experiment has: its release plan, the last hour, and the state of its rollbacks."""
+    """Add what only a running experiment has: its release plan, the last hour, rollbacks and retention warnings."""
     storage = open_storage(reader.whole.location)
     contract = history.contract
     now = observed.as_of
     now_us = to_microseconds(now)
-    presences = [*read_presences(storage)]
+    presences = read_presences(storage)
     winner = None
+    file = contract
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         winner = planned.winner
+        file = planned.file
         plan = observe_plan(reader, history, planned, metadata.signals, now)
         early_traffic = [*find_early_traffic(reader, history, planned.history.last_taken)]
         observed = replace(observed, plan=plan, early_traffic=early_traffic)
+
+    manifests = reader.whole.snapshot.manifests
+    shortfalls = find_shortfalls(recorded_policy(storage), [file], ContractStore(storage), manifests, now_us)
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
     activity = ActivityReader(storage, contract).read(now_us)
@@ -155,18 +168,12 @@ def _add_present_state(
     is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
     if health and (winner or not is_testing):
         has_control = False
+    protection = protection_of(contract, presences, now, activity=activity, has_control=has_control, health=health)
     return replace(
         observed,
+        retention_warnings=[*map(str, shortfalls)],
         right_now=activity,
         model_health=health,
         rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),
-        protection=protection_of(
-            contract,
-            presences,
-            now,
-            activity=activity,
-            has_control=has_control,
-            health=health,
-            has_workers=not observed.pipeline_problem,
-        ),
+        protection=protection.under(guard),
     )
