@@ -144,7 +144,7 @@ class SiteRoutes:
 
         # The page says if its last hour is newer than the rest, and if the flag's state has changed since the readout.
         is_readout_old = (now - entry.computed_at).total_seconds() > self._site.fresh_s
-        is_live = is_readout_old and page != rendered.html
+        is_live = is_readout_old and page != rendered.html and self._site.catalog.error is None
         catalog = await self._site.current_catalog()
         has_old_state = entry.has_old_state(catalog.inputs.get(flag_key))
         return self._live_html(page, entry.age._replace(has_live_section=is_live, has_old_state=has_old_state))

@@ -43,7 +43,8 @@ def how_to_restart(readout: BaseReadout) -> str:
 def describe_protection(protection: ProtectionStatus, now: datetime, problem: PipelineProblem | None = None) -> str:
     """Say which rules watch the flag, and what a responder would do if a rule fired."""
     if problem:
-        return f"This flag is guarded only through {clock_time(problem.since, now)} UTC. Do not rely on its rules."
+        through = clock_time(protection.guarded_through or problem.since, now)
+        return f"This flag is guarded only through {through} UTC. Do not rely on its rules."
     if protection.rule_error:
         return f"A rollback rule cannot be evaluated: {protection.rule_error}."
     if protection.inactive_rules and not protection.is_evaluated:

@@ -13,6 +13,7 @@ from operations.readouts.schedule import ReadoutSchedule
 from operations.retrying import repeat_in_background
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
+from readout.result import BaseReadout
 from responder.flag_services.rollback import FlagService
 from responder.notifications.notifier import Notifier
 from responder.notifications.outbox import Outbox
@@ -135,7 +136,8 @@ class ResponderProcess:
             self.readouts.step(with_plan, self.clock)
             return
         self._announcer.outbox.flush(self.clock())
-        if readout := self.readouts.step(demands, self.clock):
+        readout = self.readouts.step(demands, self.clock)
+        if readout and not self._has_rollback_since(readout):
             self._announcer.announce_if_changed(readout, self.clock())
 
     def record_presence(self) -> None:
@@ -153,6 +155,11 @@ class ResponderProcess:
             write_presence(self._witnesses.storage, presence)
         except EvidenceError as error:
             log.warning("the status and the pages will say that no responder is working: %s", error)
+
+    def _has_rollback_since(self, readout: BaseReadout) -> bool:
+        """Return whether a rollback has changed the flag while the readout was computed. Its advice is outdated then."""
+        rollbacks = (rollback for rollback in self.rollbacks.followed if rollback.flag_key == readout.flag_key)
+        return any(to_datetime(rollback.changed_at) > readout.as_of for rollback in rollbacks)
 
     def _check(self) -> None:
         self.record_presence()

@@ -8,6 +8,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from contracts.durations import HOUR
 from contracts.errors import DamagedFile, ReadoutAborted, StorageUnavailable
 from contracts.flags import load_contract
 from operations.readouts.isolation.processes import ReadoutProcesses
@@ -301,18 +302,20 @@ def test_every_page_warns_of_a_dead_worker_and_one_page_shows_the_pipeline(tmp_p
     assert status["records"]["read"] == {"exposures": 3, "outcomes": 0, "guardrails": 0}
 
 
+@pytest.mark.slow
 def test_a_cached_readout_calls_no_rule_active_once_the_lake_cannot_be_read(tmp_path: Path, monkeypatch) -> None:
     play = Play(tmp_path, rollbackWhen={"unanswered": {"failed": True, "above": 0.05, "window": "15m"}})
     play.expose(1, "ada", "control")
     play.work()
     now = Clock().now()
-    write_report(play.storage, worker_report(now, rules=[RulesReport("route", "window", now, since=now)]))
+    rules = [RulesReport("route", "window", now, since=now)]
+    write_report(play.storage, worker_report(now, rules=rules, checkpoint_interval=HOUR))
 
     with served(tmp_path) as address:
-        until(lambda: "Active rules" in get(address + "route").text, 60, "the readout")
+        assert json.loads(get(address + "api/readouts/route").text)["protection"]["rules"] == ["unanswered"]
         for operation in ("list", "versions", "read", "read_newest"):
             monkeypatch.setattr(LocalStorage, operation, deny)
-        monkeypatch.setattr(Clock, "now", lambda _: now + 10 * 60 * 1_000_000)
+        monkeypatch.setattr(Clock, "now", lambda _: now + 3 * HOUR)
 
         until(lambda: "The lake cannot be read" in get(address + "pipeline/").text, 60, "the warning")
         page, readout = get(address + "route").text, json.loads(get(address + "api/readouts/route").text)

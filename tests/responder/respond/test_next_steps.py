@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.durations import HOUR, MINUTE
+from contracts.times import to_microseconds
 from operations.readouts.compute import ComputedReadout, compute_in_child
 from operations.readouts.isolation.processes import ReadoutProcesses
 from pipeline.flags_in_use import FlagsInUse
@@ -13,6 +14,7 @@ from pipeline.runtime.settings import Settings
 from readout.decide.explain import explanation
 from readout.result import ReasonRow, SignalRow
 from responder.notifications.notifier import Notifier
+from responder.rollbacks.state import Rollback
 from signals.responses import RollbackRecord
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
@@ -101,6 +103,14 @@ def test_an_incident_gets_no_second_notification_from_the_readout(release):
     assert release.goes("pause", "resume") == []
     release.change(rollbacks=[rollback(variation="another candidate")])
     assert release.goes("pause") == ["pause"]
+
+
+@pytest.mark.parametrize(("changed_after", "notified"), [(MINUTE, []), (-MINUTE, ["pause"])])
+def test_a_readout_from_before_a_rollback_is_not_announced_after_it(release, changed_after, notified):
+    changed_at = to_microseconds(release.readout.as_of) + changed_after
+    about = {"flag_key": release.readout.flag_key, "experiment_key": None, "variation": "candidate"}
+    release.process.rollbacks.followed = [Rollback(**about, target="control", opened_at=0, changed_at=changed_at)]
+    assert release.goes("pause") == notified
 
 
 def test_a_recommendation_that_returns_is_notified_again_once_it_has_lasted_for_hours(release):
