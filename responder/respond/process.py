@@ -157,7 +157,7 @@ class ResponderProcess:
             log.warning("the status and the pages will say that no responder is working: %s", error)
 
     def _has_rollback_since(self, readout: BaseReadout) -> bool:
-        """Return whether a rollback has changed the flag while the readout was computed. Its advice is outdated then."""
+        """Return whether a rollback has changed the flag since the readout began. Its advice is outdated then."""
         rollbacks = (rollback for rollback in self.rollbacks.followed if rollback.flag_key == readout.flag_key)
         return any(to_datetime(rollback.changed_at) > readout.as_of for rollback in rollbacks)
 

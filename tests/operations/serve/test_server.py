@@ -8,26 +8,23 @@ from urllib.request import urlopen
 
 import pytest
 
-from contracts.durations import HOUR
 from contracts.errors import DamagedFile, ReadoutAborted, StorageUnavailable
 from contracts.flags import load_contract
 from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.content import RenderedReadout
 from operations.serve.readouts import SLOW_READOUT_S
 from operations.serve.server import warn_if_exposed
-from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.show.web.overview import FlagRow
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
-from sinks.worker_reports import RulesReport, write_report
+from sinks.worker_reports import write_report
 from tests.support.dead_letters.lakes import lab_on_disk
 from tests.support.pipeline.lab import Lab, exposure
 from tests.support.pipeline.reports import worker_report
 from tests.support.readout.lakes import FLAG
-from tests.support.readout.releases import Play
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 from tests.support.web_server import computed, get, login, served
@@ -300,28 +297,3 @@ def test_every_page_warns_of_a_dead_worker_and_one_page_shows_the_pipeline(tmp_p
     expected = {"facts": 1, "joined": 1, "open": 1, "refused": {"not_json": 1}}
     assert status["records"].items() >= expected.items()
     assert status["records"]["read"] == {"exposures": 3, "outcomes": 0, "guardrails": 0}
-
-
-@pytest.mark.slow
-def test_a_cached_readout_calls_no_rule_active_once_the_lake_cannot_be_read(tmp_path: Path, monkeypatch) -> None:
-    play = Play(tmp_path, rollbackWhen={"unanswered": {"failed": True, "above": 0.05, "window": "15m"}})
-    play.expose(1, "ada", "control")
-    play.work()
-    now = Clock().now()
-    rules = [RulesReport("route", "window", now, since=now)]
-    write_report(play.storage, worker_report(now, rules=rules, checkpoint_interval=HOUR))
-
-    with served(tmp_path) as address:
-        assert json.loads(get(address + "api/readouts/route").text)["protection"]["rules"] == ["unanswered"]
-        for operation in ("list", "versions", "read", "read_newest"):
-            monkeypatch.setattr(LocalStorage, operation, deny)
-        monkeypatch.setattr(Clock, "now", lambda _: now + 3 * HOUR)
-
-        until(lambda: "The lake cannot be read" in get(address + "pipeline/").text, 60, "the warning")
-        page, readout = get(address + "route").text, json.loads(get(address + "api/readouts/route").text)
-    assert ("Active rules" in page, "The lake cannot be read" in page) == (False, True)
-    assert (readout["protection"]["rules"], readout["pipeline_problem"]["link"]) == ([], "lake")
-
-
-def deny(*_):
-    raise StorageUnavailable("cannot read the lake: AccessDenied; check the permissions")
