@@ -7,9 +7,8 @@ from contracts.dead_letters import DeadLetter
 from contracts.durations import HOUR
 from contracts.formatting import duration
 from contracts.times import format_time
+from readout.observe.orphans import MAX_CLOCK_ERROR
 from unit_metrics.views import read_with_retries
-
-_MAX_HOURS_BEHIND: Final = 14  # no time zone is further from UTC
 
 _NEAREST_EXPOSURE: Final = """
     SELECT epoch_us(letter.event_time) AS happened_at, epoch_us(exposure.event_time) AS exposed_at
@@ -36,7 +35,7 @@ class ExposureGap(NamedTuple):
         if self.exposed_at is None:
             return None
         hours = math.ceil((self.exposed_at - self.happened_at) / HOUR)
-        return hours if 0 < hours <= _MAX_HOURS_BEHIND else None
+        return hours if 0 < hours * HOUR <= MAX_CLOCK_ERROR else None
 
     def describe(self) -> str:
         if self.exposed_at is None:

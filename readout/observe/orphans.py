@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.positions import BLOCK_SIZE, PositionSet
 from readout.dead_letter_result import OrphanCount
@@ -28,6 +29,9 @@ POSITION_BLOCKS: Final = f"""
     generation, topic, partition, "offset" // {BLOCK_SIZE}, bit_or(1::UBIGINT << ("offset" % {BLOCK_SIZE})::UBIGINT)
 """
 """The columns of a query that returns its rows' positions as `PositionBlock`s, with `GROUP BY ALL`."""
+
+MAX_CLOCK_ERROR: Final = 14 * HOUR
+"""How far a clock in a wrong time zone can be behind. No zone is further from UTC."""
 
 _UNMATCHED: Final = "FROM unjoined WHERE reason = 'no_exposure' AND epoch_us(event_time) >= $since"
 
@@ -46,7 +50,12 @@ _WITH_EXPOSURES: Final = """
             WHERE exposures.unit_id = unmatched.unit_id
                 AND epoch_us(unmatched.event_time) - epoch_us(exposures.event_time)
                     BETWEEN -$earliness AND greatest(windows.length, $fact_window) + $fact_window - 1
-        ) AS has_exposure
+        ) AS has_exposure, EXISTS (
+            FROM exposures
+            WHERE exposures.unit_id = unmatched.unit_id
+                AND epoch_us(exposures.event_time) - epoch_us(unmatched.event_time)
+                    BETWEEN $earliness + 1 AND $max_clock_error
+        ) AS may_have_wrong_clock
         FROM ({unmatched}) AS unmatched
         LEFT JOIN windows ON (windows.kind, windows.name) = (unmatched.kind, coalesce(guardrail, event))
     )
@@ -58,10 +67,12 @@ _WINDOWS: Final = pa.schema({"kind": pa.string(), "name": pa.string(), "length":
 def letters_with_exposure(lake: str, *, with_orphans: bool = False) -> PositionSet:
     """Return the dead letters with the reason `no_exposure` whose exposure is in the lake by now.
 
-    `with_orphans` adds such events that are no dead letters.
+    `with_orphans` adds such events that are no dead letters. It leaves out those that shortly precede an exposure: a
+    wrong clock may have put them after a returning user's earlier visit.
     """
     unmatched = _UNMATCHED if with_orphans else f"{_UNMATCHED} AND is_dead_letter IS NOT false"
-    select = f"SELECT {POSITION_BLOCKS} FROM outcomes WHERE has_exposure GROUP BY ALL"  # noqa: S608 - our own SQL
+    is_settled = "has_exposure AND NOT (may_have_wrong_clock AND is_dead_letter IS false)"
+    select = f"SELECT {POSITION_BLOCKS} FROM outcomes WHERE {is_settled} GROUP BY ALL"  # noqa: S608 - our own SQL
     positions = PositionSet()
     positions.add_blocks(_query_flags(lake, unmatched, select, since=0))
     return positions
@@ -100,6 +111,7 @@ def _query_flag(lake: str, flag_key: str, query: str, since: int) -> list[Any]:
     sources = {(metric.reads, metric.event) for metric in contract.plain_metrics}
     windows = [{"kind": kind, "name": name, "length": contract.counting_window(kind, name)} for kind, name in sources]
     parameters = {"since": since, "earliness": ALLOWED_EARLINESS, "fact_window": contract.window_us}
+    parameters["max_clock_error"] = MAX_CLOCK_ERROR
 
     first_exposure = since - longest_window_of(contract) - contract.window_us
     connection = connect(lake, flag=flag_key, flag_views=False, since=first_exposure)

@@ -191,6 +191,7 @@ def test_a_late_deploy_after_a_pause_does_not_count_the_last_candidate_for_the_n
     play.edit(day=14, key="second", states=[("ab", 14)], prompt="p2")
     for day, unit, variation in play.units(14, 17, 600):
         play.call(day, unit, variation, 0.6 if variation == "control" else 0.3, ran={"promptVersion": "p1"})
+    assert "a replaced route or assignment unit still runs" in " ".join(play.read(close=False).notes)
     play.traffic(17.01, 20, 1_500, gain=0.2)
 
     result = play.read()

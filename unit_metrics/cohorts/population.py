@@ -129,8 +129,11 @@ class ExperimentPopulation:
             return "before the first state"
         if state != self.phase:
             return f"in the state {state}, while the readout compares the state {self.phase}"
-        if time < min(self.candidates.values(), default=0):
-            return "before the route or the assignment unit changed"
+        if time < (start := min(self.candidates.values(), default=0)):
+            traffic = history.traffic
+            if (traffic.variation.where(self.candidates.__contains__) & (traffic.last >= start)).any():
+                return "before the route or the assignment unit changed"
+            return "while a replaced route or assignment unit still runs (deploy the one in the flag file)"
         return "in an excluded segment, for another assignment unit, or to a variation outside the test"
 
     def _scopes(self, since: int) -> dict[str, list[TimeSpan]]:

@@ -109,6 +109,17 @@ def test_orphans_without_a_letter_are_selected_only_on_request_and_outcomes_that
     assert count_orphans(str(tmp_path), since=0) == []
 
 
+def test_the_early_outcome_of_a_returning_user_is_selected_although_an_earlier_visit_may_count_it(tmp_path):
+    lab = lab_on_disk(tmp_path)
+    lab.contracts = (contract(LONG_METRIC),)
+    lab.publish("exposures", exposure("ada", 6), exposure("ada", 106), exposure("today", 300))
+    lab.publish("outcomes", outcome("ada", 78), outcome("ada", 101.5))  # three days later; five hours early
+    lab.checkpoint(lab.reader(), close=True)
+
+    assert [orphan.value for orphan in select(lab, ORPHANS)] == [outcome("ada", 101.5)]
+    assert count_orphans(str(tmp_path), since=0) == [], "nothing shows that it is wrong"
+
+
 def test_a_replay_from_the_lake_keeps_the_id_and_time_that_were_in_headers(tmp_path):
     lab = lab_on_disk(tmp_path)
     lab.contracts = (contract(LONG_METRIC),)
