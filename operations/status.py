@@ -33,7 +33,7 @@ from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
-from sinks.guard_chain import assess_health
+from sinks.guard_chain import assess_health, unreported_workers
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PartitionHealth, PipelineHealth
 from sinks.snapshot import TableSelection
@@ -401,8 +401,8 @@ def health_blockers(health: PipelineHealth, partitions: Sequence[PartitionStatus
 
     waiting = sum(sum(partition.lag.values()) for partition in partitions if partition.checkpoint)
     if health.status == "unknown" and waiting:
-        fix = "Start evidence worker. If it runs, its log says why it cannot write its report to the lake."
-        yield PipelineBlocker(f"No worker has reported, and {_describe_waiting(waiting)}.", fix)
+        problem = unreported_workers(since=0)
+        yield PipelineBlocker(f"{problem.title}, and {_describe_waiting(waiting)}.", problem.fix)
 
 
 def disk_blockers(lake: str) -> Iterator[PipelineBlocker]:

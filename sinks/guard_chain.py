@@ -37,6 +37,8 @@ _DEFAULT_MAX_DELAY: Final = 150 * SECOND  # while no report tells the checkpoint
 _RELAY_ALLOWANCE: Final = MINUTE
 _RULES_ALLOWANCE: Final = {"window": 90 * SECOND, "segment": 3 * HOUR}
 
+_START_WORKER: Final = "Start evidence worker. If it runs, its log says why it cannot read Kafka or write to the lake."
+
 
 class LakeOutage(NamedTuple):
     """A reader's failure to read the links' records again."""
@@ -103,6 +105,11 @@ def assess_health(records: ChainRecords, now: int) -> PipelineHealth:
     return PipelineHealth(
         problem.status if problem else status, problem, workers, partitions, problems, _summarize(links, now), flags
     )
+
+
+def unreported_workers(since: int) -> PipelineProblem:
+    """Return the problem of a lake without any report, for a reader who knows that a worker is expected."""
+    return PipelineProblem("missing", to_datetime(since), "No worker has reported", _START_WORKER)
 
 
 def relay_link(relay: RelayReport, worker_delay: int) -> Link:
@@ -245,8 +252,7 @@ def _explain_workers(status: HealthStatus, partitions: Sequence[PartitionHealth]
         title = "No worker is running"
         if len(affected) < len(partitions) and any(partition.worker for partition in partitions):
             title = f"No worker reads {len(affected)} of {len(partitions)} partitions"
-        fix = "Start evidence worker. If it runs, its log says why it cannot read Kafka or write to the lake."
-        return PipelineProblem(status, since, title, fix)
+        return PipelineProblem(status, since, title, _START_WORKER)
     if status == "stuck":
         return PipelineProblem(status, since, "A worker is stuck", f"It reports for {affected[0].problem}.")
 

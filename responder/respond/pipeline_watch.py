@@ -12,6 +12,7 @@ from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
 from sinks.committing.step_store import log_id
 from sinks.folders import Folder
+from sinks.guard_chain import unreported_workers
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineProblem
 from sinks.storage import Storage
@@ -39,7 +40,7 @@ class PipelineWatch:
         self._health = health
         self._outbox = Outbox(storage, notifier)
         self._link = f"{pages_url.rstrip('/')}/pipeline/"
-        self._starts_at = now + START_TIME
+        self._started_at = now
         self._recovers_until = 0
         self._told: set[str] = set()
         """The names of the outages that go on, and that people know of."""
@@ -48,9 +49,9 @@ class PipelineWatch:
 
     def step(self, now: int) -> None:
         """Notify people of new outages, and note the outages that have ended. Call it every few seconds."""
-        if now < self._starts_at:
+        if now < self._started_at + START_TIME:
             return
-        ongoing = {*map(_outage_name, self._health.judge(now).problems)}
+        ongoing = {*map(_outage_name, self._problems(now))}
         if _MAIN_OUTAGE in self._told:
             self._recovers_until = now + _RECOVERY_TIME
         if not self._told <= ongoing:
@@ -63,10 +64,18 @@ class PipelineWatch:
                 self._has_ended_outages = False
 
         self._outbox.flush(now)
-        lasting = self._health.judge(now, patience=self._health.read_interval).problems
+        lasting = self._problems(now, patience=self._health.read_interval)
         due = ongoing - self._told if now >= self._recovers_until else {_MAIN_OUTAGE} - self._told
         if untold := [problem for problem in lasting if _outage_name(problem) in due]:
             self._tell([problem for problem in untold if problem.link == untold[0].link], now)
+
+    def _problems(self, now: int, patience: int = 0) -> Sequence[PipelineProblem]:
+        """Return the problems. A responder always expects a worker, even if none has ever reported."""
+        health = self._health.judge(now, patience=patience)
+        has_waited = now - patience > self._started_at + self._health.records.max_delay
+        if health.status == "unknown" and has_waited:
+            return [unreported_workers(self._started_at)]
+        return health.problems
 
     def _tell(self, problems: Sequence[PipelineProblem], now: int) -> None:
         """Send one notification about one link. A hung worker may stop the rules of many flags at once."""

@@ -3,7 +3,7 @@
 An exclusion takes users out of the comparison, but most of them are customers who stay on an older route. So each rule
 on failures also tests each exclusion on its own. Its signal only warns, because a rollback does not move these users.
 
-Excluded users of a candidate are testers, and raise no signal.
+Excluded users of a candidate are testers, and raise no signal. Once the release is finished, they are customers too.
 """
 
 from collections.abc import Mapping
@@ -20,7 +20,8 @@ from contracts.flags import Contract
 from signals.rules.detector import Detector
 from signals.rules.requests import FailureRateDetector
 from signals.signal import Action, Signal, SignalScope
-from sinks.formats.arrays import DictionaryColumn
+from sinks.formats.arrays import DictionaryColumn, to_microseconds
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.eligibility import is_excluded, is_excluded_sql
 
@@ -67,8 +68,10 @@ class ExcludedCustomersDetector(FailureRateDetector):
     def observe(self, events: pa.Table) -> CallEvents:
         """Return the exposures of the segment's customers. Outcomes do not say who is excluded, and are not needed."""
         testers = _tested_variations(self.contract)
-        is_watched = DictionaryColumn.encode(events["kind"]).where("exposure".__eq__)
-        is_watched &= DictionaryColumn.encode(events["variation"]).where(lambda name: name not in testers)
+        is_tester = DictionaryColumn.encode(events["variation"]).where(testers.__contains__)
+        is_tester &= to_microseconds(events["event_time"]) < _finished_at(self.contract)
+
+        is_watched = DictionaryColumn.encode(events["kind"]).where("exposure".__eq__) & ~is_tester
         is_watched &= is_excluded(self._with_only_this_exclusion, events)
         calls = CallEvents.of(self.contract, events.take(np.flatnonzero(is_watched)))
         return calls.at(calls.is_needed)
@@ -117,6 +120,10 @@ def watchers_of_exclusions(detector: Detector[Any]) -> list[ExcludedCustomersDet
 
     exclusions = [*contract.exclusions, None] if contract.eligible_segment else contract.exclusions
     return [ExcludedCustomersDetector(contract, detector.name, rule, exclusion=exclusion) for exclusion in exclusions]
+
+
+def _finished_at(contract: Contract) -> int:
+    return next((since for state, since in contract.states[-1:] if state == "cleanup"), NEVER)
 
 
 def _tested_variations(contract: Contract) -> set[str]:

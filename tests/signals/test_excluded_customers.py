@@ -104,6 +104,12 @@ def test_testers_of_the_candidate_raise_no_signal():
     assert Worker("candidate").signals(flag(), 10) == []
 
 
+@pytest.mark.parametrize(("finished_at", "segments"), [(START, ["plan=enterprise"]), (ONSET + HOUR, [])])
+def test_excluded_users_of_the_winner_are_customers_once_the_release_is_finished(finished_at, segments):
+    contract = load_contract(f"{flag().text}  states: [{{state: cleanup, from: '{format_time(finished_at)}'}}]\n", "f")
+    assert [signal.segment for signal in Worker("candidate").signals(contract, 10)] == segments
+
+
 def test_the_warning_stays_open_until_the_segment_recovers():
     worker = Worker()
     assert [signal.ended for signal in worker.signals(flag(), 8)] == [None]

@@ -29,6 +29,18 @@ def test_each_outage_is_announced_once_even_if_the_responder_restarts():
     assert inbox[0].link == "http://pages/pipeline/"
 
 
+def test_a_person_is_told_if_the_first_worker_never_starts():
+    storage, inbox = MemoryStorage(), Inbox()
+    health = HealthReader(storage)
+    watch = PipelineWatch(storage, health, inbox, "http://pages", NOON)
+    told = []
+    for now in (NOON + 3 * MINUTE, NOON + 3 * MINUTE + 1, NOON + HOUR):
+        health.refresh(now)
+        watch.step(now)
+        told.append([notification.title for notification in inbox])
+    assert told == [[], ["No worker has reported"], ["No worker has reported"]]
+
+
 def test_the_rules_of_many_flags_cause_one_notification():
     storage, inbox = MemoryStorage(), Inbox()
     rules = [RulesReport(flag, "window", None, since=NOON - HOUR) for flag in "abc"]
