@@ -143,8 +143,8 @@ class GuardedProcesses(ExitStack):
 
     @property
     def pages(self):
-        """The titles of the notifications that ask a person to act."""
-        return [message["title"] for _, _, message in self._chat.changes if message["type"] == "failure"]
+        """The titles of the notifications about the pipeline. A readout may also tell of the harm, but need not."""
+        return [message["title"] for _, _, message in self._chat.changes if message["message"].endswith("/pipeline/")]
 
     def page(self, path):
         return get(f"http://127.0.0.1:{self.port}/{path}").text
