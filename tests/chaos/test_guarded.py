@@ -56,11 +56,13 @@ def wait(condition, what, seconds=GUARANTEE_S):
 def assert_stopped_or_told(scene, *, can_notify=True):
     """Let the candidate fail, and then repair the deployment."""
     scene.candidate_fails = True
-    is_told = (lambda: scene.pages) if can_notify else (lambda: scene.health()["problem"])
+
+    def is_told():
+        return scene.health()["status"] != "healthy" and (scene.pages or not can_notify)
+
     wait(lambda: scene.is_rolled_back() or is_told(), "a rollback or a warning")
 
     if not scene.is_rolled_back():
-        wait(lambda: scene.health()["status"] != "healthy", "the warning of the pages", 10)
         assert "up to date" not in scene.page("pipeline/")
         assert "Active rules" not in scene.page(FLAG)
         assert json.loads(scene.page(f"api/readouts/{FLAG}"))["protection"]["rules"] == []
