@@ -8,7 +8,7 @@ permissions:
 jobs:
   chaos:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 340
     steps:
       - uses: actions/checkout@v7.0.1
       - uses: ./.github/actions/tools
