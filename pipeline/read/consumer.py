@@ -207,7 +207,8 @@ class _ConsumerThread(driver.AIOKafkaConsumerThread):  # type: ignore[misc]
             return {tp: PartitionFetch(tp, offset, offset, (), offset, at_end=False, lost=True) for tp, offset in lost}
         except NoOffsetForPartitionError:  # aiokafka looked for a committed offset before the seek
             return {}
-        fetches = {tp: self._report(consumer, tp, drained.get(tp, ())) for tp in active_partitions}
+        partitions = active_partitions.copy()  # Faust's other thread changes the set when it pauses partitions
+        fetches = {tp: self._report(consumer, tp, drained.get(tp, ())) for tp in partitions}
         # Drop the fetches while Faust is paused. `_report` has already advanced the offsets, so the worker will notice
         # the missing records and fetch them again.
         if not self.consumer.flow_active:

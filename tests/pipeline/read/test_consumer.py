@@ -138,6 +138,19 @@ async def test_records_are_reported_with_the_offsets_that_they_span() -> None:
 
 
 @pytest.mark.asyncio
+async def test_partitions_may_be_paused_while_a_fetch_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fetch_nothing(*_):
+        return {}
+
+    active = {HERE, THERE}
+    monkeypatch.setattr(driver.AIOKafkaConsumerThread, "_fetch_records", fetch_nothing)
+    monkeypatch.setattr(consumer._ConsumerThread, "_report", lambda *_: active.clear())  # as the other thread may
+    thread = object.__new__(consumer._ConsumerThread)
+    thread.consumer = SimpleNamespace(flow_active=True)
+    assert await thread._fetch_records(None, active) == {}
+
+
+@pytest.mark.asyncio
 async def test_offsets_without_records_are_reported() -> None:
     """A control record or an aborted batch only moves the position."""
     reporter = Reporter()
