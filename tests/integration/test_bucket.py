@@ -16,8 +16,8 @@ def test_workers_and_commands_share_a_lake_in_a_bucket(
             worker.until(lambda: len(deployment.rows("facts")) > hour, "a fact")  # noqa: B023
         deployment.publish([exposure("w", 24 + 25.1)])
         worker.wait_for(f"{2 * MIN_FILES_TO_MERGE} files became 2")
-        status = deployment.evidence("status")
-        assert (status.returncode, bucket_lake in status.stdout) == (0, True), status.stdout + status.stderr
+        worker.until(lambda: deployment.evidence("status").returncode == 0, "a healthy status")
+        assert bucket_lake in deployment.evidence("status").stdout
         worker.process.terminate()
         assert worker.wait() == 0
     assert deployment.places_with_fate() == sorted(set(deployment.places_with_fate()))

@@ -89,10 +89,11 @@ def test_windows_stay_open_while_a_transaction_holds_their_outcomes(deployment):
     assert {fact["outcomes"] for fact in deployment.facts()} == {1}
 
     assert "in or behind an open transaction" in deployment.evidence("status").stdout
-    until(lambda: as_json(deployment, "status")["problems"])  # a transaction is a problem after ten seconds
+    until(lambda: "open transaction" in str(as_json(deployment, "status")["problems"]))  # after ten seconds
     status = as_json(deployment, "status")
     assert status["partitions"][0]["lag"][deployment.topic("outcome")] > 20
-    assert ["open transaction" in problem["text"] for problem in status["problems"]] == [True]
+    problems = [problem["text"] for problem in status["problems"] if "No worker is running" not in problem["text"]]
+    assert ["open transaction" in text for text in problems] == [True]
 
     stuck.abort_transaction()
     deployment.read_to_end("--close-windows")

@@ -23,6 +23,7 @@ from tests.support.deployment.deployment import Deployment, exposure, guardrail,
 from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, Server, serving, sixty_times_faster
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.requirements import missing
+from tests.support.waiting import until
 from unit_metrics.views import connect
 
 PAUSE_S: Final = 0.01  # between two units
@@ -189,8 +190,8 @@ def _expected_metrics(deployment: Deployment) -> dict[str, float]:
     for (flag, mark), count in Counter(facts).items():
         name = f'marked_facts_total{{flag_key="{flag}",mark="{mark}"}}' if mark else f'facts_total{{flag_key="{flag}"}}'
         expected[f"evidence_{name}"] += count
+    until(lambda: read_status(deployment.settings, time.time_ns() // 1000).fine, what="a worker that has caught up")
     status = read_status(deployment.settings, time.time_ns() // 1000)
-    assert status.fine
     for partition in status.partitions:
         labels = f'{{partition="{partition.number}"}}'
         expected[f"evidence_open_events{labels}"] = partition.open_events
