@@ -46,6 +46,7 @@ LONG_FILES = (
     "tests/readout/test_on_dask.py",
     "tests/readout/test_slices.py",
     "tests/test_demo.py",
+    "tests/test_guarded.py",
 )
 """These files start first, so that none of them runs alone at the end. `pytest --durations 20` lists such files."""
 
