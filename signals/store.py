@@ -161,7 +161,8 @@ class SignalStore:
         """Keep a new signal or its end until `save_unsaved`, without a request. Return False if it is already known."""
         with self._lock:
             known = [*self.known()]
-            is_end = signal.ended is not None and any(other.id == signal.id and other.ended is None for other in known)
+            open_ids = {other.id for other in known if other.ended is None}
+            is_end = signal.ended is not None and signal.id in open_ids
             is_new = is_end or not _covers(known, signal)
             if is_new:
                 self._unsaved[signal.id] = signal

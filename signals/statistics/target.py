@@ -126,7 +126,9 @@ class TargetComparison:
     def _is_worse_than(self, rate: float, span: TimeSpan) -> bool:
         """Return whether the variation is clearly worse than a rate, and twice as far beyond the threshold."""
         surprise = self.measure(span).surprise(rate, is_above=self.is_upper).ravel()[self.variation]
-        return bool(surprise >= _WORSE_SURPRISE and self._excess(span)[0] >= 2 * abs(rate - self.threshold))
+        own_excess, _ = self._excess(span)
+        excess_of_rate = abs(rate - self.threshold)
+        return bool(surprise >= _WORSE_SURPRISE and own_excess >= 2 * excess_of_rate)
 
     def _has_traffic(self) -> bool:
         """Return whether the target still gets requests, although it may hang, or have had none lately by chance."""
