@@ -123,7 +123,7 @@ def read_history(
     ]
     detectors = [*detectors, *(watcher for detector in detectors for watcher in watchers_of_exclusions(detector))]
 
-    parts: dict[str, list[EventArrays]] = {detector.key: [] for detector in detectors}
+    parts: dict[str, list[EventArrays]] = {detector.key: [detector.observe_nothing()] for detector in detectors}
     first = until
     last = since
     events = 0

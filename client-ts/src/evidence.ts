@@ -34,7 +34,7 @@ export interface EvidenceOptions {
 
 export interface RunOptions {
   traceId?: string;
-  /** Runs with the same ID are steps or retries of one request. By default, each run is a request. */
+  /** Runs with the same ID are steps or retries of one request, so use a new UUID for each request. */
   userRequestId?: string;
   /** Whether an empty answer is normal, as in code completion. By default, a request without output has failed. */
   allowEmpty?: boolean;
@@ -199,7 +199,7 @@ export class Evidence {
   #requestId({ flagKey, unitId, variation }: Assignment, request: Request, runId: string, traceId?: string): string {
     if (!traceId) return runId;
     const trace = JSON.stringify([traceId, flagKey, unitId, variation]);
-    return this.#requestIds.assign(runId, trace, request.beganAt, request.ending === "answered");
+    return this.#requestIds.assign(runId, trace, request);
   }
 
   #dueHeartbeats(request: Request): Message[] {

@@ -13,6 +13,8 @@ const GRACE_MS = 1_000;
 
 export class Request {
   readonly beganAt = new Date();
+  /** The same moment by `performance.now()`, like the other times. */
+  readonly startedAt = performance.now();
   readonly settings: Record<string, string> = {};
   readonly replies: Record<Role, Reply[]> = { step: [], helper: [] };
   route: Route;
@@ -26,8 +28,8 @@ export class Request {
   #problem?: Interruption;
   readonly #promised: Route;
   readonly #allowsEmpty: boolean;
-  readonly #started = performance.now();
-  #activeAt = this.#started;
+  #activeAt = this.startedAt;
+  #repliedAt?: number;
   #readerLeftAt?: number;
   #pendingModelReads = 0;
   #idleMs = 0;
@@ -55,6 +57,12 @@ export class Request {
     return this.#holds.size > 0;
   }
 
+  /** When the user had the answer or left, or the request was interrupted. */
+  get endedAt(): number {
+    const repliedAt = this.ending === "answered" ? this.#repliedAt : undefined;
+    return repliedAt ?? this.#readerLeftAt ?? this.#activeAt;
+  }
+
   /** Resolves when the request has ended, or its handler has returned without calling a model. */
   untilOver(): Promise<void> {
     return new Promise((resolve) => {
@@ -71,7 +79,7 @@ export class Request {
     this.replies[role].push(reply);
     if (role === "step") {
       this.#answer = reply;
-      this.#problem = undefined;
+      this.#problem = this.#repliedAt = undefined;
     }
     this.noteActivity();
     return reply;
@@ -99,6 +107,12 @@ export class Request {
     if (this.#idle && this.#idleMs > GRACE_MS) this.#startIdleTimer(GRACE_MS);
     this.noteActivity();
     this.#readerLeftAt ??= this.#activeAt;
+  }
+
+  /** Records that the user gets the answer now. If its stream goes on, the user waits until that ends. */
+  noteReplied(): void {
+    this.noteActivity();
+    if (this.#answer?.isComplete !== false) this.#repliedAt = this.#activeAt;
   }
 
   /** Waits for a model's next chunk. That shows that the service still reads the model, even if its user has left. */
@@ -205,10 +219,10 @@ export class Request {
     const usages = replies.map((reply) => reply.billedUsage);
     const total = (parts: (number | undefined)[]) =>
       parts.length || this.isCached ? parts.reduce((sum: number, part) => sum + (part ?? Number.NaN), 0) : undefined;
-    const since = (time = Number.NaN) => Math.round((time - this.#started) * 1000) / 1000;
+    const since = (time = Number.NaN) => Math.round((time - this.startedAt) * 1000) / 1000;
     const ending = this.#answer?.failed ? undefined : this.#answer?.ending;
     return {
-      latencyMs: since(this.#readerLeftAt ?? this.#activeAt),
+      latencyMs: since(this.endedAt),
       timeToFirstTokenMs: since(this.#answer?.firstTokenAt),
       inputTokens: total(usages.map((usage) => usage.inputTokens)),
       outputTokens: total(usages.map((usage) => usage.outputTokens)),

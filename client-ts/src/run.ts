@@ -65,6 +65,11 @@ export class Run {
     this.#request.isCached = true;
   }
 
+  /** Reports that the user gets the answer now, for example after a check of it. The latency then ends here. */
+  replied(): void {
+    this.#request.noteReplied();
+  }
+
   /** Reports settings that ran, such as `{ reasoningEffort: "high" }`. */
   configured(settings: Record<string, string | number | boolean | undefined>): void {
     for (const [name, value] of Object.entries(settings ?? {})) {

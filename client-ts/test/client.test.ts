@@ -159,3 +159,46 @@ test("a run is a request, unless it retries the first run of its trace or names 
   assert.deepEqual(requestsOf(["failed", 61, "answered"]), [0, 1]);
   assert.deepEqual(requestsOf(["answered", 600, "answered"], "turn 1"), [0, 0]);
 });
+
+test("a run retries only a failure that ended before it began", async () => {
+  const requestsOf = async (...batches: string[]) => {
+    const { published, evidence } = recording();
+    const start = (ending: string) => {
+      const answer = async (run: Run) => {
+        await Promise.resolve();
+        run.executed(promised);
+        if (ending === "failed") run.failed();
+      };
+      return evidence.run(assignment, answer, { traceId: "batch" });
+    };
+    for (const batch of batches) await Promise.all(batch.split(" ").map(start));
+    const ids = published.exposures.map((exposure) => exposure.userRequestId);
+    return ids.map((id) => [...new Set(ids)].indexOf(id));
+  };
+  assert.deepEqual(await requestsOf("failed failed answered failed"), [0, 1, 2, 3]);
+  assert.deepEqual(await requestsOf("failed failed", "answered answered answered"), [0, 1, 1, 0, 2]);
+  assert.deepEqual(await requestsOf("failed answered", "answered"), [0, 1, 2]);
+});
+
+test("a reply ends the latency", (context) => {
+  let now = 0;
+  context.mock.method(performance, "now", () => now);
+  const latencyOf = (steps: string) => {
+    const { published, evidence } = recording();
+    evidence.run(assignment, (run) => {
+      for (const step of steps.split(" ")) {
+        if (step === "answer") run.executed(promised, {});
+        if (step === "cache") run.cached();
+        if (step === "wait") now += 100;
+        if (step === "reply") run.replied();
+        if (step === "fail") run.failed();
+      }
+    });
+    return published.outcomes[0]?.latencyMs;
+  };
+  assert.equal(latencyOf("answer wait"), 0);
+  assert.equal(latencyOf("answer wait reply wait"), 100);
+  assert.equal(latencyOf("cache wait reply wait"), 100);
+  assert.equal(latencyOf("answer reply wait answer wait"), 100);
+  assert.equal(latencyOf("answer reply wait fail"), 100);
+});

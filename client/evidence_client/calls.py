@@ -41,6 +41,8 @@ class CallState:
     answer_reader: ReplyReader | None = None
     is_cached: bool = False
     stated_settings: dict[str, str] = field(default_factory=dict)
+    replied_at: float | None = None
+    """When the service gave the answer to its user, if it has reported that."""
     raised: type[BaseException] | None = None
     is_measured: bool = False
     has_exited: bool = False
@@ -93,6 +95,7 @@ class CallState:
         """
         previous = self.reported or promised
         self.names_model = False
+        self.replied_at = None
         self.reported = Route(
             previous.model_route or NOT_USED,
             stated.prompt_version or previous.prompt_version,
@@ -224,7 +227,7 @@ class CallState:
         }
 
     def _ended_at(self) -> float | None:
-        """Return when the answer ended, its reader left, or the request was interrupted; None if that is unknown.
+        """Return when the user had the answer or left, or the request was interrupted; None if that is unknown.
 
         A server may leave a generator to the garbage collector, so the time of a `GeneratorExit` means nothing.
         """
@@ -234,6 +237,8 @@ class CallState:
             return time.perf_counter()
         if reader is not None and reader.was_dropped:
             return None
+        if self.replied_at is not None:
+            return max(self.replied_at, read_at or 0)
         return read_at if self.raised is GeneratorExit else read_at or time.perf_counter()
 
     def _endings(self) -> dict[str, bool]:

@@ -87,7 +87,7 @@ class Evidence:
         `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A `hedged` call is one of several calls
         that race for the same answer. It records nothing if it is cancelled before its answer is complete.
 
-        Runs with the same `user_request_id` are steps or retries of one request.
+        Runs with the same `user_request_id` are steps or retries of one request, so use a new UUID for each request.
 
         A request without text, media, a tool call or a refusal has failed. Pass `allow_empty` for a feature whose
         answers may be empty, such as code completion.
@@ -179,7 +179,10 @@ class Evidence:
         )
         if call.is_measured and assignment is not None:
             bill = call.bill(self._prices)
-            self.outcome(assignment, self._call_event, call.measure(bill), event_id=f"{event_id}.call")
+            metrics = call.measure(bill)
+            if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
+                metrics["hedged"] = True
+            self.outcome(assignment, self._call_event, metrics, event_id=f"{event_id}.call")
             if bill.gaps:
                 self.skip("odd_value", f"a request has no cost: {bill.gaps[0]}")
 

@@ -1,5 +1,6 @@
 """Gives each run the ID of its request."""
 
+import math
 from collections.abc import Hashable
 from typing import Final, NamedTuple
 
@@ -7,36 +8,49 @@ from evidence_client.assignments import DAY_S
 from evidence_client.recent import ExpiringCache
 
 MAX_BACKOFF_S: Final = 60.0
+_MAX_FAILURES: Final = 100
 
 
-class _LastRun(NamedTuple):
+class _Failure(NamedTuple):
     request_id: str
-    retry_until: float
-    """A run that begins by this time is a retry; in seconds since the epoch."""
-    has_answer: bool
-    """Whether any run of the trace was answered."""
+    ended_at: float
+
+
+class _Trace(NamedTuple):
+    """What the ended runs of a trace have shown. Times are in seconds since the epoch."""
+
+    failures: tuple[_Failure, ...] = ()
+    """The latest runs without an answer that no run has retried."""
+    answered_at: float = math.inf
+    """When the first answer ended."""
 
 
 class RequestIds:
     """Names a request after its first run.
 
-    A run is a request of its own, unless it is a retry: it begins within a minute after a failed run of its trace.
-    Once a trace has had an answer, it may span a conversation, so a run after a failure is then the user's next turn.
+    A run is a request of its own, unless it is a retry: it begins within a minute after a failed run of its trace has
+    ended. Once a trace has had an answer, it may span a conversation, so a later run is the user's next turn.
 
         failed, answered             one request
+        failed and answered at once  two requests
         answered, failed, answered   three requests
     """
 
     def __init__(self, max_traces: int) -> None:
-        """Remember the last run of this many traces."""
-        self._last_runs: ExpiringCache[Hashable, _LastRun] = ExpiringCache(max_traces, DAY_S)
+        """Remember this many traces."""
+        self._traces: ExpiringCache[Hashable, _Trace] = ExpiringCache(max_traces, DAY_S)
 
     def assign(self, run_id: str, trace: Hashable, began_at: float, ended_at: float, *, is_answered: bool) -> str:
         """Return the request ID of a run that has ended. `trace` stands for its trace and its assignment."""
-        last = self._last_runs.get(trace)
-        had_answer = last is not None and last.has_answer
-        is_retry = last is not None and not had_answer and began_at <= last.retry_until
-        request_id = last.request_id if last and is_retry else run_id
+        failures, answered_at = self._traces.get(trace) or _Trace()
+        earlier = [failure for failure in failures if 0 <= began_at - failure.ended_at <= MAX_BACKOFF_S]
+        is_retry = bool(earlier) and began_at < answered_at
+        request_id = earlier[-1].request_id if is_retry else run_id
 
-        self._last_runs.put(trace, _LastRun(request_id, ended_at + MAX_BACKOFF_S, had_answer or is_answered))
+        failures = tuple(failure for failure in failures if failure.request_id != request_id)
+        if is_answered:
+            answered_at = min(answered_at, ended_at)
+        else:
+            failures = (*failures, _Failure(request_id, ended_at))[-_MAX_FAILURES:]
+        self._traces.put(trace, _Trace(failures, answered_at))
         return request_id

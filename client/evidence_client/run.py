@@ -3,6 +3,7 @@
 import inspect
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Awaitable, Mapping
 from datetime import datetime
@@ -105,6 +106,15 @@ class Run:
         """
         if self._is_open():
             self._call.add_cache_hit(self.promised)
+
+    @never_raises
+    def replied(self) -> None:
+        """Report that the user gets the answer now, for example after a check of it. The latency then ends here.
+
+        Without this call, the latency ends with the model's answer.
+        """
+        if self._is_open():
+            self._call.replied_at = time.perf_counter()
 
     @never_raises
     def configured(self, settings: Mapping[str, str | SupportsFloat | None]) -> None:

@@ -5,15 +5,14 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.request_fields import LATENCY_FIELD
-from sinks.formats.arrays import DictionaryColumn, Integers, map_lookup, to_microseconds
-from unit_metrics.kernel.arrays import hash_texts
-from unit_metrics.kernel.call_outcomes import TimedOutcomes, hash_call_ids
-from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, Attempts, read_reported_marks, read_request_keys
+from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
+from unit_metrics.kernel.call_outcomes import TimedOutcomes
+from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, Attempts
+from unit_metrics.kernel.event_rows import EventRows
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.steps import Steps
 
-STEP_COLUMNS: Final = ATTEMPT_COLUMNS | {"event_time", "checksum"}
+STEP_COLUMNS: Final = ATTEMPT_COLUMNS | {"event_time"}
 """The exposure columns that are needed to find steps."""
 
 
@@ -24,38 +23,16 @@ class FactSteps:
         """Take the contract of each fact."""
         self._call_event = contract.map_to_values(lambda version: version.call_event)
         self._attempts: list[Attempts] = []
-        self._checksums: list[Integers] = []
         self._outcomes: list[TimedOutcomes] = []
         self._is_call = [np.empty(0, bool)]
 
     def add_exposures(self, exposures: pa.Table, fact: Integers) -> None:
-        time = to_microseconds(exposures["event_time"])
-        self._checksums.append(exposures["checksum"].fill_null(0).to_numpy())
-        self._attempts.append(
-            Attempts(
-                time=time,
-                unit=fact,
-                variation=np.zeros_like(fact),
-                arrival=time,
-                call_id=hash_texts(exposures["event_id"]),
-                request_key=read_request_keys(exposures),
-                marks=read_reported_marks(exposures),
-            )
-        )
+        self._attempts.append(Attempts.read(_rows_of(exposures, fact), exposures))
 
     def add_outcomes(self, outcomes: pa.Table, fact: Integers) -> None:
         names = DictionaryColumn.encode(outcomes["event"])
         is_call = self._call_event.take(fact).zip_with(names).where(str.__eq__)
-        call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, is_call)
-        timed = TimedOutcomes(
-            time=to_microseconds(outcomes["event_time"]),
-            unit=fact,
-            variation=np.zeros_like(fact),
-            call_id=call_id,
-            is_from_client=is_from_client,
-            latency=map_lookup(outcomes["values"], LATENCY_FIELD).fill_null(np.nan).to_numpy(),
-        )
-        self._outcomes.append(timed.at(is_call))
+        self._outcomes.append(TimedOutcomes.read(_rows_of(outcomes, fact), outcomes).at(is_call))
         self._is_call.append(is_call)
 
     def find(self) -> Steps | None:
@@ -65,7 +42,8 @@ class FactSteps:
         attempts = Attempts.followed_by(*self._attempts)
         if not len(find_shared_keys(attempts)):
             return None
-
-        # The checksum orders simultaneous attempts, so that a fact does not depend on their arrival.
-        attempts = attempts.at(np.argsort(np.concatenate(self._checksums), kind="stable"))
         return Steps.of(attempts, TimedOutcomes.followed_by(*self._outcomes)).spread(np.concatenate(self._is_call))
+
+
+def _rows_of(events: pa.Table, fact: Integers) -> EventRows:
+    return EventRows(to_microseconds(events["event_time"]), unit=fact, variation=np.zeros_like(fact))

@@ -45,7 +45,7 @@ class HistoryKeeper:
         histories = self._histories.get(flag_key, {})
         if stored is not None:
             histories = _merge(stored, histories) if flag_key in self._retry_at else stored
-        histories = _extend(histories, contract, RouteTraffic(events or CallEvents.empty(contract), since), now)
+        histories = _extend(histories, contract, RouteTraffic(events, since), now)
         self._histories[flag_key] = histories
         self._updated_for[flag_key] = state
 

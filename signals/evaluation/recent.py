@@ -1,7 +1,7 @@
 """Caches each rule's recent observations in memory, so that an evaluation reads only new events."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final
 
 import numpy as np
@@ -32,7 +32,11 @@ class _RuleBuffer:
 
     factors: Integers
     """The sampling factor of each variation, a power of two."""
-    parts: list[EventArrays] = field(default_factory=list)
+    parts: list[EventArrays]
+
+    @classmethod
+    def empty(cls, detector: Detector[Any]) -> "_RuleBuffer":
+        return cls(np.ones(len(detector.contract.variations), int), [detector.observe_nothing()])
 
     def __len__(self) -> int:
         return sum(map(len, self.parts))
@@ -131,7 +135,7 @@ class RecentEvents:
             flags={detector.contract.flag_key for detector in detectors},
             windows={contract.flag_key: contract.window_us for contract in contracts_with_tables},
         )
-        buffers = {detector: _RuleBuffer(np.ones(len(detector.contract.variations), int)) for detector in detectors}
+        buffers = {detector: _RuleBuffer.empty(detector) for detector in detectors if detector not in self._buffers}
         buffers |= {
             detector: _RuleBuffer(buffer.factors, [*buffer.parts]) for detector, buffer in self._buffers.items()
         }

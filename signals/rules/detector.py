@@ -261,6 +261,10 @@ class Detector(ABC, Generic[Rule]):
     def observe(self, events: pa.Table) -> Observations:
         """Extract the rule's observations from events of its flag, or from rows of `unit_events`."""
 
+    def observe_nothing(self) -> Observations:
+        """Return the observations of no events."""
+        return EventArrays.empty()
+
     @abstractmethod
     def watch(self, observations: Observations, time_range: TimeRange) -> Iterator[RuleSeries]:
         """Evaluate the rule, and yield a series for each variation, or for the whole flag."""
@@ -342,9 +346,11 @@ class OutageDetector(Detector[Rule]):
     def observe(self, events: pa.Table) -> CallEvents:
         return observe_calls(self.contract, events, self.call_event)
 
+    def observe_nothing(self) -> CallEvents:
+        return CallEvents.empty(self.contract)
+
     def requests(self, observations: CallEvents, since: int, *, needs_outcomes: bool = True) -> Requests:
-        events = observations or CallEvents.empty(self.contract)  # see `concatenate`
-        return requests_under_way(events, since, needs_outcomes=needs_outcomes)
+        return requests_under_way(observations, since, needs_outcomes=needs_outcomes)
 
     def units_sql(self, signal: Signal, value: str, rest: str = "", only: str = "") -> str:
         """Return SQL that defines `units` from the requests in a signal's window.

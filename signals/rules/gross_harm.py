@@ -82,7 +82,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
 
         if not time_range.known_since:  # the newest minutes alone are too short
             detectors = [*map(self.own_past, self.harm_kinds)]
-            yield from watch_own_pasts(detectors, observations or CallEvents.empty(self.contract), time_range)
+            yield from watch_own_pasts(detectors, observations, time_range)
 
     def own_past(self, harm: HarmKind) -> OwnPastDetector:
         return OwnPastDetector(self.contract, self.name, self.rule, harm=harm)

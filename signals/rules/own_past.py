@@ -68,7 +68,7 @@ class OwnPastDetector(OutageDetector[GrossHarmRule]):
 
     def watch(self, observations: CallEvents, time_range: TimeRange) -> Iterator[RuleSeries]:
         """Yield the curves for a signal's chart. Signals come from `watch_own_pasts`, which has the histories."""
-        traffic = RouteTraffic(observations or CallEvents.empty(self.contract), time_range.since - self.lookback)
+        traffic = RouteTraffic(observations, time_range.since - self.lookback)
         for name in self.contract.variations:
             yield _Watch(self, traffic, name, RouteHistory(), time_range).series()
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -58,6 +58,10 @@ class EventArrays(EventRows):
             if not len(column):
                 setattr(self, name, np.zeros(len(self.time), column.dtype))
 
+    @classmethod
+    def empty(cls) -> Self:
+        return cls(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
+
     @property
     def is_exposure(self) -> Booleans:
         return np.isnan(self.value)
@@ -70,17 +74,17 @@ class StepArrays(EventArrays):
     call_id: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     request_key: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     marks: Codes = field(default_factory=lambda: np.empty(0, np.uint8))
+    checksum: Codes = field(default_factory=lambda: np.empty(0, np.int32))
     is_from_client: Booleans = field(default_factory=lambda: np.empty(0, bool))
     latency: Floats = field(default_factory=lambda: np.empty(0))
 
 
-_EMPTY: Final = EventArrays(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0))
 _Rows = TypeVar("_Rows", bound=EventRows)
 
 
 def concatenate(parts: Sequence[_Rows]) -> _Rows:
-    """Return the events of all parts; empty `EventArrays` if there are no events."""
-    filled = [*filter(len, parts)] or [cast("_Rows", _EMPTY)]
+    """Return the events of all parts, in the type of the parts. There must be at least one part, which may be empty."""
+    filled = [*filter(len, parts)] or parts[:1]
     if any(isinstance(part, StepArrays) for part in filled):  # the other part of a ratio lacks their columns
         filled = [cast("_Rows", StepArrays(**vars(part))) for part in filled]
 

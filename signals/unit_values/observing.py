@@ -155,7 +155,7 @@ def _observe_exposures(
     """Return the exposures among a flag's events, labelled with their segment or with why they are outside the test."""
     is_exposure = _equals(events["kind"], "exposure")
     if not is_exposure.any():
-        return concatenate([])
+        return EventArrays.empty()
 
     rows = observe_rows(contract, events)
     is_exposure &= rows.variation >= 0
@@ -183,7 +183,7 @@ def _observe_exposures(
 
 def _observe_readings(contract: Contract, metric: Metric | RatioMetric, events: pa.Table) -> EventArrays:
     """Return the readings of each part of a metric, labelled with the index of the part."""
-    readings = []
+    readings = [EventArrays.empty()]
     for index, part in enumerate(metric.parts):
         if part.table or (part.unit and _has_flag(events)):
             continue  # this part reads another source

@@ -10,10 +10,9 @@ from contracts.durations import SECOND
 from contracts.flags import Contract
 from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Integers
+from sinks.sql_text import literal
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
-from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, outcome_preferences
-from unit_metrics.kernel.calls import routes_with_model
 from unit_metrics.kernel.eligibility import is_excluded, is_excluded_sql
 from unit_metrics.kernel.requests import Requests
 
@@ -82,17 +81,11 @@ def end_times(starts: Integers, arrivals: Integers) -> Integers:
 
 def requests_sql(contract: Contract, events: str, call_event: str) -> str:
     """Return the start of a query that defines `requests`, given the condition that selects events."""
-    from unit_metrics.lake.templates import render  # noqa: PLC0415 - loads DuckDB, which a worker does not need
-
-    return render(
-        "lake/requests.sql",
-        contract=contract,
-        events=events,
-        is_excluded=is_excluded_sql(contract),
-        declared=routes_with_model(contract),
-        preferences=outcome_preferences(contract, call_event),
-        faults=[*ANSWER_FAULTS],
-    ).strip()
+    requests = f"source.requests(records, {literal(contract.version)}, {literal(call_event)})"
+    return (
+        f"WITH requests AS (\n  SELECT unnest({requests}, recursive := true)\n  FROM source.records\n"  # noqa: S608 - escaped
+        f"  WHERE {events}\n    AND (kind <> 'exposure' OR NOT {is_excluded_sql(contract)})\n)"
+    )
 
 
 def _count_simultaneous(times: Integers) -> Integers:

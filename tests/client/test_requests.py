@@ -150,6 +150,72 @@ def test_a_run_in_a_shared_trace_is_a_request_unless_it_retries_the_first(publis
     assert request_numbers(published) == requests
 
 
+def start_together(evidence, now, endings):
+    """Start runs at once in one trace, and end them a second apart."""
+    runs = [evidence.run(ASSIGNMENT, trace_id="batch").__enter__() for _ in endings]
+    for run, ending in zip(runs, endings, strict=True):
+        now[0] += 1
+        run.answered(reply())
+        run.__exit__(ConnectionError if ending == "failed" else None, None, None)
+
+
+@pytest.mark.parametrize(
+    ("batches", "requests"),
+    [
+        (["failed failed answered failed"], [0, 1, 2, 3]),
+        (["failed failed", "answered answered answered"], [0, 1, 1, 0, 2]),
+        (["failed answered", "answered"], [0, 1, 2]),
+    ],
+)
+def test_a_run_retries_only_a_failure_that_ended_before_it_began(published, batches, requests):
+    now = [1_800_000_000]
+    evidence = Evidence(published, clock=lambda: now[0])
+    for batch in batches:
+        start_together(evidence, now, batch.split())
+    assert request_numbers(published) == requests
+
+
+@pytest.mark.parametrize(
+    ("steps", "seconds"),
+    [
+        ("answer wait", 0),
+        ("answer wait reply wait", 100),
+        ("cache wait reply wait", 100),
+        ("answer reply wait answer wait", 100),
+        ("answer reply wait fail", 100),
+        ("stream reply wait read wait", 100),
+    ],
+)
+def test_a_reply_ends_the_latency(run, published, monkeypatch, steps, seconds):
+    now = [1.0]
+    monkeypatch.setattr(time, "perf_counter", lambda: now[0])
+    chunk = {"object": "chat.completion.chunk", "choices": [{"delta": {"content": "Yes."}, "finish_reason": "stop"}]}
+    streams = []
+    actions = {
+        "answer": lambda: run.answered(reply()),
+        "stream": lambda: streams.append(run.answered(iter([chunk]))),
+        "read": lambda: list(streams[0]),
+        "cache": run.cached,
+        "wait": lambda: now.insert(0, now[0] + 100),
+        "reply": run.replied,
+        "fail": lambda: 1 / 0,
+    }
+    with suppress(ZeroDivisionError), run:
+        run._call.started = now[0]  # noqa: SLF001 - its default has the real clock
+        for step in steps.split():
+            actions[step]()
+    assert published.outcomes[0]["latencyMs"] == 1_000 * seconds
+
+
+@pytest.mark.parametrize(("hedged", "fails"), [(True, True), (True, False), (False, True)])
+def test_a_failed_hedge_says_that_it_is_a_hedge(published, hedged, fails):
+    with suppress(ConnectionError), Evidence(published).run(ASSIGNMENT, hedged=hedged) as run:
+        run.answered(reply())
+        if fails:
+            raise ConnectionError
+    assert published.outcomes[0].get("hedged", False) == (hedged and fails)
+
+
 def test_runs_with_a_request_id_are_all_published_under_it(published):
     evidence = Evidence(published)
     for request_id in ("a", "a", "b"):

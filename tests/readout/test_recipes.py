@@ -1,6 +1,7 @@
 """The code and the flag files of docs/recipes.md work together, from the client to the readout."""
 
 import re
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -91,6 +92,31 @@ def test_a_better_feature_is_expanded(tmp_path, title, function, calls):
     assert result.next_step == "expand"
     assert row(result, "calls").value == row(result, "cost").value == pytest.approx(calls, abs=0.03)
     assert result.proofs[1].text.startswith("100% of candidate's calls ran its route")
+
+
+def test_the_wait_for_a_check_counts_as_latency(tmp_path, monkeypatch):
+    latency = metric("latencyMs", "mean", "mean", "decrease", event="ai_model_call", margin="20%")
+    metrics = {"solved": SOLVED, "latency": latency}
+    play = Play(tmp_path, routes=fields("A checked answer"), metrics=metrics, guardrailMetrics=["latency"])
+    service = Service(play, "A checked answer")
+
+    def is_safe(_):
+        monkeypatch.setattr(time, "perf_counter", lambda: real_clock() + 100)
+        return True
+
+    real_clock = time.perf_counter
+    service.code["is_safe"] = is_safe
+    for assignment in service.assignments(200):
+        if assignment.variation == "candidate":
+            service.code["checked"](assignment, [])
+            monkeypatch.undo()
+        else:
+            with service.evidence.run(assignment) as run:
+                run.answered(reply("gpt-4o"))
+
+    result = row(play.read(), "latency")
+    assert result.control_value < 100_000 <= result.value
+    assert result.verdict == "worse"
 
 
 @pytest.mark.parametrize("title", ["Thumbs", "A sampled judge", "Few large accounts"])

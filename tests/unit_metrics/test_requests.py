@@ -57,6 +57,82 @@ def test_one_outcome_may_describe_all_attempts():
     assert (requests.ending.tolist(), requests.latency.tolist()) == ([Ending.REFUSED], [230_000])
 
 
+def ending_of(calls, *, is_named=True):
+    """Return how a request ends. Each call is its start, its seconds or None, and words such as `failed`."""
+    rows = []
+    for number, (start, seconds, words) in enumerate(calls):
+        marks = {mark: mark in words for mark in ("failed", "cancelled")}
+        rows.append(attempt(start, event_id=str(number), user_request_id="r", **marks))
+        if seconds is not None:
+            event_id = f"{number}.call" if is_named else None
+            rows.append(outcome(start + seconds, event_id, latencyMs=1_000 * seconds, hedged=float("hedged" in words)))
+    [ending] = requests_of(*rows).ending
+    return Ending(ending).name.lower()
+
+
+@pytest.mark.parametrize(
+    ("failure", "answer", "ending"),
+    [
+        ((0.5, 3), (3.5, 2), "usable"),
+        ((0.5, 3), (0.55, 0.5), "failed"),
+        ((0.5, 3), (0.5, 5), "failed"),
+        ((0.5, 3), (0.55, None), "failed"),
+        ((0.5, None), (0.55, 0.5), "usable"),
+        # Clocks may differ by a second, by half of the failed attempt, and by the length of the retry.
+        ((0.5, 3), (2.5, 2), "usable"),
+        ((0.5, 3), (2.49, 2), "failed"),
+        ((0.5, 0.2), (0.6, 2), "usable"),
+        ((0.5, 0.2), (0.59, 2), "failed"),
+        ((0.5, 3), (3.25, 0.25), "usable"),
+        ((0.5, 3), (3.25, 0.24), "failed"),
+        # A time in whole seconds may be up to a second early.
+        ((0, 0.9), (0, 2), "usable"),
+        ((0, 3.9), (2, 2), "usable"),
+        ((0, 4), (2, 2), "failed"),
+    ],
+)
+def test_only_a_later_attempt_repairs_a_failure(failure, answer, ending):
+    assert ending_of([(*failure, "failed"), (*answer, "")]) == ending
+
+
+@pytest.mark.parametrize(
+    ("failure", "answer", "ending"),
+    [((0.5, 3), (0.55, 0.5), "failed"), ((0.5, 3), (0.55, None), "usable"), ((0, 4), (1, 1), "usable")],
+    ids=["exact times", "one outcome for the whole request", "whole seconds"],
+)
+def test_an_outcome_without_an_id_ends_a_failure_only_if_it_is_well_paired(failure, answer, ending):
+    assert ending_of([(*failure, "failed"), (*answer, "")], is_named=False) == ending
+
+
+@pytest.mark.parametrize(
+    ("calls", "ending"),
+    [
+        ([(0, 3, ""), (2.9, 0.1, "cancelled")], "usable"),
+        ([(0, 3, ""), (1, None, "cancelled"), (2, 1, "cancelled")], "usable"),
+        ([(0, 3, "cancelled"), (1, 2, "")], "usable"),
+        ([(0, 3, ""), (1, 7, "cancelled")], "usable"),
+        ([(0, 3, ""), (1, 7.1, "cancelled")], "cancelled"),
+        ([(0, 3, ""), (3.5, 1, "cancelled")], "cancelled"),
+        ([(0, 0.9, ""), (0, 3, ""), (3, 1, "cancelled")], "cancelled"),
+        ([(0, None, ""), (1, 1, "cancelled")], "cancelled"),
+        ([(0, 3, "failed hedged"), (0.5, 4, "")], "usable"),
+        ([(0, 3, ""), (0.5, 1, "failed hedged")], "usable"),
+        ([(0, 3, ""), (0.5, 1, "failed")], "failed"),
+        ([(0, 3, "failed hedged"), (0.5, 1, "failed hedged")], "failed"),
+    ],
+)
+def test_a_hedge_beside_an_answer_is_no_failure(calls, ending):
+    assert ending_of(calls) == ending
+
+
+@pytest.mark.parametrize("hedge_start", [0, 2])
+def test_a_lost_hedge_does_not_hide_a_refusal(hedge_start):
+    answer = attempt(1, event_id="1"), outcome(4, "1.call", latencyMs=3_000, refused=1)
+    hedge_latency = 1_000 * (4.1 - hedge_start)
+    hedge = attempt(hedge_start, event_id="2", cancelled=True), outcome(4.1, "2.call", latencyMs=hedge_latency)
+    assert requests_of(*answer, *hedge).ending.tolist() == [Ending.REFUSED]
+
+
 def test_one_attempt_may_have_an_outcome_for_each_step():
     requests = requests_of(attempt(0), outcome(1, estimatedCost=1, empty=1), outcome(2, estimatedCost=2))
     assert (requests.ending.tolist(), requests.cost.tolist()) == ([Ending.USABLE], [3])

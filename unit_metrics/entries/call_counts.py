@@ -28,7 +28,7 @@ from unit_metrics.lake.metrics import MAX_COUNT
 
 OUTCOME_COLUMNS: Final = {
     "call_id": pa.int64(),
-    **dict.fromkeys(["is_from_client", "is_cached"], pa.bool_()),
+    **dict.fromkeys(["is_from_client", "is_cached", "is_hedged"], pa.bool_()),
     **dict.fromkeys(["preference", "faults"], pa.int8()),
     **dict.fromkeys(["latency", "cost"], pa.float64()),
 }
@@ -36,7 +36,7 @@ OUTCOME_COLUMNS: Final = {
 
 
 class CallRoles:
-    """The role of each call in its request. A request's columns are on its last attempt."""
+    """The role of each call in its request. A request's columns are on its final attempt."""
 
     def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents) -> None:
         self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
@@ -123,7 +123,7 @@ def describe_calls(
 
 
 def _as_attempts(calls: UnitEvents) -> Attempts:
-    columns = {name: calls[name] for name in ("time", "call_id", "request_key", "marks")}
+    columns = {name: calls[name] for name in ("time", "call_id", "request_key", "marks", "checksum")}
     return Attempts(unit=calls.unit, variation=calls["variation"].astype(np.int64), arrival=calls["time"], **columns)
 
 

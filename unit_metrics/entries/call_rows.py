@@ -18,7 +18,7 @@ from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
 from unit_metrics.kernel.arrays import hash_rows, hash_texts
-from unit_metrics.kernel.calls import NO_KEY, CallMark, request_keys
+from unit_metrics.kernel.calls import NO_KEY, CallMark, read_checksums, request_keys
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded, is_other_unit
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
@@ -72,8 +72,9 @@ class CallConverter:
                 "unit": pa.uint64(),  # the hash of the compared unit's ID
                 "time": pa.int64(),
                 "copy": pa.uint64(),  # a hash that all copies of an exposure share
-                "call_id": pa.int64(),  # this and `request_key` are as in `Attempts`
+                "call_id": pa.int64(),  # this and the next two are as in `Attempts`
                 "request_key": pa.int64(),
+                "checksum": pa.int32(),
                 "variation": pa.uint16(),
                 "marks": pa.uint16(),
                 "routes": pa.from_numpy_dtype(self.classifier.routes_type),
@@ -91,7 +92,7 @@ class CallConverter:
         """The exposures to convert, besides those of `read_facts`."""
         query = self.query
         columns = ["unit_id", "event_time", "copy", "partition", "segments", *REPORT_COLUMNS]
-        columns += ["event_id", "user_request_id", "trace_id"]
+        columns += ["event_id", "checksum", "user_request_id", "trace_id"]
         if query.attributes or query.ids or query.unit or exclusion_columns(self.contract):
             columns.append("attributes")
         return RecordSelection(self.contract.flag_key, ["exposure"], columns, self.events_since)
@@ -145,6 +146,7 @@ class CallConverter:
             "copy": hash_rows(units, exposures["copy"].to_numpy()).view(np.uint64),
             "call_id": hash_texts(exposures["event_id"]),
             "request_key": request_keys(*(self._hash_key(exposures, name) for name in ("user_request_id", "trace_id"))),
+            "checksum": read_checksums(exposures),
             "variation": variation,
             "marks": marks,
             "routes": routes,

@@ -33,6 +33,7 @@ from unit_metrics.kernel.calls import (
     classify_model,
     find_evaluations,
     mark_other_models,
+    read_checksums,
     read_reported_marks,
     read_request_keys,
     routes_with_model,
@@ -44,7 +45,7 @@ from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.requests import Requests
 
 CALL_COLUMNS: Final = ATTEMPT_COLUMNS.union(
-    ["kind", "event", "unit_id", "variation", "event_time", "checksum", "values", "contract_version"]
+    ["kind", "event", "unit_id", "variation", "event_time", "values", "contract_version"]
 )
 
 
@@ -67,9 +68,9 @@ class CallEvents(Attempts, CallOutcomes):
         named = NamedEvents(events)
         columns = read_outcome_columns(named, outcome_preferences(contract, call_event or contract.call_event))
         is_exposure = named.kinds.where("exposure".__eq__)
+        checksum = read_checksums(events)
         if events["event_id"].null_count:  # copies of such an event have the same time and content
-            checksum = np.asarray(events["checksum"].fill_null(0), np.int64)
-            content = hash_rows(rows.time, checksum, is_exposure.astype(np.int64))
+            content = hash_rows(rows.time, checksum.astype(np.int64), is_exposure.astype(np.int64))
             columns["call_id"] = np.where(columns["call_id"] == 0, content, columns["call_id"])
 
         models = DictionaryColumn.encode(events["model_route"])
@@ -79,6 +80,7 @@ class CallEvents(Attempts, CallOutcomes):
             arrival=_arrival_times(events, rows.time),
             request_key=read_request_keys(events),
             marks=_read_marks(contract, events),
+            checksum=checksum,
             is_exposure=is_exposure,
             model=np.array(models.values, object)[models.codes],
             name=named.names.map_to_integers(lambda name: crc32((name or "").encode()), np.uint32),

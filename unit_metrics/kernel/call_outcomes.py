@@ -18,8 +18,8 @@ from contracts.durations import HOUR
 from contracts.flag_files import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, equals_neighbour
-from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts, is_set, order_by_unit, unit_time_keys
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, map_lookup
+from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts, is_set, unit_time_keys
 from unit_metrics.kernel.calls import Attempts, Codes
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT, EventRows
@@ -31,6 +31,9 @@ REPORTS_FAULTS: Final = 1 << len(FAULT_FIELDS)
 
 MAX_DURATION: Final = HOUR
 """No attempt is taken to last longer."""
+
+TIMED_COLUMNS: Final = frozenset({"event", "event_id", "values"})
+"""The columns of outcomes that `TimedOutcomes` are made from, besides their time, unit and variation."""
 
 _CLIENT_SUFFIX: Final = ".call"
 
@@ -57,6 +60,14 @@ class TimedOutcomes(EventRows):
     latency: Floats
     """In milliseconds; NaN if unknown."""
 
+    @staticmethod
+    def read(rows: EventRows, outcomes: pa.Table) -> "TimedOutcomes":
+        """Return a row for each outcome with the `TIMED_COLUMNS`, given its time, unit and variation."""
+        names = DictionaryColumn.encode(outcomes["event"])
+        call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))
+        latency = map_lookup(outcomes["values"], LATENCY_FIELD).fill_null(np.nan).to_numpy()
+        return TimedOutcomes(rows.time, rows.unit, rows.variation, call_id, is_from_client, latency)
+
     def find_attempts(self, attempts: Attempts) -> Integers:
         """Return the row of each outcome's attempt, by its ID or else by time; -1 if it has none."""
         if not len(self) or not len(attempts):
@@ -80,6 +91,8 @@ class CallOutcomes(TimedOutcomes):
     """NaN if unknown."""
     is_cached: Booleans
     """Whether the outcome says that no model was called."""
+    is_hedged: Booleans
+    """Whether the outcome says that its attempt raced against others for the same answer."""
 
     def is_preferred(self, has_field: Booleans) -> Booleans:
         """Return which outcomes are the source of a field, given which outcomes have that field."""
@@ -127,6 +140,7 @@ def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, OutcomeP
         "latency": latency,
         "cost": cost,
         "is_cached": events.numbers("modelCalls") == 0,
+        "is_hedged": events.numbers("hedged") > 0,
     }
 
 
@@ -160,12 +174,7 @@ def _find_nearest(outcomes: TimedOutcomes, attempts: Attempts) -> Integers:
     owner = _owners(outcomes)
     start = outcomes.time - durations(outcomes.latency)
     attempt_owner = _owners(attempts)
-    order = order_by_unit(attempt_owner, attempts.time)
-
-    # Simultaneous attempts keep their order, so that facts do not depend on the sorting algorithm.
-    ties = np.flatnonzero(equals_neighbour(attempt_owner[order], attempts.time[order]))
-    tied = order[ties]
-    order[ties] = tied[np.lexsort((tied, attempts.time[tied], attempt_owner[tied]))]
+    order = attempts.order_by(attempt_owner)
 
     sought = np.argsort(owner)  # lookups in order are three times as fast
     later = np.empty(len(outcomes), np.int64)

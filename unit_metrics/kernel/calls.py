@@ -11,8 +11,8 @@ import pyarrow as pa
 
 from contracts.flags import ROUTE_COLUMNS, Contract, Route
 from contracts.route_settings import step_models
-from sinks.formats.arrays import Booleans, Integers
-from unit_metrics.kernel.arrays import hash_texts, is_set
+from sinks.formats.arrays import Booleans, Integers, equals_neighbour
+from unit_metrics.kernel.arrays import hash_texts, is_set, order_by_unit
 from unit_metrics.kernel.event_rows import EventRows
 
 Codes = npt.NDArray[np.integer]
@@ -63,6 +63,34 @@ class Attempts(EventRows):
     request_key: Integers
     """Only attempts with the same key can be one request; see `request_keys`."""
     marks: Codes
+    checksum: Codes
+    """Orders simultaneous attempts, so that no result depends on the order of the rows."""
+
+    @staticmethod
+    def read(rows: EventRows, exposures: pa.Table) -> "Attempts":
+        """Return an attempt for each exposure with the `ATTEMPT_COLUMNS`, given its time, unit and variation."""
+        return Attempts(
+            time=rows.time,
+            unit=rows.unit,
+            variation=rows.variation,
+            arrival=rows.time,
+            call_id=hash_texts(exposures["event_id"]),
+            request_key=read_request_keys(exposures),
+            marks=read_reported_marks(exposures),
+            checksum=read_checksums(exposures),
+        )
+
+    def order_by(self, group: Integers, *precedence: Booleans) -> Integers:
+        """Return the rows in order of group and time. Groups are numbers from 0.
+
+        Simultaneous attempts come first if they have a `precedence`, and are otherwise in order of checksum.
+        """
+        order = order_by_unit(group, self.time)
+        ties = np.flatnonzero(equals_neighbour(group[order], self.time[order]))
+        tied = order[ties]
+        keys = [group[tied], self.time[tied], *(~is_early[tied] for is_early in precedence), self.checksum[tied], tied]
+        order[ties] = tied[np.lexsort(keys[::-1])]
+        return order
 
     @property
     def has_request_id(self) -> Booleans:
@@ -80,7 +108,9 @@ _REPORTED_MARKS: Final = {
     "failed": CallMark.FAILED,
     "cancelled": CallMark.CANCELLED,
 }
-ATTEMPT_COLUMNS: Final = frozenset({"event_id", "user_request_id", "trace_id", *_REPORTED_MARKS, *ROUTE_COLUMNS})
+ATTEMPT_COLUMNS: Final = frozenset(
+    {"event_id", "checksum", "user_request_id", "trace_id", *_REPORTED_MARKS, *ROUTE_COLUMNS}
+)
 """The columns of exposures that `Attempts` are made from, besides their time, unit and variation."""
 
 
@@ -104,6 +134,11 @@ def read_reported_marks(events: pa.Table) -> Codes:
     for column in ROUTE_COLUMNS:
         marks[is_set(events[column].is_valid())] |= CallMark.NAMES_ROUTE.value
     return marks
+
+
+def read_checksums(events: pa.Table | pa.RecordBatch) -> Codes:
+    """Return the checksum of each event; 0 in the lake formats 1 and 2, which had none."""
+    return np.asarray(events["checksum"].fill_null(0), np.int32)
 
 
 def find_evaluations(

@@ -1,4 +1,4 @@
-"""Decides which attempts are one request. `lake/grouping.sql` is the SQL form.
+"""Decides which attempts are one request.
 
 Attempts of one unit and variation with the same `userRequestId` are one request, whatever their times and traces.
 
@@ -10,10 +10,11 @@ on a WebSocket. That shows when an answer is followed by a pause. In such a trac
     answered, 30 s, failed, 30 s, answered   three requests
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Self
 
 import numpy as np
+import pyarrow as pa
 
 from contracts.durations import MINUTE, SECOND
 from sinks.formats.arrays import Booleans, Integers, is_run_start
@@ -39,20 +40,22 @@ class AttemptGroups:
     """The row of the request's next attempt. The last attempt has its own row."""
     is_guessed: Booleans
     """Whether other pauses would have given another request: it has no ID, and its trace goes on after an answer."""
+    in_order: Integers
+    """The rows of the attempts that may share their request, in order of request and time."""
 
     @classmethod
     def of(cls, attempts: Attempts, latency: Floats) -> Self:
         """Group attempts without duplicates, given the latency of each; NaN if it is unknown."""
         own = np.arange(len(attempts))
-        groups = cls(first=own, last=own.copy(), following=own.copy(), is_guessed=np.zeros(len(own), bool))
         rows = find_shared_keys(attempts)
+        groups = cls(own, last=own.copy(), following=own.copy(), is_guessed=np.zeros(len(own), bool), in_order=rows)
         if not len(rows):
             return groups
 
         shared = attempts.at(rows)
-        keys = hash_rows(shared.unit, shared.variation, shared.request_key)
-        answered_last = [~CallMark.CANCELLED.is_in(shared.marks), ~CallMark.FAILED.is_in(shared.marks)]
-        order = np.lexsort([*answered_last, shared.time, keys])
+        hashes = hash_rows(shared.unit, shared.variation, shared.request_key)
+        keys = pa.array(hashes).dictionary_encode().indices.to_numpy().astype(np.int64)
+        order = shared.order_by(keys, CallMark.FAILED.is_in(shared.marks), CallMark.CANCELLED.is_in(shared.marks))
         rows = rows[order]
 
         starts_key = is_run_start(keys[order])
@@ -64,7 +67,7 @@ class AttemptGroups:
         groups.first[rows] = rows[is_first][request]
         groups.last[rows] = rows[is_last][request]
         groups.following[rows] = np.where(is_last, rows, np.roll(rows, -1))
-        return groups
+        return replace(groups, in_order=rows)
 
 
 def find_shared_keys(attempts: Attempts) -> Integers:

@@ -1,7 +1,7 @@
-"""The table of requests, which rules, readouts, exports and the doctor share. `lake/requests.sql` is its SQL form.
+"""The table of requests, which rules, readouts, exports and the doctor share.
 
 A request is what a user asked for. Most services publish it as one attempt. Gateways log each retry and each step, and
-`grouping` says which attempts belong together. The last attempt says how the request ended, and costs add up.
+`grouping` says which attempts belong together. Their costs add up, and `endings` says which of them is final.
 """
 
 from dataclasses import dataclass
@@ -15,6 +15,7 @@ from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats, max_by_group
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS, REPORTS_FAULTS, CallOutcomes, durations, has_any_fault
 from unit_metrics.kernel.calls import Attempts, CallMark, Codes
+from unit_metrics.kernel.endings import find_final_attempts
 from unit_metrics.kernel.grouping import AttemptGroups
 
 
@@ -35,15 +36,15 @@ class Requests:
     """Columns with an element for each request, in the order of `last_attempt`. Times are in µs."""
 
     last_attempt: Integers
-    """A row of the events from which the table was made."""
+    """The final attempt, as a row of the events from which the table was made."""
     unit: Integers
     variation: Integers
     first_start: Integers
     """When the first attempt began."""
     start: Integers
-    """When the last attempt began. The request counts at this time."""
+    """When the final attempt began. The request counts at this time."""
     end: Integers
-    """When the last attempt was published."""
+    """When the final attempt was published."""
     attempts: Integers
     is_guessed: Booleans
     """Whether the pauses in a trace have decided which attempts belong to the request."""
@@ -73,18 +74,23 @@ class Requests:
         cost = outcomes.preferred_values(outcomes.cost)
 
         groups = AttemptGroups.of(attempts, max_by_group(latency, attempt, len(attempts)))
-        is_last = groups.last == np.arange(len(attempts))
-        final = attempts.at(is_last)
-        first_start = attempts.time[groups.first[is_last]]
-        request_of_attempt = (np.cumsum(is_last) - 1)[groups.last]
+        final_attempt = find_final_attempts(attempts, groups, outcomes, attempt)
+        is_final = final_attempt == np.arange(len(attempts))
+        final = attempts.at(is_final)
+        first_start = attempts.time[groups.first[is_final]]
+        request_of_attempt = (np.cumsum(is_final) - 1)[final_attempt]
         by_attempt = _RequestMembers(request_of_attempt, len(final))
         by_outcome = _RequestMembers(request_of_attempt[attempt], len(final))
 
-        # An outcome of the whole request belongs to its first attempt, but lasts into its last attempt.
+        # An outcome of the whole request belongs to its first attempt, but lasts into its final attempt.
         began = attempts.time[attempt]
-        tells_ending = is_last[attempt] | (began + durations(latency) > final.time[by_outcome.request])
-        tells_faults = tells_ending & outcomes.is_preferred(outcomes.faults > 0)
+        final_start = final.time[by_outcome.request]
+        tells_ending = is_final[attempt] | (began + durations(latency) > final_start)
         waited = (began - first_start[by_outcome.request]) / 1_000 + latency
+
+        # Side calls and lost hedges say nothing about the answer's faults.
+        describes_answer = is_final[attempt] | ((outcomes.faults > 0) & (began <= final_start))
+        tells_faults = tells_ending & describes_answer & outcomes.is_preferred(outcomes.faults > 0)
 
         went_wrong = CallMark.FAILED.is_in(attempts.marks)
         went_wrong[attempt[has_any_fault(outcomes.faults)]] = True
@@ -93,16 +99,16 @@ class Requests:
         has_cost = ~np.isnan(cost)
         fell_back = (CallMark.FALLBACK_USED | CallMark.OTHER_MODEL).is_in(attempts.marks)
         return cls(
-            last_attempt=np.flatnonzero(is_last),
+            last_attempt=np.flatnonzero(is_final),
             unit=final.unit,
             variation=final.variation,
             first_start=first_start,
             start=final.time,
             end=final.arrival,
             attempts=np.bincount(request_of_attempt, minlength=len(final)),
-            is_guessed=groups.is_guessed[is_last],
+            is_guessed=groups.is_guessed[is_final],
             has_parts=final.is_part_of_request,
-            retry_time=by_attempt.max(retry_time, where=went_wrong & ~is_last),
+            retry_time=by_attempt.max(retry_time, where=went_wrong & ~is_final),
             failed=CallMark.FAILED.is_in(final.marks),
             cancelled=CallMark.CANCELLED.is_in(final.marks),
             faults=_latest_faults(outcomes.at(tells_faults), by_outcome.request[tells_faults], len(final)),

@@ -1,6 +1,6 @@
 """Combines the call outcomes of a request's steps, so that a metric has one value per request.
 
-Facts, readouts and rollback rules all use this module. `lake/steps.sql` is its SQL form. For example:
+Facts, views, readouts and rollback rules all use this module. For example:
 
     step   begins   latencyMs   estimatedCost
     1      0 s      2,000       0.01

@@ -29,6 +29,7 @@ from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translate_query_error
+from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
 from unit_metrics.lake.templates import render
 from unit_metrics.lake.view_tables import contract_rows, manifest_tables, range_table, variation_tables
@@ -90,6 +91,7 @@ def connect_to_snapshot(source: LakeSource) -> duckdb.DuckDBPyConnection:
             connection.table(view)
         read_decided = _decided_reader(connection, source.location, source.snapshot)
         create_views(connection, source, OpenEvents(open_storage(source.location), source.snapshot, read_decided, {}))
+        create_kernel_functions(connection, source.snapshot.contracts)
     return connection
 
 

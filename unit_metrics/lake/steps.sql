@@ -1,5 +1,4 @@
-{# The SQL form of kernel/steps.py. #}
-{% from "lake/grouping.sql" import call_id, distinct_events, duration, field, grouped, paired %}
+{# Gives a metric one reading per request. The kernel finds the steps: see kernel_functions.py. #}
 
 {# A query of the units that may have a request with several attempts. Most services have none. #}
 {% macro units_with_steps(flag_key) -%}
@@ -10,27 +9,17 @@ SELECT unit_id FROM source.records
 
 {# A query in which a row is a call outcome of a request with several attempts, with `request` and `delay`. #}
 {% macro find_steps(flag_key, call_events) -%}
-{% set is_of_flag = "flag_key = " ~ flag_key | literal %}
 WITH units_with_steps AS (
   {{ units_with_steps(flag_key) }}
-), {{ distinct_events(is_of_flag ~ " AND unit_id IN (FROM units_with_steps)") }}, attempts AS (  -- without flag evaluations
-  SELECT unit_id, variation, time, event_id, user_request_id, trace_id, failed, cancelled, hash(unit_id, copy) AS attempt,
-    (failed OR cancelled) IS NOT TRUE AS is_answered,
-    coalesce(model_route, prompt_version, retrieval_profile, settings) IS NOT NULL AS names_route
-  FROM events
-  WHERE kind = 'exposure'
-  QUALIFY names_route OR fallback_used OR NOT is_answered OR NOT bool_or(names_route) OVER (PARTITION BY unit_id, variation)
-), outcomes AS (
-  SELECT *, {{ call_id() }} AS call_id, {{ field("latencyMs") }} AS latency, time - {{ duration("latency") }} AS began
-  FROM events
-  WHERE kind = 'outcome' AND event IN {{ call_events | texts }}
-), {{ paired() }}, {{ grouped("paired") }}, delays AS (  -- each attempt with the milliseconds since its request began
-  SELECT attempt, request, (time - min(time) OVER same_request) / 1000 AS delay
-  FROM grouped
-  WINDOW same_request AS (PARTITION BY request)
-  QUALIFY count(*) OVER same_request > 1
+), calls AS MATERIALIZED (  -- their exposures and call outcomes, without duplicates
+  FROM source.records
+  WHERE flag_key = {{ flag_key | literal }} AND unit_id IN (FROM units_with_steps)
+    AND (kind = 'exposure' OR kind = 'outcome' AND event IN {{ call_events | texts }})
+  QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy ORDER BY source.value_of("values", 'evidence.version') DESC NULLS LAST, event_time)
+), found AS (
+  SELECT unnest(source.steps(calls), recursive := true) FROM calls
 )
-FROM paired JOIN delays USING (attempt)
+FROM calls JOIN found USING (unit_id, copy)
 {%- endmacro %}
 
 {# A metric's reading of a step: the request's value on its last step, and NULL on its earlier steps. #}

@@ -7,8 +7,6 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.sql_text import literal, quote_identifier, string_list
-from unit_metrics.kernel.call_outcomes import MAX_DURATION
-from unit_metrics.kernel.grouping import MAX_PAUSE, MAX_UNMEASURED_PAUSE
 from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
 
 _ENVIRONMENT: Final = Environment(
@@ -21,13 +19,7 @@ _ENVIRONMENT: Final = Environment(
     lstrip_blocks=True,
 )
 _ENVIRONMENT.filters |= {"literal": literal, "quoted": quote_identifier, "texts": string_list}
-_ENVIRONMENT.globals |= {
-    "EARLINESS": ALLOWED_EARLINESS,
-    "MAX_DURATION": MAX_DURATION,
-    "MAX_PAUSE": MAX_PAUSE,
-    "MAX_UNMEASURED_PAUSE": MAX_UNMEASURED_PAUSE,
-    "UNIT_EVENT_KEY": UNIT_EVENT_KEY,
-}
+_ENVIRONMENT.globals |= {"EARLINESS": ALLOWED_EARLINESS, "UNIT_EVENT_KEY": UNIT_EVENT_KEY}
 
 
 def render(template: str, **values: object) -> str:

@@ -72,8 +72,8 @@ _LAST_COLUMNS: Final = (*_REQUEST_COLUMNS, "user_request_id")
 """The columns after those of the outcomes' fields."""
 
 _EVENTS_OF_SLICE: Final = f"""
-    SELECT call, copy, {", ".join(map(quote_identifier, CALL_COLUMNS - {"checksum"}))},
-        call AS checksum  -- no duplicates are left
+    SELECT call, {", ".join(map(quote_identifier, CALL_COLUMNS - {"checksum"}))},
+        coalesce(checksum, (copy >> 33)::INTEGER) AS checksum  -- the lake formats 1 and 2 had none
     FROM (SELECT rowid AS call, * FROM flag_exposures UNION ALL BY NAME SELECT rowid AS call, * FROM flag_outcomes)
     WHERE copy IS NOT NULL AND hash(unit_id) % $slices = $slice
 """
@@ -265,9 +265,8 @@ def _create_requests(connection: duckdb.DuckDBPyConnection, contract: Contract) 
 def _request_rows(contract: Contract, events: pa.Table) -> pa.Table:
     calls = CallEvents.of(contract, events)
     calls.unit = DictionaryColumn.encode(events["unit_id"]).codes  # among this many units, some hashes are equal
-    order = np.argsort(events["copy"].to_numpy())  # so that each export breaks ties alike
-    requests = calls.at(order).requests()
-    last_attempts = events["call"].take(order[requests.last_attempt])
+    requests = calls.requests()
+    last_attempts = events["call"].take(requests.last_attempt)
 
     endings = pa.array([ending.name.lower() for ending in Ending]).take(requests.ending)
     latency, cost = (pa.array(values, mask=np.isnan(values)) for values in (requests.latency, requests.cost))

@@ -5,7 +5,7 @@
 ) %}
 -- A row is an {{ kind }} of the flag, however late it came.
 CREATE OR REPLACE TEMP TABLE flag_{{ kind }}s AS
-SELECT kind, event, unit_id, variation, event_time, event_id, copy, window_start, {{ columns }}
+SELECT kind, event, unit_id, variation, event_time, event_id, copy, checksum, window_start, {{ columns }}
 FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}'
     AND event_time >= make_timestamptz({{ outcomes_since if kind == "outcome" else 0 }});

@@ -17,6 +17,14 @@ RULES = {
     "failed": {"failed": True, "cancelled": False, "above": 0.9, "window": "1h"},
     "fallback": {"above": 0.99, "window": "1h"},
 }
+OVERLAPS = {  # the start, seconds and ending of each attempt; which of them says how the request has ended
+    "title beside a failed answer": ([(0, 4, "failed"), (0.25, 1, "usable")], 0),
+    "title beside a quick failure": ([(0, 1, "failed"), (0.25, 2, "usable")], 0),
+    "title, and a retry of the answer": ([(0, 4, "failed"), (0.25, 1, "usable"), (4.5, 2, "usable")], 2),
+    "retry on a clock that is behind": ([(0, 4, "failed"), (3.5, 2, "usable")], 1),
+    "cancelled hedge": ([(0, 4, "usable"), (2.5, 1.5, "cancelled")], 0),
+    "successful hedge": ([(0, 4, "cancelled"), (2.5, 1.5, "usable")], 1),
+}
 
 
 @dataclass
@@ -61,6 +69,8 @@ class DrawnRequests:
             self.requests.append(Request(variation, variation, attempts=1))
             for number in range(60):
                 self._visit(f"{variation}{number}", variation)
+            for name, (attempts, final) in OVERLAPS.items():
+                self._overlap(Request(f"{variation}: {name}", variation), attempts, final)
 
         # A rule counts a failure only once it has seen later traffic, by when a retry would have come.
         self._events.append(("exposures", 3_300, "last", "control", {}))
@@ -123,6 +133,24 @@ class DrawnRequests:
             now = end + rng.choice([0, 1, 20 if request_id else 40 if request.unanswered and may_back_off else 4])
         self.requests.append(request)
         return end
+
+    def _overlap(self, request, attempts, final):
+        """Publish a request whose attempts overlap."""
+        rng = self.rng
+        began = rng.randrange(10, 900)
+        key = rng.choice(["traceId", "userRequestId"])
+        suffix = rng.choice([None, ".call", f"#{self.call_event}"])
+        for delay, seconds, ending in attempts:
+            request.start, request.ending, request.reports_faults = began + delay, ending, ending == "usable"
+            call = suffix and str(next(self._ids))
+            self._expose(request, {key: "shared", "eventId": call})
+            self._measure(request, seconds, call and call + suffix)
+
+        delay, _, request.ending = attempts[final]
+        request.start, request.attempts = began + delay, len(attempts)
+        request.reports_faults = request.ending == "usable"
+        request.latency = 1_000 * max(delay + seconds for delay, seconds, _ in attempts)
+        self.requests.append(request)
 
     def _expose(self, request, fields):
         fields |= {"failed": request.failed, "cancelled": request.ending == "cancelled"}

@@ -1,0 +1,89 @@
+"""Finds the *final* attempt of each request, which says whether the request was answered.
+
+That is its last attempt, unless attempts overlap. Only a later attempt repairs a failure, and a hedge that loses its
+race decides nothing:
+
+    failed 0-3 s, answered 3-5 s        answered: a retry
+    failed 0-3 s, answered 0.1-0.6 s    failed: a side call, such as for a title, repairs nothing
+    answered 0-3 s, cancelled 1-3 s     answered: the hedge has lost
+
+An attempt whose end is unknown overlaps no later attempt.
+"""
+
+from typing import Final
+
+import numpy as np
+
+from contracts.durations import SECOND
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.kernel.arrays import Floats, max_by_group
+from unit_metrics.kernel.call_outcomes import CallOutcomes
+from unit_metrics.kernel.calls import Attempts, CallMark
+from unit_metrics.kernel.grouping import MAX_PAUSE, AttemptGroups
+
+MAX_SKEW: Final = SECOND
+"""How much the clocks of two machines may differ, if one machine retries the other's attempt."""
+
+
+def find_final_attempts(
+    attempts: Attempts, groups: AttemptGroups, outcomes: CallOutcomes, attempt: Integers
+) -> Integers:
+    """Return for each attempt the row of its request's final attempt, given the row of each outcome's `attempt`."""
+    if not CallMark.UNANSWERED.is_in(attempts.marks[groups.in_order]).any():
+        return groups.last
+
+    is_hedged = np.bincount(attempt[outcomes.is_hedged], minlength=len(attempts)) > 0
+    is_named = (outcomes.call_id != 0) & (outcomes.call_id == attempts.call_id[attempt])
+    named_duration = _shortest_durations(outcomes.at(is_named), attempt[is_named], len(attempts))
+    duration = _shortest_durations(outcomes, attempt, len(attempts))
+
+    has_lost = _find_lost_hedges(attempts, groups, duration, is_hedged)
+    last = _last_in_request(groups, ~has_lost, default=groups.last)
+
+    # Pairing by time needs exact times. And if the last attempt has no outcome, one outcome may span the whole request.
+    is_well_paired = ~np.isnan(duration[last]) & (_rounding(attempts.time[last]) == 0)
+    known_duration = np.where(is_well_paired, duration, named_duration)
+
+    # Skew explains no overlap of more than half the failed attempt, or of more than the whole retry.
+    skew = np.fmin(np.fmin(known_duration / 2, duration[last]), MAX_SKEW)
+    outlasts_retry = attempts.time + known_duration > _latest_start(attempts)[last] + skew
+
+    stays_failed = CallMark.FAILED.is_in(attempts.marks) & outlasts_retry & ~is_hedged
+    return _last_in_request(groups, stays_failed, default=last)
+
+
+def _find_lost_hedges(attempts: Attempts, groups: AttemptGroups, duration: Floats, is_hedged: Booleans) -> Booleans:
+    """Return which attempts got no answer because another attempt was faster.
+
+    A service cancels such an attempt as soon as it has the answer. A later cancellation is a deadline.
+    """
+    is_answered = ~CallMark.UNANSWERED.is_in(attempts.marks)
+    end = attempts.time + duration
+    answered_at = max_by_group(end[is_answered], groups.first[is_answered], len(attempts))[groups.first]
+
+    began_before_answer = _latest_start(attempts) < answered_at
+    outlasts_answer = end > answered_at + MAX_PAUSE
+    was_called_off = CallMark.CANCELLED.is_in(attempts.marks) & ~outlasts_answer
+    return np.asarray(~is_answered & began_before_answer & (was_called_off | is_hedged))
+
+
+def _last_in_request(groups: AttemptGroups, is_eligible: Booleans, default: Integers) -> Integers:
+    """Return for each attempt the last eligible attempt of its request, or else its `default`."""
+    eligible = groups.in_order[is_eligible[groups.in_order]]
+    by_request = default.copy()
+    by_request[groups.first[eligible]] = eligible  # the last assignment to an element stays
+    return by_request[groups.first]
+
+
+def _shortest_durations(outcomes: CallOutcomes, attempt: Integers, count: int) -> Floats:
+    """Return each attempt's duration in µs, or NaN. Of several latencies, a longer one may be the whole request's."""
+    return -1_000 * max_by_group(-outcomes.preferred_values(outcomes.latency).clip(0), attempt, count)
+
+
+def _latest_start(attempts: Attempts) -> Integers:
+    return attempts.time + _rounding(attempts.time)
+
+
+def _rounding(time: Integers) -> Integers:
+    """Return how much later than these times events may have happened: some logs have only whole seconds."""
+    return np.where(time % SECOND == 0, SECOND - 1, 0)
