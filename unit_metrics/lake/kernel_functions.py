@@ -4,11 +4,14 @@ Both functions aggregate rows of `source.records` into a list of rows:
 
     source.steps(records)                           the call outcomes that are steps; needs rows without duplicates
     source.requests(records, version, call_event)   the requests, as that version of the flag file defines them
+
+A list must fit into memory. So each function first reduces the records to a few numbers each, a batch at a time.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import fields
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import duckdb
 import numpy as np
@@ -17,7 +20,8 @@ import pyarrow as pa
 from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
-from sinks.formats.arrays import DictionaryColumn, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.call_outcomes import TIMED_COLUMNS, TimedOutcomes, has_any_fault
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS, Attempts
@@ -25,13 +29,27 @@ from unit_metrics.kernel.event_rows import EventRows
 from unit_metrics.kernel.steps import Steps
 
 _RECORD: Final = plain_schema(EVENT).append(pa.field("copy", pa.uint64()))
-_STEP_INPUTS: Final = ATTEMPT_COLUMNS | TIMED_COLUMNS | {"kind", "unit_id", "variation", "event_time", "copy"}
 _CONVERSIONS: Final = {
     "values": 'map_from_entries(record."values")',
     "checksum": "coalesce(record.checksum, (record.copy >> 33)::INTEGER)",  # the lake formats 1 and 2 had none
 }
+_OWNER: Final = {"unit_id": pa.string(), "variation_name": pa.string()}
 
+
+def _number_columns(*tables: type[EventRows]) -> dict[str, pa.DataType]:
+    """Return the types of the kernel's columns. Units are numbered later, since some of their hashes are equal."""
+    types: dict[Any, pa.DataType] = {Booleans: pa.bool_(), Floats: pa.float64()}
+    columns = (column for table in tables for column in fields(table) if column.name not in {"unit", "model"})
+    return {column.name: types.get(column.type, pa.int64()) for column in columns}
+
+
+_STEP_INPUTS: Final = ATTEMPT_COLUMNS | TIMED_COLUMNS | {"kind", "unit_id", "variation", "event_time", "copy"}
+_STEP_EVENT: Final = pa.schema(
+    _number_columns(Attempts, TimedOutcomes) | _OWNER | {"copy": pa.uint64(), "is_outcome": pa.bool_()}
+)
 _STEP: Final = pa.schema({"unit_id": pa.string(), "copy": pa.uint64(), "request": pa.int64(), "delay": pa.float64()})
+
+_CALL_EVENT: Final = pa.schema(_number_columns(CallEvents) | _OWNER)
 _REQUEST: Final = pa.schema(
     {"variation": pa.string(), "unit_id": pa.string(), "event_time": TIMESTAMP}
     | dict.fromkeys(["fallback", "failed", "cancelled", "has_fault", "is_cached"], pa.bool_())
@@ -41,66 +59,108 @@ _REQUEST: Final = pa.schema(
 
 def create_kernel_functions(connection: duckdb.DuckDBPyConnection, contracts: Iterable[Contract]) -> None:
     """Create `source.steps` and `source.requests`."""
-    find_requests = partial(_find_requests, {contract.version: contract for contract in contracts})
-    _create_aggregate(connection, "steps", _find_steps, _STEP_INPUTS, _STEP)
-    _create_aggregate(connection, "requests", find_requests, CALL_COLUMNS, _REQUEST, "version", "call_event")
+    read_calls = partial(_read_calls, {contract.version: contract for contract in contracts})
+    step_event = _create_reader(connection, "read_step_event", _read_step_events, _STEP_INPUTS, _STEP_EVENT)
+    call_event = _create_reader(connection, "read_call_event", read_calls, CALL_COLUMNS, _CALL_EVENT)
+    _create_list_function(connection, "find_steps", _find_steps, _STEP_EVENT, _STEP)
+    _create_list_function(connection, "find_requests", _find_requests, _CALL_EVENT, _REQUEST)
+
+    connection.execute(f"""
+        CREATE MACRO source.steps(record) AS find_steps(list(read_step_event({step_event}, [])));
+        CREATE MACRO source.requests(record, version, call_event) AS
+            find_requests(list(read_call_event({call_event}, [version, call_event])));
+    """)
 
 
-def _create_aggregate(
+def _create_reader(
     connection: duckdb.DuckDBPyConnection,
     name: str,
-    compute: Callable[..., pa.Table],
+    read: Callable[..., Mapping[str, Any]],
     columns: Collection[str],
     result: pa.Schema,
-    *options: str,
-) -> None:
-    """Create an aggregate that passes some columns of its records, and further texts, to a function of a table."""
+) -> str:
+    """Create a function of some columns of a record, and of constant texts. Return its first argument, in SQL."""
     inputs = pa.schema(map(_RECORD.field, sorted(columns)))
 
-    def compute_lists(groups: pa.ChunkedArray, texts: pa.ChunkedArray) -> pa.Array:
-        tables = [
-            compute(pa.Table.from_struct_array(records.values), *arguments).cast(result)
-            for records, arguments in zip(groups, texts.to_pylist(), strict=True)
-        ]
+    def read_batch(records: pa.ChunkedArray, texts: pa.ChunkedArray) -> pa.ChunkedArray:
+        events = pa.Table.from_struct_array(records)
+        owner = {"unit_id": events["unit_id"], "variation_name": events["variation"]}
+        return _as_table({**read(events, *texts[0].as_py()), **owner}, result).to_struct_array()
+
+    parameters = [_sql_type(connection, pa.struct(inputs)), "VARCHAR[]"]
+    connection.create_function(name, read_batch, parameters, _sql_type(connection, pa.struct(result)), type="arrow")
+
+    values = {column: _CONVERSIONS.get(column, f'record."{column}"') for column in inputs.names}
+    return "{" + ", ".join(f"'{column}': {value}" for column, value in values.items()) + "}"
+
+
+def _create_list_function(
+    connection: duckdb.DuckDBPyConnection,
+    name: str,
+    compute: Callable[[pa.Table], pa.Table],
+    inputs: pa.Schema,
+    result: pa.Schema,
+) -> None:
+    """Create a function from a list of rows to another list of rows."""
+
+    def compute_lists(lists: pa.ChunkedArray) -> pa.Array:
+        tables = [compute(pa.Table.from_struct_array(rows.values)) for rows in lists]
         rows = pa.concat_tables([result.empty_table(), *tables]).to_struct_array().combine_chunks()
         return pa.ListArray.from_arrays(np.cumsum([0, *map(len, tables)]), rows)
 
-    parameters = [_list_type(connection, inputs), "VARCHAR[]"]
-    returned = _list_type(connection, result)
-    connection.create_function(f"kernel_{name}", compute_lists, parameters, returned, type="arrow")
-
-    fields = {column: _CONVERSIONS.get(column, f'record."{column}"') for column in inputs.names}
-    record = ", ".join(f"'{column}': {value}" for column, value in fields.items())
-    names = ", ".join(options)
-    signature = ", ".join(["record", *options])
-    connection.execute(f"CREATE MACRO source.{name}({signature}) AS kernel_{name}(list({{{record}}}), [{names}])")
+    parameter, returned = (_sql_type(connection, pa.list_(pa.struct(row))) for row in (inputs, result))
+    connection.create_function(name, compute_lists, [parameter], returned, type="arrow")
 
 
-def _list_type(connection: duckdb.DuckDBPyConnection, row: pa.Schema) -> duckdb.sqltypes.DuckDBPyType:
-    return connection.from_arrow(pa.schema({"rows": pa.list_(pa.struct(row))}).empty_table()).types[0]
+def _read_step_events(events: pa.Table) -> dict[str, Any]:
+    unnumbered = np.zeros(len(events), np.int64)
+    rows = EventRows(to_microseconds(events["event_time"]), unit=unnumbered, variation=unnumbered)
+    is_outcome = DictionaryColumn.encode(events["kind"]).where("outcome".__eq__)
+    attempts = Attempts.read(rows, events)
+    outcomes = TimedOutcomes.read(rows, events)
+
+    call_id = np.where(is_outcome, outcomes.call_id, attempts.call_id)
+    return vars(attempts) | vars(outcomes) | {"call_id": call_id, "is_outcome": is_outcome, "copy": events["copy"]}
 
 
 def _find_steps(events: pa.Table) -> pa.Table:
-    unit, variation = (DictionaryColumn.encode(events[name]).codes for name in ("unit_id", "variation"))
-    rows = EventRows(to_microseconds(events["event_time"]), unit, variation)
-    is_outcome = DictionaryColumn.encode(events["kind"]).where("outcome".__eq__)
+    columns = _as_arrays(events) | {"variation": DictionaryColumn.encode(events["variation_name"]).codes}
+    attempts = Attempts(**{column.name: columns[column.name] for column in fields(Attempts)})
+    outcomes = TimedOutcomes(**{column.name: columns[column.name] for column in fields(TimedOutcomes)})
 
-    attempts = Attempts.read(rows, events).at(~is_outcome)
-    outcomes = TimedOutcomes.read(rows, events).at(is_outcome)
-    steps = Steps.of(attempts, outcomes).spread(is_outcome)
-    return pa.table([events["unit_id"], events["copy"], steps.request, steps.delay], _STEP.names).filter(steps.is_step)
+    is_outcome = columns["is_outcome"]
+    steps = Steps.of(attempts.at(~is_outcome), outcomes.at(is_outcome)).spread(is_outcome)
+    return _as_table({"unit_id": events["unit_id"], "copy": events["copy"], **vars(steps)}, _STEP).filter(steps.is_step)
 
 
-def _find_requests(contracts: Mapping[str, Contract], events: pa.Table, version: str, call_event: str) -> pa.Table:
+def _read_calls(contracts: Mapping[str, Contract], events: pa.Table, version: str, call_event: str) -> dict[str, Any]:
     if version not in contracts:
         raise EvidenceError(f"the lake has no flag file of the version {version}; query the lake that has the signal")
-    calls = CallEvents.of(contracts[version], events, call_event)
-    calls.unit = DictionaryColumn.encode(events["unit_id"]).codes  # among many units, some hashes are equal
-    requests = calls.requests()
+    return vars(CallEvents.of(contracts[version], events, call_event))
 
-    columns = {name: events[name].take(requests.last_attempt) for name in ("variation", "unit_id", "event_time")}
-    columns |= {name: getattr(requests, name) for name in ("fallback", "failed", "cancelled", "is_cached")}
-    columns["has_fault"] = has_any_fault(requests.faults)
-    for name, values in (("latency", requests.latency), ("cost", requests.cost)):
-        columns[name] = pa.array(values, mask=np.isnan(values))
-    return pa.table(columns).select(_REQUEST.names)
+
+def _find_requests(events: pa.Table) -> pa.Table:
+    requests = CallEvents(**_as_arrays(events), model=np.empty(len(events), object)).requests()
+    columns = {
+        "variation": events["variation_name"].take(requests.last_attempt),
+        "unit_id": events["unit_id"].take(requests.last_attempt),
+        "event_time": requests.start,
+        "has_fault": has_any_fault(requests.faults),
+        "latency": pa.array(requests.latency, mask=np.isnan(requests.latency)),
+        "cost": pa.array(requests.cost, mask=np.isnan(requests.cost)),
+    }
+    return _as_table(vars(requests) | columns, _REQUEST)
+
+
+def _as_arrays(events: pa.Table) -> dict[str, Any]:
+    """Return the numeric columns, and a number for each event's unit."""
+    columns = {name: events[name].to_numpy() for name in events.column_names if name not in _OWNER}
+    return columns | {"unit": DictionaryColumn.encode(events["unit_id"]).codes}
+
+
+def _as_table(columns: Mapping[str, Any], schema: pa.Schema) -> pa.Table:
+    return pa.table({name: columns[name] for name in schema.names}).cast(schema)
+
+
+def _sql_type(connection: duckdb.DuckDBPyConnection, kind: pa.DataType) -> duckdb.sqltypes.DuckDBPyType:
+    return connection.from_arrow(pa.schema({"column": kind}).empty_table()).types[0]
