@@ -25,7 +25,9 @@ from signals.rules.detector import Detector, RuleSeries, TimeRange, columns_of_a
 from signals.rules.episodes import find_signal_changes
 from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.gross_harm import GrossHarmDetector
+from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.route_traffic import RouteTraffic
+from signals.statistics.closures import Closures
 from signals.statistics.usual import LONGEST_PATTERN, RECENT, RouteHistory
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
@@ -76,7 +78,8 @@ class BacktestEvents:
     known_until: Mapping[str, int]
     """For each rule that reads warehouse tables, the time up to which the tables are complete."""
     histories: RouteHistories = field(default_factory=dict)
-    """See `with_route_histories`."""
+    closures: Mapping[str, Closures] = field(default_factory=dict)
+    """By rule. See `with_usual_past` for both."""
 
     def input_of(self, detector: Detector[Any]) -> tuple[EventArrays, TimeRange]:
         """Return the events of a rule. As in workers, a busy flag is compared with control on a sample of its units."""
@@ -88,7 +91,12 @@ class BacktestEvents:
             observations = sample_units(observations, one_in)
         known_until = self.known_until.get(detector.name, NEVER)
         return observations, TimeRange(
-            self.since, self.until, one_in=one_in, known_until=known_until, histories=self.histories
+            self.since,
+            self.until,
+            one_in=one_in,
+            known_until=known_until,
+            histories=self.histories,
+            closures=self.closures.get(detector.name, Closures()),
         )
 
     def series_of(self, detector: Detector[Any]) -> list[RuleSeries]:
@@ -158,18 +166,32 @@ def read_history(
     return BacktestEvents(first, max(last + STEP, min(evaluated, until)), events, observations, known_until)
 
 
-def with_route_histories(
-    lake: str | Path, detectors: Sequence[Detector[Any]], events: BacktestEvents
-) -> BacktestEvents:
-    """Add what was usual for each variation, as workers knew it: from the weeks before, and with their restarts."""
-    detector = next((detector for detector in detectors if isinstance(detector, GrossHarmDetector)), None)
-    if detector is None:
+def with_usual_past(lake: str | Path, detectors: Sequence[Detector[Any]], events: BacktestEvents) -> BacktestEvents:
+    """Add what was usual, as workers knew it from the weeks before: each variation's hours, and the flag's closures."""
+    learners = [rule for rule in detectors if isinstance(rule, GrossHarmDetector | MissingTelemetryDetector)]
+    if not learners:
         return events
+    past = TimeRange(events.since - LONGEST_PATTERN - RECENT, events.since)
+    before = read_history(lake, learners, learners[0].contract.version, past.since, past.until)
+
+    closures = {
+        detector.name: detector.extend_closures(Closures(), before.observations[detector.name], past)
+        for detector in learners
+        if isinstance(detector, MissingTelemetryDetector)
+    }
+    gross_harm = next((detector for detector in learners if isinstance(detector, GrossHarmDetector)), None)
+    histories = _route_histories(lake, gross_harm, before, events) if gross_harm else {}
+    return replace(events, histories=histories, closures=closures)
+
+
+def _route_histories(
+    lake: str | Path, detector: GrossHarmDetector, before: BacktestEvents, events: BacktestEvents
+) -> RouteHistories:
+    """Summarise the hours of each variation, with the restarts that the lake has."""
     contract = detector.contract
-    before = read_history(lake, [detector], contract.version, events.since - LONGEST_PATTERN - RECENT, events.since)
     calls: Observations = concatenate([part.observations[detector.name] for part in (before, events)])
     if not calls:
-        return events
+        return {}
 
     storage = open_storage(str(lake))
     signals = SignalStore(storage)
@@ -183,7 +205,7 @@ def with_route_histories(
     for number, name in enumerate(sorted(contract.variations)):
         restarts = stored.get(name, RouteHistory()).restarts
         histories[name] = traffic.extend(RouteHistory(restarts=restarts), number, events.until)
-    return replace(events, histories=histories)
+    return histories
 
 
 def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:

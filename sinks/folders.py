@@ -176,7 +176,7 @@ class Folder(StrEnum):
     )
     ROUTE_HISTORIES = _Declaration(
         "route-histories",
-        "a summary of each variation's hours, for the rule against gross harm",
+        "what is usual: a summary of each variation's hours, and when the flag had no events",
         writers=("worker",),
         unit_ids="never",
         recovery="topics",

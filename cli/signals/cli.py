@@ -20,7 +20,7 @@ from pipeline.flag_directory import read_flag_files
 from pipeline.flags_in_use import with_steps
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
-from signals.backtest import latest_contract, read_history, with_route_histories
+from signals.backtest import latest_contract, read_history, with_usual_past
 from signals.explanation import explain_signal
 from signals.responses import RollbackReader
 from signals.rules.kinds import detectors_of
@@ -115,7 +115,7 @@ def backtest(
     history = read_history(settings.lake, detectors, latest.version, parse_time_or_age(since, now) or 0, now)
     if not history.event_count:
         raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
-    report = backtested(detectors, with_route_histories(settings.lake, detectors, history))
+    report = backtested(detectors, with_usual_past(settings.lake, detectors, history))
     if html is not None:
         from readout.show.web.backtest import page  # noqa: PLC0415
 

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
+from signals.evaluation.closures import ClosureKeeper
 from signals.evaluation.histories import HistoryKeeper
 from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
@@ -115,6 +116,7 @@ class WindowEvaluator:
         self._recent = RecentEvents(storage, _MAX_EVENTS)
         self._newest = RecentEvents(storage, _MAX_NEWEST_EVENTS, _NEWEST)
         self._histories = HistoryKeeper(storage)
+        self._closures = ClosureKeeper(storage)
         self._unsampled = frozenset[Detector[Any]]()
         """The rules of which `evaluate_windows` has all events in memory."""
         self._lake: _CompleteLake | None = None
@@ -269,6 +271,8 @@ class WindowEvaluator:
                 time_range = TimeRange(since, until, one_in=self._recent.one_in(detector)).earlier(delay)
                 if isinstance(detector, GrossHarmDetector):
                     time_range = time_range._replace(histories=self._histories_of(detector, observations, time_range))
+                elif isinstance(detector, MissingTelemetryDetector):
+                    time_range = time_range._replace(closures=self._closures.update(detector, observations, time_range))
                 changes = self._find_changes(detector, observations, time_range, manifests)
                 yield from filter(self._signals.record, changes)
 
@@ -282,7 +286,8 @@ class WindowEvaluator:
     ) -> Iterator[Signal]:
         latest_signals = self._signals.newest(detector.contract.flag_key, detector.name)
         has_open_signal = any(signal.ended is None for signal in latest_signals.values())
-        if not has_open_signal and not (observations.time < time_range.until).any():
+        has_events = (observations.time < time_range.until).any()
+        if not (has_open_signal or has_events or time_range.closures.exposures):
             return  # nothing can begin or end
         for signal in find_signal_changes(detector, observations, time_range, latest_signals):
             yield signal if self._signals.has(signal) else self._add_evidence(detector, signal, manifests)

@@ -21,6 +21,7 @@ from contracts.flag_files import RollbackRule, TelemetryRule
 from contracts.flags import Contract
 from signals.rules.queries import signal_events_sql, signal_window_sql
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
+from signals.statistics.closures import Closures
 from signals.statistics.usual import RouteHistory
 from signals.statistics.windows import STEP
 from signals.unit_values.observations import EventArrays, Observations
@@ -74,6 +75,8 @@ class TimeRange(NamedTuple):
     """The stored past of each variation."""
     open_scopes: Collection[SignalScope] = ()
     """The scopes that have an open signal."""
+    closures: Closures = Closures()
+    """When the flag had no events, for a rule on missing telemetry."""
 
     @classmethod
     def before(cls, now: int, signals: Mapping[SignalScope, Signal]) -> Self:

@@ -1,7 +1,7 @@
 """Detects exposures or outcomes that stop arriving: rules such as `{for: 10m}`. Pure."""
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -15,7 +15,8 @@ from contracts.formatting import duration
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
 from signals.rules.queries import signal_events_sql
 from signals.signal import Signal
-from signals.statistics.silence import RESUMED_SHARE, SPANS_NEEDED, SilenceSeries, find_silence
+from signals.statistics.closures import TOLERANCE, Closures, UsualClosure, extend_closures, usual_closures
+from signals.statistics.silence import RESUMED_SHARE, SPANS_NEEDED, SilenceSeries, StepCounts, find_silence
 from signals.statistics.windows import STEP
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
@@ -42,7 +43,10 @@ GROUP BY ALL ORDER BY ALL"""
 
 
 class MissingTelemetryDetector(Detector[TelemetryRule]):
-    """Fires if the whole flag stops sending events, or if one variation stops while the others continue."""
+    """Fires if the whole flag stops sending events, or if one variation stops while the others continue.
+
+    A service that closes at the same time each day or week raises a signal only if it does not open as usual.
+    """
 
     kind = "telemetry_missing"
     bound_field = "for_"
@@ -64,32 +68,43 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         observations.label[:] = kind.where("outcome".__eq__)
         return observations.at((observations.variation >= 0) & ~kind.where("guardrail".__eq__))
 
+    def extend_closures(self, known: Closures, observations: EventArrays, time_range: TimeRange) -> Closures:
+        """Return the known closures of the flag, with those that begin or end in a time range."""
+        windows = time_range.window_ends()
+        return self._extend_closures(known, *self._count(observations, windows), windows) if len(windows) else known
+
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         windows = time_range.window_ends()
-        names = sorted(self.contract.variations)
         if not len(windows):
             return
-        span = math.ceil(self.rule.for_ / STEP)
-        arrivals = _shift_to_arrival(observations.at(observations.time >= windows[0] - STEP - self.lookback))
-        events, units = _count_by_step(arrivals, len(names), windows, span)
+        events, units = self._count(observations, windows)
         is_unused = np.array([self.contract.state_at(end) in _UNUSED_STATES for end in windows.tolist()], bool)
         is_unused &= ~np.array([*map(self.contract.serves_winner_at, windows.tolist())], bool)
 
+        closures = self._extend_closures(time_range.closures, events, units, windows)
+        usual = [*usual_closures(closures, self.rule.for_)]
+        is_closed = np.zeros((len(_KINDS), len(windows)), bool)
+        for closed in usual:
+            is_closed[closed.kind] |= closed.closure.contains(windows) & (windows < self._due_at(closed))
+
         idle = self.idle_variations(observations, time_range)
-        in_use = [(number, name) for number, name in enumerate(names) if name not in idle]
+        in_use = [(number, name) for number, name in enumerate(sorted(self.contract.variations)) if name not in idle]
         for variation, name in [(None, None), *in_use]:
-            silence = find_silence(events, units, span, variation)
-            yield RuleSeries(
+            silence = find_silence(events, units, self._span, variation, is_closed)
+            series = RuleSeries(
                 detector=self,
                 variation=name,
                 since=windows - self.rule.for_,
                 until=windows,
-                fires=silence.fires & ~is_unused,
+                fires=silence.fires,
                 units=silence.usual_units.astype(float),
                 curve=np.where(has_stopped(silence.usual_units), silence.steps * STEP / MINUTE, np.nan),
                 describe=partial(_describe, silence),
                 is_over=partial(_is_over, silence, is_unused, windows),
             )
+            if name is None:
+                series = self._with_overdue(series, silence, usual)
+            yield replace(series, fires=series.fires & ~is_unused)
 
     def stalled_pipeline_signal(self, waiting: Mapping[int, int], now: int) -> Signal:
         """Return the signal for telemetry that no worker reads; `waiting` is the number of records by partition."""
@@ -112,6 +127,9 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
             return f"the pipeline has stopped: {where} were not read for {span}"
         missing = _missing_kinds(numbers)
         subject = f" of {signal.variation}" if signal.variation else ""
+        if usual_minutes := numbers.get("usual_minutes"):
+            usual_length = duration(usual_minutes * MINUTE)
+            return f"no {missing[0]} for {span}, although at this time they usually resume after {usual_length}"
         events = f"{sum(numbers[f'usual_{name}'] for name in missing):,.0f}"
         return f"no {' and no '.join(missing)}{subject} for {span}, where there were {events} before"
 
@@ -122,6 +140,55 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
 
     def query(self, signal: Signal) -> str:
         return _QUERY.format(events=signal_events_sql(signal, "kind <> 'guardrail'", before=self.rule.for_))
+
+    @property
+    def _span(self) -> int:
+        """The rule's `for`, in steps."""
+        return math.ceil(self.rule.for_ / STEP)
+
+    def _count(self, observations: EventArrays, windows: Integers) -> tuple[Integers, Integers]:
+        arrivals = _shift_to_arrival(observations.at(observations.time >= windows[0] - STEP - self.lookback))
+        return _count_by_step(arrivals, len(self.contract.variations), windows, self._span)
+
+    def _extend_closures(self, known: Closures, events: Integers, units: Integers, windows: Integers) -> Closures:
+        def of_flag(by_variation: Integers) -> StepCounts:
+            return StepCounts(by_variation.sum(axis=0), self._span)
+
+        return Closures._make(
+            extend_closures(closures, of_flag(events[kind]), of_flag(units[kind]), windows)
+            for kind, closures in enumerate(known)
+        )
+
+    def _due_at(self, closed: UsualClosure) -> int:
+        return max(closed.usual_end + TOLERANCE, closed.closure.since + self.rule.for_)
+
+    def _with_overdue(self, series: RuleSeries, silence: SilenceSeries, usual: Sequence[UsualClosure]) -> RuleSeries:
+        """Return the series of the whole flag, which also fires where a usual closure does not end."""
+        windows = series.until
+        overdue: dict[int, UsualClosure] = {}
+        for closed in usual:
+            is_due = (windows - self._due_at(closed)) // self.rule.for_ == 0
+            is_silent = is_negligible(silence.events[closed.kind], closed.closure.usual_events)
+            for window in np.flatnonzero(is_due & is_silent & closed.closure.contains(windows)).tolist():
+                overdue.setdefault(window, closed)
+
+        def describe(window: int) -> SignalNumbers:
+            if window not in overdue:
+                return series.describe(window)
+            kind, closure, usual_end = overdue[window]
+            return {
+                "minutes": (windows[window] - closure.since) / MINUTE,
+                "usual_minutes": (usual_end - closure.since) / MINUTE,
+                _KINDS[kind]: silence.events[kind][window],
+                f"usual_{_KINDS[kind]}": closure.usual_events,
+            }
+
+        since = series.since.copy()
+        fires = series.fires.copy()
+        for window, closed in overdue.items():
+            since[window] = closed.closure.since
+            fires[window] = True
+        return replace(series, since=since, fires=fires, describe=describe)
 
 
 def _shift_to_arrival(observations: EventArrays) -> EventArrays:

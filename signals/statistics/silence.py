@@ -50,7 +50,7 @@ class SilenceSeries(NamedTuple):
 
 
 @dataclass(frozen=True)
-class _Counts:
+class StepCounts:
     """How many events or units came in each step."""
 
     by_step: Integers
@@ -85,15 +85,17 @@ class _Counts:
         return ~is_negligible(self.total(end, math.ceil(self.span / 2)), expected)
 
 
-def find_silence(events: Integers, units: Integers, span: int, variation: int | None) -> SilenceSeries:
+def find_silence(
+    events: Integers, units: Integers, span: int, variation: int | None, is_closed: Booleans | np.bool_ = np.False_
+) -> SilenceSeries:
     """Return the silence of a variation, or of the whole flag.
 
     `events` and `units` are by kind, variation and step; exposures are first. A variation is not silent while the whole
-    flag is, nor if nobody is assigned to it any more.
+    flag is, nor if nobody is assigned to it any more. `is_closed` says by kind and window where a silence is usual.
     """
 
-    def counts(by_variation: Integers, variation: int | None) -> _Counts:
-        return _Counts(by_variation.sum(axis=0) if variation is None else by_variation[variation], span)
+    def counts(by_variation: Integers, variation: int | None) -> StepCounts:
+        return StepCounts(by_variation.sum(axis=0) if variation is None else by_variation[variation], span)
 
     end = np.arange(SPANS_NEEDED * span - 1, events.shape[-1])
     kinds = [counts(of_kind, variation) for of_kind in events]
@@ -102,7 +104,7 @@ def find_silence(events: Integers, units: Integers, span: int, variation: int | 
 
     # Base the expectation on units, because a single unit may have any number of events.
     usual_units = np.array([counts(of_kind, variation).usual(at) for of_kind, at in zip(units, last, strict=True)])
-    is_silent = has_stopped(usual_units)
+    is_silent = has_stopped(usual_units) & ~is_closed
     is_unassigned = np.zeros_like(is_silent)
     if variation is not None:
         is_unassigned = _is_unassigned(kinds[0], flag_kinds[0], last, end)
@@ -119,7 +121,7 @@ def find_silence(events: Integers, units: Integers, span: int, variation: int | 
     )
 
 
-def _is_unassigned(variation: _Counts, flag: _Counts, last: Integers, end: Integers) -> Booleans:
+def _is_unassigned(variation: StepCounts, flag: StepCounts, last: Integers, end: Integers) -> Booleans:
     """Return whether a variation lacks exposures after the step `last`, while the flag has about as many as before."""
     # Check only the middle of the silence. At its start, exposures may continue briefly after the last outcome. At its
     # end, exposures may already have resumed.

@@ -29,7 +29,7 @@ RECENT: Final = 2 * HOUR
 """An hour counts from this long after its start, so that harm in the current and the previous hour is not usual."""
 
 LONGEST_PATTERN: Final = 14 * DAY
-_PATTERNS: Final = (range(DAY, HISTORY + 1, DAY), (HISTORY, LONGEST_PATTERN))
+PATTERNS: Final = (range(DAY, HISTORY + 1, DAY), (HISTORY, LONGEST_PATTERN))
 """How long ago the same hour was, for a daily and for a weekly pattern. A value recurs if two of these hours had it."""
 
 QUANTILES: Final = (0.5, 0.9)
@@ -146,7 +146,7 @@ class RouteHistory(msgspec.Struct, frozen=True):
 
         second_highest = [
             np.sort([by_start.get(start - age, _NO_FIGURES) for age in ages], axis=0)[-2]
-            for ages in _PATTERNS
+            for ages in PATTERNS
             for start in (this_hour, this_hour - HOUR)
         ]
         return Figures._make(np.max(second_highest, axis=0).tolist())
