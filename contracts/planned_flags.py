@@ -132,6 +132,19 @@ class PlannedFlag:
             unlimited.add(self.candidate)
         return {self.candidate: self.history.allowed} | dict.fromkeys(unlimited, EVERYONE)
 
+    @cached_property
+    def granted(self) -> Mapping[str, Split]:
+        """What is allowed without a pending step. Dropping such a step moves no user, so it is no reduction."""
+        return PlannedFlag(self.file, tuple(self.history.taken)).allowed
+
+    @property
+    def reduced_variations(self) -> set[str]:
+        """The variations that have had more users than they may have now. Old conversations may keep them."""
+        audience = self.granted[self.candidate]
+        earlier_splits = (step.split for step in self.history.taken if step.candidate == self.candidate)
+        was_reduced = any(split.exceeds(audience) for split in earlier_splits)
+        return self.former_variations | ({self.candidate} if was_reduced else set())
+
     @property
     def former_variations(self) -> set[str]:
         """The variations that have had users under a step, and are allowed none now."""

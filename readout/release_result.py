@@ -22,6 +22,10 @@ class GroupTraffic(Struct, frozen=True):
     units: int
     candidate_units: int
 
+    @property
+    def is_above_plan(self) -> bool:
+        return self.candidate_units > self.planned * self.units
+
 
 class SplitTraffic(Struct, frozen=True):
     """What the exposures since a step say about its split."""
@@ -145,7 +149,7 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     audiences: Mapping[str, Split] | None = None
     """Each variation that the flag serves, with its share and its segments; null if no responder can read that."""
     resumed: Sequence[str] = ()
-    """The former variations whose recent units all had them before the last step, as old conversations do."""
+    """The variations that have too many users only because of old conversations, from before the last step."""
 
     @property
     def is_stop_missing(self) -> bool:

@@ -11,10 +11,10 @@ from contracts.flag_files import SegmentRule
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime, to_microseconds
-from readout.decide.release.traffic import UnitCount, judge_traffic, segments_to_count
+from readout.decide.release.traffic import UnitCount, is_off_plan, judge_traffic, segments_to_count
 from readout.observe.early_traffic import has_eligible_users
 from readout.observe.release_checks import read_check
-from readout.observe.resumed_units import earlier_days, find_resumed
+from readout.observe.resumed_units import earlier_days, find_resumed, segment_number_sql
 from readout.release_result import ObservedPlan, ReleaseCheck, SplitTraffic
 from signals.signal import Signal
 from sinks.committing.withdrawals import PlanWithdrawals
@@ -22,7 +22,7 @@ from sinks.responder_presence import read_presences, running_responders
 from sinks.sql_text import literal
 from sinks.storage import open_storage
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.kernel.eligibility import is_excluded_sql, matches_sql
+from unit_metrics.kernel.eligibility import is_excluded_sql
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge
@@ -43,7 +43,7 @@ _UNITS: Final = """
         WHERE flag_key = {flag_key} AND kind = 'exposure' AND event_time >= make_timestamptz({read_since})
             AND NOT ({is_left_out})
         GROUP BY unit_id
-        HAVING time >= {since} AND (segment > 0 OR min(epoch_us(event_time)) >= {step_time})
+        HAVING time >= {since} AND min(epoch_us(event_time)) >= {step_time}
     )
     SELECT (time - {since}) // {span} AS span_number, segment, min(time), count(*), count(*) FILTER (has_candidate)
     FROM units
@@ -115,14 +115,16 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
     """Return whether the traffic shows a step's split.
 
     A service may keep the variation of a conversation that began earlier. So new units alone can show the split too.
-    Once a step to all users or to nobody is verified, only new units can contradict it.
+    Only new units can show that a reduction has failed, or contradict a verified step to all users or to nobody.
     """
     traffic = _judge_units(reader, flag, step, last_call, only_new=False)
     if traffic.status != "differs":
         return traffic
 
+    off_plan = [*filter(is_off_plan, traffic.groups)]
     is_settled = step.split.share in {0, 1} and (step.status == "verified" or step.kind == "finish")
-    if not is_settled:
+    is_reduction = flag.candidate in flag.reduced_variations and all(group.is_above_plan for group in off_plan)
+    if not (is_settled or is_reduction):
         of_new_units = _judge_units(reader, flag, step, last_call, only_new=True)
         return of_new_units if of_new_units.status == "shown" else traffic
 
@@ -131,13 +133,15 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
             traffic = _judge_units(with_past, flag, step, last_call, only_new=True)
         if traffic.status != "differs":
             break
-    return traffic
+
+    without_new_units = {group.segment for group in off_plan} - {group.segment for group in traffic.groups}
+    return SplitTraffic("too_few", traffic.groups) if traffic.status == "shown" and without_new_units else traffic
 
 
 def _judge_units(
     reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: int, *, only_new: bool
 ) -> SplitTraffic:
-    """Judge a step by each unit's last exposure since the step. `only_new` skips earlier units outside segments.
+    """Judge a step by each unit's last exposure since the step. `only_new` skips the units from before the step.
 
     Units are counted per span of time, and per segment that the step excludes or includes again.
     """
@@ -147,12 +151,11 @@ def _judge_units(
     look_back = _LOOK_BACK_IF_VERIFIED if step.status == "verified" and not step.split.excluded else _LOOK_BACK
     since = max(step.since_us, last_call - look_back)
 
-    cases = "".join(f"WHEN {matches_sql([segment])} THEN {number} " for number, segment in enumerate(segments, 1))
     # Units of the counted segments must be read even if the flag file excludes them.
     outside_split = tuple(exclusion for exclusion in flag.file.exclusions if exclusion not in segments)
     query = _UNITS.format(
         candidate=literal(flag.candidate),
-        segment_number=f"CASE {cases}ELSE 0 END" if cases else "0",
+        segment_number=segment_number_sql(segments),
         flag_key=literal(flag.file.flag_key),
         since=since,
         read_since=0 if only_new else since,

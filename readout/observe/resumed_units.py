@@ -1,48 +1,61 @@
-"""Tells old conversations, which keep their variation, from new users of a route that should have none."""
+"""Tells old conversations, which keep their variation, from new users of a variation that has lost its audience."""
 
-from collections.abc import Collection, Iterator
-from typing import Final
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
 from contracts.durations import HOUR
+from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.release_steps import NOBODY, Step
+from readout.decide.release.excess import MAX_UNITS, UnitExposure, find_excess, groups_above_plan
+from readout.decide.release.traffic import is_off_plan
 from readout.observe.early_traffic import PROPAGATION
 from sinks.sql_text import literal
 from sinks.time_selection import TimeSelection
 from unit_metrics.history.calendar import look_back
 from unit_metrics.history.traffic import TrafficCounts
-from unit_metrics.kernel.eligibility import is_excluded_sql
+from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.eligibility import is_excluded_sql, matches_sql
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.reader import SnapshotReader
 
-_LATEST_UNITS: Final = 20
-
-_ASSIGNMENTS: Final = """
+_LATEST_UNITS: Final = """
     WITH exposures AS (
-        SELECT unit_id, epoch_us(event_time) AS time, variation = {variation} AS has_variation
+        SELECT
+            unit_id, epoch_us(event_time) AS time, variation = {variation} AS has_variation,
+            {segment_number} AS segment, {is_excluded} AS is_excluded
         FROM source.records
-        WHERE flag_key = {flag_key} AND kind = 'exposure' AND NOT ({is_excluded})
+        WHERE flag_key = {flag_key} AND kind = 'exposure' AND event_time >= make_timestamptz({read_since})
     ),
-    -- A row is one of the variation's latest units, with the time at which it last had another variation.
+    -- A row is one of the flag's latest units, with the time at which it last had another variation.
     units AS (
-        SELECT unit_id, max(time) AS seen_at, coalesce(max(time) FILTER (NOT has_variation), 0) AS had_other_at
+        SELECT
+            unit_id, max(time) AS seen_at, arg_max(segment, time) AS last_segment,
+            arg_max(is_excluded, time) AS was_excluded,
+            coalesce(max(time) FILTER (NOT has_variation), 0) AS had_other_at
         FROM exposures
         GROUP BY unit_id
-        HAVING seen_at > greatest({since}, had_other_at)
+        HAVING seen_at > {since}
         ORDER BY seen_at DESC
         LIMIT {limit}
     )
-    SELECT any_value(seen_at), min(time) AS assigned_at
+    SELECT seen_at, last_segment, was_excluded, min(time) FILTER (time > had_other_at) AS assigned_at
     FROM exposures JOIN units USING (unit_id)
-    WHERE time > had_other_at
-    GROUP BY unit_id
+    GROUP BY unit_id, seen_at, last_segment, was_excluded
 """
+
+
+class _Unit(NamedTuple):
+    last: UnitExposure
+    assigned_at: int
+    """Since when it has had the variation without a break; `NEVER` if it has another variation."""
 
 
 def find_resumed(
     reader: SnapshotReader, traffic: TrafficCounts, flag: PlannedFlag, served: Collection[str]
 ) -> list[str]:
-    """Return the former variations whose latest 20 units have all kept them since before the last step took effect.
+    """Return the reduced variations that have too many users only because of units from before the last step.
 
     `served` are the variations that the flag service still assigns.
     """
@@ -52,19 +65,11 @@ def find_resumed(
 
     last_call = int(traffic.last.max(initial=0))
     since = max(step.since_us, last_call - HOUR)
-
+    pinned = flag.former_variations.intersection(served)
     resumed = []
-    for name in sorted(flag.former_variations.difference(served)):
-        if traffic.last[traffic.is_variation(name)].max(initial=0) <= since:
-            continue
-        query = _ASSIGNMENTS.format(
-            variation=literal(name),
-            flag_key=literal(flag.file.flag_key),
-            is_excluded=is_excluded_sql(flag.contract()),
-            since=since,
-            limit=_LATEST_UNITS,
-        )
-        if _are_older(reader, query, flag, step):
+    for name in sorted(flag.reduced_variations - pinned):
+        has_recent_calls = traffic.last[traffic.is_variation(name)].max(initial=0) > since
+        if has_recent_calls and _RecentUsers(flag, name, since, last_call).are_resumed(reader, step):
             resumed.append(name)
     return resumed
 
@@ -80,15 +85,56 @@ def earlier_days(reader: SnapshotReader, flag: PlannedFlag, step: Step) -> Itera
         yield None
 
 
-def _are_older(reader: SnapshotReader, query: str, flag: PlannedFlag, step: Step) -> bool:
-    """Return whether the query's latest units have had their variation since before a step, without a break."""
-    for selection in earlier_days(reader, flag, step):
-        with reader.reopen(selection) as with_past:
-            latest_units = sorted(with_past.query(query))[-_LATEST_UNITS:]
+def segment_number_sql(segments: Sequence[AttributeValue]) -> str:
+    """Return SQL for the number of an exposure's first segment, counted from 1; 0 if it is in no segment."""
+    cases = "".join(f"WHEN {matches_sql([segment])} THEN {number} " for number, segment in enumerate(segments, 1))
+    return f"CASE {cases}ELSE 0 END" if cases else "0"
 
-        assigned_at = [time for _, time in latest_units]
-        if not assigned_at:
-            return False
-        if min(assigned_at) <= step.since_us and max(assigned_at) <= step.since_us + PROPAGATION:
-            return True
-    return False
+
+@dataclass(frozen=True)
+class _RecentUsers:
+    """The flag's latest units from `since` to `until`, and which of them have one variation. Times are µs."""
+
+    flag: PlannedFlag
+    variation: str
+    since: int
+    until: int
+
+    def are_resumed(self, reader: SnapshotReader, step: Step) -> bool:
+        """Return whether the variation has too many users, but not without those who had it before a step."""
+        granted = self.flag.granted.get(self.variation, NOBODY)
+        recent = [unit.last for unit in self._read(reader, self.since)]
+        groups = groups_above_plan(recent, self.variation, granted, self.until)
+        if not any(group.planned == 0 or is_off_plan(group) for group in groups):
+            return False  # there is nothing to explain, so the past need not be read
+
+        allowed = self.flag.allowed.get(self.variation, NOBODY)
+        for selection in earlier_days(reader, self.flag, step):
+            with reader.reopen(selection) as with_past:
+                units = self._read(with_past, 0)
+            has_old_units = any(unit.assigned_at <= step.since_us for unit in units)
+            others = [unit.last for unit in units if unit.assigned_at > step.since_us + PROPAGATION]
+            if has_old_units and not find_excess(others, self.variation, allowed, self.until):
+                return True
+        return False
+
+    def _read(self, reader: SnapshotReader, read_since: int) -> list[_Unit]:
+        allowed = self.flag.allowed.get(self.variation, NOBODY)
+        segments = [*allowed.excluded, *allowed.included]
+        query = _LATEST_UNITS.format(
+            variation=literal(self.variation),
+            segment_number=segment_number_sql(segments),
+            is_excluded=is_excluded_sql(self.flag.contract()),
+            flag_key=literal(self.flag.file.flag_key),
+            read_since=read_since,
+            since=self.since,
+            limit=MAX_UNITS,
+        )
+
+        attributes = [(), *([(segment.attribute, str(segment.value))] for segment in segments)]
+        units = []
+        for seen_at, segment, is_excluded, assigned_at in sorted(reader.query(query), key=lambda row: -row[0]):
+            variation = self.variation if assigned_at else ""
+            last = UnitExposure(seen_at, variation, attributes[segment], bool(is_excluded))
+            units.append(_Unit(last, assigned_at or NEVER))
+        return units[:MAX_UNITS]

@@ -145,6 +145,8 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
         verdict = _TRAFFIC_VERDICTS[traffic.status]
         if any(problem.variation for problem in progress.problems):
             verdict = "That counts only the candidate; see the problem."
+        elif progress.candidate in progress.resumed:
+            verdict += f" Some users from before the step still get {progress.candidate}, as old conversations do."
         yield "Observed", f"{describe_traffic(traffic)}. {verdict}"
     if progress.steps and progress.steps[-1].status in {"dropped", "refused"}:
         last = progress.steps[-1]

@@ -23,7 +23,7 @@ MAX_LAKE_LAG: Final = 30 * MINUTE
 """How old the evidence for a stage may be. It must also be newer than the approval."""
 
 RESUMPTION_WAIT: Final = 75_000_000
-"""How long exposures of a former variation wait for a readout, which tells old conversations from new users."""
+"""How long exposures of a reduced variation wait for a readout, which tells old conversations from new users."""
 
 
 class ServiceReport(NamedTuple):
@@ -119,7 +119,7 @@ class ReleaseSituation:
         """The variations with far more exposures than they are allowed, apart from old conversations that resume."""
         excess = dict(self.traffic.excess)
         progress = self.readout.result.release if self.readout else None
-        for name in excess.keys() & self.flag.former_variations:
+        for name in excess.keys() & self.flag.reduced_variations:
             since = self.traffic.excess_since[name]
             is_checked = self.readout and self.readout.read_through >= since
             is_waiting = not is_checked and self.now < since + RESUMPTION_WAIT

@@ -8,8 +8,9 @@ from typing import Final
 from contracts.durations import DAY, HOUR
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import EVERYONE, NOBODY, Split
+from readout.decide.release.excess import UnitExposure, find_excess
 from readout.release_result import GroupTraffic
-from responder.traffic.shares import UnitExposure, find_excess, find_failing, find_replacement
+from responder.traffic.answers import find_failing, find_replacement
 
 _MAX_VARIATIONS: Final = 10
 """Only the most frequent variations are checked, since refused exposures may have any names."""
@@ -41,15 +42,14 @@ class ReleaseTraffic:
         for step in flag.history.taken:
             reduced = step.control if step.stage else step.candidate
             counts_from[reduced] = max(now, step.settled_us + grace)
-        return cls(counts_from, now, _granted(flag))
+        return cls(counts_from, now, flag.granted)
 
     def updated(
         self, flag: PlannedFlag, served: Mapping[str, Split] | None, units: Sequence[UnitExposure], grace: int, now: int
     ) -> "ReleaseTraffic":
         """Return the state after a visit. `served` is what the flag service reports, if it can be read."""
         served = self.served if served is None else served
-        granted = _granted(flag)
-        reduced = _reduced(self.granted, granted) | _reduced(self.served, served)
+        reduced = _reduced(self.granted, flag.granted) | _reduced(self.served, served)
         counts_from = {**self.counts_from, **dict.fromkeys(reduced, now + grace)}
 
         stop = flag.history.stop
@@ -78,7 +78,7 @@ class ReleaseTraffic:
         return ReleaseTraffic(
             counts_from=counts_from,
             watched_since=self.watched_since,
-            granted=granted,
+            granted=flag.granted,
             served=served,
             excess=excess,
             excess_since={name: self.excess_since.get(name, now) for name in excess},
@@ -86,11 +86,6 @@ class ReleaseTraffic:
             replacements=replacements,
             failing=_failing_since_stop(flag, units, now),
         )
-
-
-def _granted(flag: PlannedFlag) -> Mapping[str, Split]:
-    """Return what is allowed without a pending step. Dropping such a step moves no user, so it is no reduction."""
-    return PlannedFlag(flag.file, tuple(flag.history.taken)).allowed
 
 
 def _reduced(before: Mapping[str, Split], after: Mapping[str, Split]) -> set[str]:

@@ -132,10 +132,10 @@ class ReleaseWitnesses:
         if flag is None:
             return ReadoutDemand(contract)
 
-        # Only a readout can tell whether the users of a former variation are old conversations.
+        # Only a readout can tell whether the users of a reduced variation are old conversations.
         traffic = self._traffic_by_flag.get(contract.flag_key)
         excess_since = traffic.excess_since if traffic else {}
-        needed = [since for name, since in excess_since.items() if name in flag.former_variations]
+        needed = [since for name, since in excess_since.items() if name in flag.reduced_variations]
 
         step = flag.history.pending or flag.history.current
         if step and step.is_pending and step.stage:

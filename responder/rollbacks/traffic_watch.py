@@ -8,7 +8,7 @@ from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
 from responder.rollbacks.state import Rollback
 from responder.traffic.rollbacks import ReportedRoute, RollbackEvidence, VariationTraffic, weigh_traffic
-from responder.traffic.shares import UnitExposure
+from readout.decide.release.excess import UnitExposure
 from responder.traffic.topics import RecentExposures, RecentHeartbeats
 
 _INTERVAL: Final = 10_000_000

@@ -23,7 +23,7 @@ from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
 from responder.traffic.rollbacks import ReportedRoute, VariationTraffic
-from responder.traffic.shares import UnitExposure
+from readout.decide.release.excess import MAX_UNITS, UnitExposure
 from sinks.formats.arrays import DictionaryColumn
 from unit_metrics.kernel.eligibility import find_excluded
 
@@ -41,7 +41,6 @@ _COLUMNS: Final = [
     "fallback_used",
     *ROUTE_COLUMNS,
 ]
-_MAX_UNITS: Final = 1_000  # the number of recent units that are kept per flag
 _MAX_REQUEST: Final = HOUR  # an event time that is older than this suggests a wrong time zone, not a long request
 
 _MODEL_SILENCE: Final = 30_000_000
@@ -132,7 +131,7 @@ class RecentExposures:
                 exposure.other_model,
             )
             units.move_to_end(exposure.unit_id)
-            if len(units) > _MAX_UNITS:
+            if len(units) > MAX_UNITS:
                 units.popitem(last=False)
 
     def _decode(self, records: Sequence[Record], now: int) -> Iterator[_Exposure]:

@@ -1,13 +1,22 @@
 """A service that closes at the same time each day or week raises a few warnings, and then only if it stays closed."""
 
+import json
+from itertools import product
+
 import numpy as np
 import pyarrow as pa
 import pytest
 
 from contracts.durations import DAY, HOUR
+from contracts.times import format_time
+from signals.backtest import backtest, read_history, with_usual_past
 from signals.evaluation.windows import WindowEvaluator
+from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
+from sinks.committing.lineage import open_lake
 from sinks.folders import Folder
+from sinks.storage import LocalStorage
+from tests.support.pipeline.lab import Lab
 from tests.support.signals.lakes import PARTITIONS, Lake
 from tests.support.signals.rules import signals_of
 from tests.support.signals.traffic import MINUTE, START, contract_with, events
@@ -127,3 +136,22 @@ def test_workers_remember_closures_without_their_events(takes_over_each_time):
 
     assert times_of(SignalStore(lake.storage).all()) == [(0, 17), (1, 17), (4, 9)]
     assert len(lake.storage.list(Folder.ROUTE_HISTORIES)) == 1
+
+
+@pytest.mark.slow
+def test_a_backtest_knows_the_closing_time_from_the_days_before(tmp_path):
+    storage, lab = LocalStorage(tmp_path), Lab(contracts=(CONTRACT,))
+    open_lake(storage, lambda: "lake")
+    for day, second in product(range(3), range(0, 3_600, 15)):
+        exposure = {"flagKey": CONTRACT.flag_key, "unitId": f"{day} {second}", "variation": "control", "event": "shown"}
+        exposure |= {"timestamp": format_time(START + day * DAY + second * 10**6), "assignmentUnit": "conversation"}
+        lab.publish("exposures", json.dumps(exposure).encode())
+    writer = lab.writer(storage)
+    lab.read(writer, "exposures", most=1_000, at_end=True)
+    lab.checkpoint(writer, close=False)
+    SignalStore(storage).mark_evaluated(START + 3 * DAY)
+
+    detectors = detectors_of(CONTRACT)
+    last_day = read_history(tmp_path, detectors, CONTRACT.version, START + 2 * DAY, START + 3 * DAY)
+    reports = (backtest(detectors, past) for past in (last_day, with_usual_past(tmp_path, detectors, last_day)))
+    assert [len(report["rules"][0]["fired"]) for report in reports] == [1, 0]

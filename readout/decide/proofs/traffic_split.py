@@ -98,8 +98,13 @@ def _describe_ramp(assessment: CandidateAssessment) -> str:
 def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | None:
     """Return an objection if a canary now has far more units than its allocation declares.
 
-    A smaller share is fine, because the allocation may be meant for the A/B test.
+    A smaller share is fine, because the allocation may be meant for the A/B test. A release plan checks its split
+    itself, and knows which units are old conversations.
     """
+    plan = assessment.observed.plan
+    if plan and plan.traffic and plan.traffic.status != "differs":
+        return None
+
     split = assessment.stats.current_split
     control_share, candidate_share = (assessment.contract.allocation.get(name, 0) for name in assessment.names)
     if split is None or not control_share or not candidate_share:

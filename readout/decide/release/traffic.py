@@ -65,11 +65,16 @@ def judge_traffic(before: Split, after: Split, counts: Iterable[UnitCount]) -> S
     units_to_accept = MIN_UNITS_FOR_ROUTE if is_split_unchanged else MIN_UNITS_WITHOUT_SEGMENT
     is_accepted = changes_only_exclusions and units >= units_to_accept
     is_contradicted = any(_contradicts_exclusion(segment, after, newest_first) for segment in after.excluded)
-    if (is_proven or is_accepted) and not is_contradicted and not any(map(_is_off_plan, groups)):
+    if (is_proven or is_accepted) and not is_contradicted and not any(map(is_off_plan, groups)):
         return SplitTraffic("shown", groups, since=since_change[-1].at)
 
     all_groups = _sum_by_segment(after, newest_first)
-    return SplitTraffic("differs" if any(map(_is_off_plan, all_groups)) else "too_few", all_groups)
+    return SplitTraffic("differs" if any(map(is_off_plan, all_groups)) else "too_few", all_groups)
+
+
+def is_off_plan(group: GroupTraffic) -> bool:
+    """Return whether the candidate's share of a group is off by more than the tolerance, beyond chance."""
+    return evidence_against_plan(group, RELATIVE_TOLERANCE) >= _DECISIVE_LOG_RATIO
 
 
 def evidence_against_plan(group: GroupTraffic, relative_tolerance: float) -> float:
@@ -101,12 +106,7 @@ def _contradicts_exclusion(segment: AttributeValue, split: Split, newest_first: 
     counts = [count for count in newest_first if count.segment == segment]
     without_exclusion = Split(split.share or 1)  # during internal traffic, only included users can be excluded
     _, log_ratio = _find_change(without_exclusion, split, counts)
-    return log_ratio < _DECISIVE_LOG_RATIO and any(map(_is_off_plan, _sum_by_segment(split, counts)))
-
-
-def _is_off_plan(group: GroupTraffic) -> bool:
-    """Return whether the candidate's share of a group is off by more than the tolerance, beyond chance."""
-    return evidence_against_plan(group, RELATIVE_TOLERANCE) >= _DECISIVE_LOG_RATIO
+    return log_ratio < _DECISIVE_LOG_RATIO and any(map(is_off_plan, _sum_by_segment(split, counts)))
 
 
 def _sum_by_segment(split: Split, counts: Sequence[UnitCount]) -> list[GroupTraffic]:

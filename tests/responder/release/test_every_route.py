@@ -5,6 +5,9 @@ import shutil
 import pytest
 
 from contracts.durations import DAY, MINUTE
+from contracts.exclusions import AttributeValue
+from readout.decide.explain.release_steps import UNAPPROVED
+from readout.show.release_words import summary
 from responder.release.next_file import NextRelease, next_flag_file
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Process, Rehearsal, ScriptedRehearsal
@@ -199,6 +202,74 @@ def test_old_conversations_may_resume_but_new_users_of_their_route_are_reported(
         real.work()
         real.respond()
         assert (real.steps, len(real.inbox.alarms)) == (steps, alarms)
+
+
+@pytest.fixture
+def tested(tmp_path):
+    """Give a release with real readouts in its A/B test, and the conversations that have the candidate."""
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag, "canary: 5%, test: 14d, automatic: [canary, stop]")
+        release.process = Process(release, flag.service(), announces_readouts=True)
+        release.respond(2)
+        release.advance(why="a test")
+        release.respond(1)
+        release.serve(1, 400)
+        release.respond(1)
+        yield release, flag.served(400) - {0}
+
+
+def test_old_conversations_may_resume_after_a_restart_at_a_smaller_share(tested):
+    release, conversations = tested
+    release.stop()
+    release.respond(1)
+    release.serve(0.2, 50)
+    release.respond(2)
+    release.advance()
+    release.expose(conversations, "candidate")  # while the restart is pending
+    release.work()
+    release.respond(2)
+    assert release.steps[-1] == ("canary", "applied")
+
+    release.inbox.clear()
+    for new_users in (0, 600):
+        release.serve(0.3, new_users)
+        release.now += 15 * MINUTE
+        release.expose(conversations, "candidate")
+        release.work()
+        release.respond()
+        assert (release.inbox.alarms, release.readout().next_step) == ([], "continue")
+    assert release.steps[-1] == ("canary", "verified")
+
+    release.expose(range(2000, 2030), "candidate")
+    release.work()
+    release.respond()
+    assert UNAPPROVED in release.inbox.alarms
+
+
+def test_old_conversations_may_resume_in_an_excluded_segment(tested):
+    release, conversations = tested
+    enterprise = {"attributes": {"plan": "enterprise"}}
+    release.exclude(AttributeValue("plan", "enterprise"))
+    release.respond()
+
+    release.inbox.clear()
+    release.now += 15 * MINUTE
+    release.expose(range(1000, 1600), "control")
+    release.expose(range(2000, 2600), "candidate")
+    release.expose(conversations, "candidate", **enterprise)
+    release.work()
+    release.respond()
+    assert (release.inbox.alarms, release.steps[-1]) == ([], ("exclude", "applied"))  # no new user has shown it
+    assert "as old conversations do" in dict(summary("route", release.readout().release))["Observed"]
+
+    release.serve(0.2, 200)
+    release.respond()
+    assert (release.inbox.alarms, release.steps[-1]) == ([], ("exclude", "verified"))
+
+    release.expose(range(3000, 3030), "candidate", **enterprise)
+    release.work()
+    release.respond()
+    assert UNAPPROVED in release.inbox.alarms
 
 
 def test_conversations_of_any_age_may_resume(real):

@@ -5,7 +5,7 @@ import pytest
 from contracts.durations import MINUTE
 from contracts.exclusions import AttributeValue
 from contracts.release_steps import Split
-from responder.traffic.shares import UnitExposure, find_excess
+from readout.decide.release.excess import UnitExposure, find_excess
 
 PRO = AttributeValue("plan", "pro")
 

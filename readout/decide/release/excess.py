@@ -1,11 +1,11 @@
 """Finds out from the latest exposures whether a variation has far more users than a split allows. Pure; times are µs.
 
-This is tested every few seconds for weeks, so only a gross excess counts. The readout finds smaller deviations.
+A responder tests this every few seconds for weeks, so only a gross excess counts. `traffic` finds smaller deviations.
 """
 
 import math
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from contracts.durations import HOUR, MINUTE
@@ -14,6 +14,9 @@ from contracts.release_steps import Split
 from readout.decide.release.traffic import evidence_against_plan
 from readout.release_result import GroupTraffic
 
+MAX_UNITS: Final = 1_000
+"""How many of a flag's latest units are examined."""
+
 _SPANS: Final = (HOUR, 10 * MINUTE, MINUTE)
 
 _TOLERANCE: Final = 0.5
@@ -21,9 +24,6 @@ _TOLERANCE: Final = 0.5
 
 _DECISIVE_LOG_RATIO: Final = math.log(1_000_000)
 """A canary of 5% that goes to everyone reaches this with 6 units."""
-
-_LATEST_UNITS: Final = 20
-_MIN_FAILURES: Final = 5
 
 
 class UnitExposure(NamedTuple):
@@ -41,6 +41,17 @@ class UnitExposure(NamedTuple):
 
 def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, now: int) -> list[GroupTraffic]:
     """Return the groups of users in which a variation's share is far above the allowed share."""
+    excess: dict[AttributeValue | None, GroupTraffic] = {}
+    for group in groups_above_plan(units, variation, allowed, now):
+        if evidence_against_plan(group, _TOLERANCE) >= _DECISIVE_LOG_RATIO:
+            excess.setdefault(group.segment, group)
+    return [*excess.values()]
+
+
+def groups_above_plan(
+    units: Iterable[UnitExposure], variation: str, allowed: Split, now: int
+) -> Iterator[GroupTraffic]:
+    """Yield each group whose share is above the allowed share: in the last hour, the last ten minutes or the last."""
     segments = [*allowed.excluded, *allowed.included]
     by_segment = defaultdict[AttributeValue | None, list[UnitExposure]](list)
     for unit in units:
@@ -48,31 +59,9 @@ def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, n
         if segment or not unit.is_excluded:
             by_segment[segment].append(unit)
 
-    excess = []
     for segment, members in by_segment.items():
         for span in _SPANS:
             variations = [unit.variation for unit in members if unit.began_at >= now - span]
             group = GroupTraffic(segment, allowed.share_of(segment), len(variations), variations.count(variation))
-            is_above = group.candidate_units > group.planned * group.units
-            if is_above and evidence_against_plan(group, _TOLERANCE) >= _DECISIVE_LOG_RATIO:
-                excess.append(group)
-                break
-    return excess
-
-
-def find_replacement(units: Iterable[UnitExposure], variation: str) -> str | None:
-    """Return the model that has replaced a variation's own model, once 20 units have got other models."""
-    eligible = (unit for unit in units if unit.variation == variation and not unit.is_excluded)
-    models = Counter(unit.other_model for unit in eligible if unit.other_model)
-    return models.most_common(1)[0][0] if models.total() >= _LATEST_UNITS else None
-
-
-def find_failing(units: Iterable[UnitExposure]) -> list[str]:
-    """Return the variations that have failed for most of their latest 20 units, and for at least 5 units."""
-    failures = defaultdict[str, list[bool]](list)
-    for unit in sorted(units, key=lambda unit: unit.began_at):
-        failures[unit.variation].append(unit.has_failed)
-    latest = {name: has_failed[-_LATEST_UNITS:] for name, has_failed in sorted(failures.items())}
-    return [
-        name for name, has_failed in latest.items() if sum(has_failed) >= max(_MIN_FAILURES, len(has_failed) // 2 + 1)
-    ]
+            if group.is_above_plan:
+                yield group
