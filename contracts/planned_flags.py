@@ -33,6 +33,7 @@ STATE_OF_STAGE: Final[Mapping[str, State]] = {
 DEFAULT_FINISH_AFTER: Final = 7 * DAY
 
 _WEEK: Final = timedelta(weeks=1)
+_WAY_BACK: Final[tuple[Stage, ...]] = ("canary", "expand")
 
 
 @dataclass(frozen=True)
@@ -77,6 +78,11 @@ class PlannedFlag:
         return [excluded for excluded in self.file.excluded_values if excluded.value is not None]
 
     @property
+    def stages(self) -> tuple[Stage, ...]:
+        """The stages of the present attempt."""
+        return _WAY_BACK if self.history.is_return else self.plan.stages
+
+    @property
     def next_stage(self) -> Stage | None:
         """The stage that comes next: the first one after a stop, and None after the last one."""
         stage = self.history.stage
@@ -84,7 +90,7 @@ class PlannedFlag:
             return None
         if stage is None or self.history.is_stopped:
             return self.plan.stages[0]
-        return next((later for later in self.plan.stages if STAGES.index(later) > STAGES.index(stage)), None)
+        return next((later for later in self.stages if STAGES.index(later) > STAGES.index(stage)), None)
 
     @property
     def winner(self) -> str | None:
@@ -178,7 +184,7 @@ class PlannedFlag:
     @property
     def test_end(self) -> datetime | None:
         """When the A/B test ends. A test of a week or more ends at midnight, as all tests of version 0.6.0 do."""
-        test = next((step for step in self.history.attempt if step.kind == "ab"), None)
+        test = next((step for step in self.history.measured_attempt if step.kind == "ab"), None)
         if test is None or test.since is None:
             return None
         length = timedelta(microseconds=(test.terms or self.terms).test_us or 0)
@@ -226,8 +232,8 @@ class PlannedFlag:
         experiment.ca.items.pop("release", None)
 
         finish = self.history.finish
-        steps = [step for step in self.history.attempt if finish is None or step.number <= finish.number]
-        stages = {step.kind: step for step in steps if step.kind in STATE_OF_STAGE}
+        steps = [step for step in self.history.measured_attempt if finish is None or step.number < finish.number]
+        stages = {step.kind: step for step in [*steps, finish] if step and step.kind in STATE_OF_STAGE}
         experiment.insert(position, "states", _states([*stages.values()]))
         if end := self.test_end:
             if end.time() != time():

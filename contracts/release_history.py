@@ -94,13 +94,10 @@ class ReleaseHistory:
         """The step whose split the flag was left with. It may be of an earlier release or route."""
         return self.taken[-1] if self.taken else None
 
-    @cached_property
+    @property
     def last_attempt(self) -> list[Step]:
         """The steps of the flag's newest attempt, which may be of an earlier release or route."""
-        attempt: list[Step] = []
-        for step in self.taken:
-            attempt = [*attempt, step] if attempt and _continues(attempt, step) else [step]
-        return attempt
+        return self._attempts[-1] if self._attempts else []
 
     @cached_property
     def attempt(self) -> list[Step]:
@@ -108,6 +105,27 @@ class ReleaseHistory:
         approvals = [step for step in self.last_attempt if step.kind != "stop"] or self.last_attempt
         counts = approvals and approvals[-1].experiment_key == self.experiment_key and self.covers(approvals[-1])
         return self.last_attempt if counts or self.finish else []
+
+    @property
+    def is_return(self) -> bool:
+        """Whether the attempt is a winner's way back after a rollback for failures: a canary, and then all users."""
+        step = last_stage_step(self.attempt)
+        return step is not None and step.returns_to is not None
+
+    @property
+    def win(self) -> Step | None:
+        """The step that gave the candidate all users: in this attempt, or in the attempt to which it returns."""
+        step = last_stage_step(self.attempt)
+        if step and step.returns_to:
+            return next((earlier for earlier in self.taken if earlier.number == step.returns_to), None)
+        return step if step and step.kind == "expand" else None
+
+    @property
+    def measured_attempt(self) -> list[Step]:
+        """The attempt whose units are compared. A winner that is back at all users keeps the result of its test."""
+        if self.is_return and self.stage == "expand":
+            return next((attempt for attempt in self._attempts if self.win in attempt), self.attempt)
+        return self.attempt
 
     @property
     def finish(self) -> Step | None:
@@ -207,6 +225,16 @@ class ReleaseHistory:
         if not earlier or (step.stage and earlier[-1].experiment_key != step.experiment_key):
             return Split()
         return earlier[-1].split
+
+    @cached_property
+    def _attempts(self) -> list[list[Step]]:
+        attempts: list[list[Step]] = []
+        for step in self.taken:
+            if attempts and _continues(attempts[-1], step):
+                attempts[-1].append(step)
+            else:
+                attempts.append([step])
+        return attempts
 
     def _has_same_control(self, step: Step) -> bool:
         """Return whether a step had the flag file's control: by its name within a release, and else by its route."""

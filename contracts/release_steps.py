@@ -142,6 +142,8 @@ class Step(Struct, frozen=True, kw_only=True):
     """The readout's reason for a step that it proposed."""
     signal_id: str | None = None
     """For a rollback: its signal."""
+    returns_to: int | None = None
+    """For a stage on a winner's way back, which has no test: the `number` of the step that first gave it all users."""
 
     begun_at: datetime | None = None
     """When a responder last began to change the flag."""

@@ -28,7 +28,11 @@ class ReleaseSummary(Struct, frozen=True, kw_only=True):
 
     @property
     def deciding_step(self) -> Step | None:
-        """The step that gave the candidate all users, or took them away."""
+        """The step that gave the candidate all users, or took them away. A winner's way back decides nothing anew."""
+        last_stage = last_stage_step([step for step in self.steps if step.is_taken])
+        if last_stage and last_stage.returns_to and self.result != "stopped":
+            return next((step for step in self.steps if step.number == last_stage.returns_to), None)
+
         kind = {"released": "expand", "stopped": "stop"}.get(self.result)
         return next((step for step in reversed(self.steps) if step.is_taken and step.kind == kind), None)
 

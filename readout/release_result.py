@@ -50,6 +50,8 @@ class ProposedStep(Struct, frozen=True):
     is_automatic: bool = False
     due_at: datetime | None = None
     """For `finish`: when the plan takes it, or asks for it. A person may take it earlier."""
+    returns_to: int | None = None
+    """As in `Step`."""
 
 
 ProblemCode = Literal[
@@ -106,6 +108,10 @@ class ObservedPlan(Struct, frozen=True):
     candidate_seen_at: datetime | None = None
     check: ReleaseCheck = ReleaseCheck()
     resumed: Sequence[str] = ()
+    outage: str | None = None
+    """The ID of the incident for which a winner was rolled back, if its only harm was failures."""
+    is_return: bool = False
+    """Whether the candidate is a winner on its way back."""
 
 
 class ReleaseProgress(Struct, frozen=True, kw_only=True):
@@ -150,6 +156,8 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     """Each variation that the flag serves, with its share and its segments; null if no responder can read that."""
     resumed: Sequence[str] = ()
     """The variations that have too many users only because of old conversations, from before the last step."""
+    win: Step | None = None
+    """On a winner's way back: the step that first gave it all users."""
 
     @property
     def is_stop_missing(self) -> bool:

@@ -195,6 +195,9 @@ class _Adviser:
         return CandidateAdvice(self.policy.good, reasons)
 
     def _explain_missing_test(self) -> list[ReasonRow]:
+        plan = self.assessment.observed.plan
+        if plan and plan.is_return:
+            return self._explain("way_back")
         names = [plain(metric.name) for metric in self.assessment.deciding_metrics]
         return self._explain("no_test", subjects=join_names(names or ["any metric"]))
 

@@ -287,6 +287,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "no_test": CauseWording(
         "unproven", "The plan has no A/B test, so it was not measured whether {candidate} is as good on {subjects}."
     ),
+    "way_back": CauseWording("canary", "{candidate} had all users before its rollback, so it needs no new test."),
     "few_units": CauseWording("canary", "{candidate} has {units} of the {minimum} {unit} it needs."),
     "short_canary": CauseWording("canary", "The canary has not seen {length} of traffic yet."),
     "suspect": CauseWording("canary", "It looks worse on {changes}, though that may still be chance."),

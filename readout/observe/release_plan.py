@@ -12,6 +12,7 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.release.traffic import UnitCount, is_off_plan, judge_traffic, segments_to_count
+from readout.decide.release.way_back import find_outage
 from readout.observe.early_traffic import has_eligible_users
 from readout.observe.release_checks import read_check
 from readout.observe.resumed_units import earlier_days, find_resumed, segment_number_sql
@@ -55,7 +56,7 @@ def observe_plan(
     reader: SnapshotReader,
     history: ExperimentHistory,
     flag: PlannedFlag,
-    signals: Iterable[Signal],
+    signals: Sequence[Signal],
     now: datetime,
 ) -> ObservedPlan:
     """Return a release plan's steps so far, and whether the traffic shows the current and the pending step."""
@@ -70,6 +71,7 @@ def observe_plan(
     )
     check = read_check(storage, flag.file.flag_key)
     is_checked = check.version == flag.file.version and any(responder.mode == "rolls_back" for responder in responders)
+    outage = find_outage(flag, signals)
     return ObservedPlan(
         text=flag.file.text,
         records=flag.records,
@@ -79,12 +81,14 @@ def observe_plan(
         traffic=current,
         pending_traffic=pending,
         signalled_segments=[*_signalled_segments(flag, signals)],
-        has_test=flag.plan.test is not None,
+        has_test="ab" in flag.stages,
         expands_unproven=flag.plan.at_deadline == "expand",
         is_withdrawn=flag.file.version in PlanWithdrawals(storage).withdrawn(to_microseconds(now)),
         candidate_seen_at=_candidate_seen_at(reader, history, flag),
         check=check if is_checked else ReleaseCheck(),
         resumed=find_resumed(reader, history.traffic, flag, check.audiences or ()),
+        outage=outage.id if outage else None,
+        is_return=flag.history.is_return,
     )
 
 

@@ -65,7 +65,15 @@ class PathStop(NamedTuple):
 
 
 def path(progress: ReleaseProgress) -> Iterator[PathStop]:
-    """Yield each stage of the plan as past, present or ahead. A rollback follows the stage that it interrupted."""
+    """Yield each stage of the plan as past, present or ahead. A rollback follows the stage that it interrupted.
+
+    A winner's way back begins with its first time at all users, and the rollback that ended it.
+    """
+    if win := progress.win:
+        rollback = next(step for step in progress.steps if step.kind == "stop" and step.number > win.number)
+        yield PathStop(TITLES["expand"], "past", _describe_share_and_start(win))
+        yield PathStop(TITLES["stop"], "past", moment(rollback.since or rollback.approved_at))
+
     taken_steps = {step.kind: step for step in progress.steps if step.is_taken}
     reached_index = progress.stages.index(progress.stage) if progress.stage in progress.stages else -1
     for index, stage in enumerate(progress.stages):
@@ -133,7 +141,8 @@ def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
     """Say what a proposed step does, as in "Start the canary, with the candidate for 5% of users"."""
     action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
     is_split_obvious = step.kind in {"stop", "finish"} or (step.kind == "expand" and not step.split.excluded)
-    return f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split, progress.candidate)}."
+    text = f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split, progress.candidate)}."
+    return f"{text} All users follow, without a new test." if step.returns_to and step.kind == "canary" else text
 
 
 def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:

@@ -56,7 +56,7 @@ def approve(  # noqa: PLR0913 - the parts of an approval
 ) -> Step:
     """Return the approval of a step that a readout has proposed."""
     step = new_step(flag, proposed.kind, proposed.split, now, by=by, why=why, readout=readout)
-    return replace(step, because=proposed.because)
+    return replace(step, because=proposed.because, returns_to=proposed.returns_to)
 
 
 def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> Step:

@@ -162,7 +162,8 @@ def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
 def _needs_readout(situation: ReleaseSituation, step: Step) -> bool:
     """Return whether a step waits for the lake. Every stage does, except a fresh order to undo a rollback."""
     is_urgent = step.why and situation.traffic.failing
-    undoes_rollback = situation.history.is_stopped and (step.kind != situation.flag.next_stage or is_urgent)
+    is_restart = step.kind == ("canary" if step.returns_to else situation.flag.next_stage)
+    undoes_rollback = situation.history.is_stopped and (is_urgent or not is_restart)
     return step.stage is not None and not (undoes_rollback and situation.now < step.approved_us + _MAX_RETRY_PAUSE)
 
 
@@ -192,7 +193,7 @@ def _objection(situation: ReleaseSituation, step: Step) -> str | None:
 def _readout_objection(situation: ReleaseSituation, step: Step, progress: ReleaseProgress) -> str | None:
     """Return why an up-to-date readout speaks against an approved stage."""
     stage = progress.stage_step(step.kind)
-    if stage is None or stage.split != step.split:
+    if stage is None or stage.split != step.split or step.returns_to not in {None, stage.returns_to}:
         return "It is no longer the next step."
 
     # A restored lake may have the approval of a start, but lack the stop that followed it.

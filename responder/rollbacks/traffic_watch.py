@@ -6,9 +6,9 @@ from typing import Final, NamedTuple
 from contracts.flags import Contract, ContractBook
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
+from readout.decide.release.excess import UnitExposure
 from responder.rollbacks.state import Rollback
 from responder.traffic.rollbacks import ReportedRoute, RollbackEvidence, VariationTraffic, weigh_traffic
-from readout.decide.release.excess import UnitExposure
 from responder.traffic.topics import RecentExposures, RecentHeartbeats
 
 _INTERVAL: Final = 10_000_000

@@ -22,8 +22,8 @@ from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
 from pipeline.runtime.settings import Settings
-from responder.traffic.rollbacks import ReportedRoute, VariationTraffic
 from readout.decide.release.excess import MAX_UNITS, UnitExposure
+from responder.traffic.rollbacks import ReportedRoute, VariationTraffic
 from sinks.formats.arrays import DictionaryColumn
 from unit_metrics.kernel.eligibility import find_excluded
 

@@ -111,6 +111,14 @@ def count_endings(endings: Integers) -> dict[str, float]:
     return {ending.name.lower(): counts[ending] for ending in _ENDINGS if counts[ending]}
 
 
+def is_about_failures(signal: Signal) -> bool:
+    """Return whether a signal is about requests that the model has not answered, as opposed to bad answers."""
+    if signal.kind != "gross_harm":
+        return signal.kind in {"failures", "fallbacks"}
+    counts = {ending: signal.evidence.numbers.get(ending.name.lower(), 0) for ending in _ENDINGS}
+    return counts[Ending.FAILED] + counts[Ending.CANCELLED] > sum(counts.values()) / 2
+
+
 def describe_endings(numbers: Mapping[str, float], total: str) -> str:
     """Return a phrase such as "20 of 33 requests failed and 6 were refused", with the most frequent ending first."""
     counts = {ending: numbers[ending.name.lower()] for ending in _ENDINGS if ending.name.lower() in numbers}

@@ -15,12 +15,13 @@ from pipeline.flags_in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release
+from readout.decide.release.way_back import find_outage
 from readout.observe.lake import observe
 from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
 from responder.policy import ResponsePolicy
-from responder.release.approvals import new_step, split_without, step_to_advance
+from responder.release.approvals import approve, new_step, split_without, step_to_advance
 from responder.release.desk import ReleaseDesk
 from responder.respond.metrics import ResponderHealth
 from responder.respond.process import ResponderConnections, ResponderProcess
@@ -230,17 +231,17 @@ class Rehearsal:
     def advance(self, to=None, why=None):
         result = self.readout()
         step = step_to_advance(result.release, to, why)
-        self._approve(step.kind, step.split, why=why, readout=result.next_step)
+        flag = self.desk.read()
+        self.desk.record(flag, approve(flag, step, to_datetime(self.now), by="ada", why=why, readout=result.next_step))
 
     def exclude(self, *segments):
-        self._approve("exclude", split_without(self.desk.read(), segments))
+        flag = self.desk.read()
+        self.desk.record(
+            flag, new_step(flag, "exclude", split_without(flag, segments), to_datetime(self.now), by="ada")
+        )
 
     def stop(self):
         self.desk.stop(to_datetime(self.now), "ada", None)
-
-    def _approve(self, kind, split, **more):
-        flag = self.desk.read()
-        self.desk.record(flag, new_step(flag, kind, split, to_datetime(self.now), by="ada", **more))
 
 
 class ScriptedRehearsal(Rehearsal):
@@ -270,7 +271,9 @@ class ScriptedRehearsal(Rehearsal):
         result = msgspec.structs.replace(outline, next_step=self.next_step, why_no_comparison="Scripted.")
         traffic, pending = (SplitTraffic(status, since=now) for status in (self.traffic, self.pending_traffic))
         plan = ObservedPlan(flag.file.text, flag.records, True, True, None, traffic, pending)  # noqa: FBT003
-        return with_release(result, msgspec.structs.replace(plan, check=read_check(self.storage, self.flag.key)))
+        outage = find_outage(flag, SignalStore(self.storage).all())
+        check = read_check(self.storage, self.flag.key)
+        return with_release(result, msgspec.structs.replace(plan, check=check, outage=outage and outage.id))
 
     def says(self, next_step):
         """Change the readout, which takes an hour without new records."""

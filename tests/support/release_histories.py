@@ -35,12 +35,13 @@ from operations.readouts.schedule import ScheduledReadout
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import release_progress
+from readout.decide.release.way_back import find_outage
 from readout.observe.release_checks import read_check
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.release_result import ObservedPlan, SplitTraffic
 from responder.flag_services.api import Forbidden
 from responder.flag_services.rollback import ChangeUnconfirmed, FlagServiceUnavailable
-from responder.release.approvals import adoption, new_step, split_without, step_to_advance
+from responder.release.approvals import adoption, approve, new_step, split_without, step_to_advance
 from responder.release.desk import ReleaseDesk
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractRelease, ContractStore
@@ -244,7 +245,7 @@ class World:
     def readout(self):
         """Return a readout that likes the candidate or waits, and that does not notice a wrong split."""
         flag, now = self.planned(), to_datetime(self.now)
-        advice = {"canary": "start_test", "ab": "expand"}.get(flag.history.stage) if self.is_good else None
+        advice = {"ab": "start_test", "expand": "expand"}.get(flag.next_stage) if self.is_good else None
         result = structs.replace(empty_readout(), next_step=advice or "continue")
         seen_at = self.seen_at.get(self.file.model)
         explained_until = max((step.since for step in flag.records if step.since), default=to_datetime(0))
@@ -253,6 +254,7 @@ class World:
             unexplained.append(EarlyTraffic(flag.candidate, 1, seen_at, is_recent=False))
         has_users = self.share or self.override == self.file.candidate
         traffic = SplitTraffic("too_few" if flag.history.is_stopped and has_users else "shown", since=now)
+        outage = find_outage(flag, SignalStore(self.storage).all())
         plan = ObservedPlan(
             "",
             (),
@@ -261,6 +263,7 @@ class World:
             traffic=traffic,
             candidate_seen_at=seen_at,
             resumed=self.resumed,
+            outage=outage and outage.id,
         )
         return structs.replace(result, release=release_progress(flag, result, plan, unexplained))
 
@@ -307,6 +310,23 @@ class World:
     def restart_responders(self):
         self.processes = [self.start() for _ in self.processes]
 
+    def report_harm(self, kind):
+        """Raise a signal about the candidate, run the responders once, and end the signal."""
+        about = {"id": f"{self.now:x}", "rule": f"{self.now}", "time": self.now, "variation": self.file.candidate}
+        signal = SIGNAL.model_copy(update=about | {"kind": kind})
+        store = SignalStore(self.storage)
+        store.add(signal)
+        self.publish("rollback_signals", signal.to_bytes())
+        self.tick()
+        ended = signal.model_copy(update={"ended": self.now})
+        store.end(ended)
+        self.publish("rollback_signals", ended.to_bytes())
+
+    def approve_next_step(self, stage=None, why=None):
+        flag = self.desk.read()
+        step = step_to_advance(self.readout().release, stage, why)
+        self.desk.record(flag, approve(flag, step, to_datetime(self.now), by="ada", why=why, readout=None))
+
 
 class HealthyHistory(World):
     """Two good candidates in a row, among everyday events that must not disturb them."""
@@ -337,9 +357,24 @@ class HealthyHistory(World):
 
     def play(self, actions):
         self.release(actions, until=self.random.choice(["expand", "finish"]))
+        if not self.violations and not self.planned().history.finish:
+            self.return_after_outage(actions)
         if not self.violations:
             self.begin_next_release()
             self.release(actions, until="finish")
+
+    def return_after_outage(self, actions):
+        """Roll the winner back for failures. One approval must bring it back, without a test."""
+        self.calls_until = 0
+        self.report_harm("failures")
+        while self.planned().history.state == "stopping":
+            self.tick()
+        steps = len(self.planned().history.steps)
+        self.approve_next_step()
+        self.inbox.clear()
+        self.release(actions, until="expand")
+        kinds = [step.kind for step in self.planned().history.steps[steps:] if step.is_taken]
+        self.expect(kinds == ["canary", "expand"], f"H: a winner has returned by {kinds}")
 
     def release(self, actions, until):
         for action in [*self.random.choices(actions, k=8), *[HealthyHistory.wait] * 12]:
@@ -370,15 +405,14 @@ class History(World):
         self.needs_person = set()  # the routes that were stopped, until a person approves them again
         self.is_stopped = self.is_edited_by_hand = self.excludes_enterprise = self.is_someone_asked = False
         self.ticks_of = Counter()
+        self.harmed_at = {}  # when each variation last caused other harm than failures
 
     # People
 
     def advance(self):
-        flag, result = self.desk.read(), self.readout()
-        resume = result.release.resume if self.random.random() < 0.3 else None
-        why = self.random.choice([None, "a reason"])
-        step = step_to_advance(result.release, resume and resume.kind, why)
-        self.desk.record(flag, new_step(flag, step.kind, step.split, to_datetime(self.now), by="ada", why=why))
+        self.desk.read()  # refuses a flag without a plan
+        resume = self.readout().release.resume if self.random.random() < 0.3 else None
+        self.approve_next_step(resume and resume.kind, self.random.choice([None, "a reason"]))
 
     def adopt(self):
         if served := read_check(self.storage, "route").served:
@@ -467,21 +501,18 @@ class History(World):
 
     # Machines
 
-    def fire_rule(self):
+    def fire_rule(self, kind="fallbacks"):
         """Report harm of a candidate that has users, which must lose them at once."""
         if not self.share:
             return
-        about = {"id": f"{self.now:x}", "rule": f"{self.now}", "time": self.now, "variation": self.file.candidate}
-        signal = SIGNAL.model_copy(update=about)
-        store = SignalStore(self.storage)
-        store.add(signal)
-        self.publish("rollback_signals", signal.to_bytes())
         can_roll_back = self.writes == "accepted" and self.calls_until <= 0 and not self.has_retired_control
-        self.tick()
+        self.report_harm(kind)
         self.expect(not (can_roll_back and self.share), "4: a rule has not rolled the candidate back")
-        ended = signal.model_copy(update={"ended": self.now})
-        store.end(ended)
-        self.publish("rollback_signals", ended.to_bytes())
+
+    def harm_a_metric(self):
+        if self.share:
+            self.harmed_at[self.file.candidate] = to_datetime(self.now)
+        self.fire_rule("metric")
 
     def change_advice(self):
         self.is_good = not self.is_good
@@ -575,13 +606,27 @@ class History(World):
         if self.is_stopped and step.why is None and history.split_before(step).serves_candidate:
             return  # a restore has lost the stop. This approval must have no effect, which `on_growth` checks.
         if step.why is None:
-            earned = {"canary": 0, "ab": 0.1, "expand": CANARY + 0.1}[step.kind]
+            earned = {"canary": 0, "ab": 0.1, "expand": 0.1 if self.may_return(step) else CANARY + 0.1}[step.kind]
             self.expect(self.approved[route] >= earned, "3: a route has inherited a stage")
         if step.by == "ada":
             self.needs_person.discard(route)
             self.untested_models.clear()
         self.approved[route] = max(self.approved[route], step.split.share)
         self.is_stopped = False
+
+    def may_return(self, step):
+        """Return whether a step's route has had all users in this release, and has caused only failures since."""
+        routes = self.model_of_version
+        earlier = [other for other in self.store.steps.read("route") if other.number < step.number and other.since]
+        wins = [other for other in earlier if other.kind == "expand" and other.experiment_key == step.experiment_key]
+        if not wins:
+            return False
+        has_same_route = all(
+            routes[other.version] == routes[step.version]
+            for other in earlier
+            if other.stage and other.number >= wins[-1].number
+        )
+        return has_same_route and self.harmed_at.get(step.candidate, wins[-1].since) <= wins[-1].since
 
     def on_growth(self):
         self.read_log()
@@ -662,12 +707,30 @@ class _Unforeseen(logging.Handler):
             self.errors.append(self.format(record))
 
 
-def violations_of(seed, actions=None):
+class WinnersHistory(History):
+    """What happens to a candidate that has got all users."""
+
+    AUTOMATIC = ("canary, ab, expand",)
+    ACTIONS = (
+        *[History.advance] * 4,
+        *[History.fire_rule, History.harm_a_metric] * 2,
+        *[History.stop, History.edit_file, History.revert_file, History.exclude, History.adopt, History.wait],
+        *[World.crash_at_next_write, World.restart_responders],
+    )
+
+    def play(self, actions):
+        self.events.append("win")
+        while self.planned().history.state != "expanded":
+            self.tick()
+        super().play(actions)
+
+
+def violations_of(seed, actions=None, kind=None):
     """Play one history. Return its first broken statement with its events, or None."""
     unforeseen = _Unforeseen()
     logging.getLogger().addHandler(unforeseen)
     with tempfile.TemporaryDirectory() as folder:
-        kind = HealthyHistory if seed % 5 == 4 and not actions else History
+        kind = kind or (HealthyHistory if seed % 5 == 4 and not actions else History)
         history = kind(seed, Path(folder))
         with history.flag.cleanup:
             history.play(actions or kind.ACTIONS)

@@ -27,6 +27,8 @@ def stop_headline(stop: Step) -> str:
 
 def describe_result(release: ReleaseSummary) -> str:
     """Say in a few words what came of a release."""
+    if release.result == "running" and release.deciding_step:
+        return f"{release.candidate} has won, and is on its way back after a rollback"
     return {
         "running": f"{release.candidate} is being tested",
         "released": f"{release.candidate} was released",

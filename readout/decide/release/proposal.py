@@ -15,6 +15,7 @@ from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import describe_cleanup, propose_finish, without_orders
 from readout.decide.release.obstacles import Obstacle, find_obstacles
+from readout.decide.release.way_back import WayBack, find_way_back
 from readout.observed import EarlyTraffic
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
 from readout.result import BaseReadout, FullReadout
@@ -46,11 +47,15 @@ def release_progress(
     harmed = [*dict.fromkeys([*_harmed_segments(readout), *observed.signalled_segments])]
     harmed = [segment for segment in harmed if segment not in history.split.excluded]
     obstacles = [*find_obstacles(flag, readout, observed)]
-    next_stage = _held_while_unguarded(_propose_stage(flag, readout, obstacles, unexplained), readout)
+    way_back = None if history.finish else find_way_back(flag, readout, observed)
+    if way_back:
+        next_stage: ProposedStep | None = _propose_return(flag, way_back, obstacles)
+    else:
+        next_stage = _held_while_unguarded(_propose_stage(flag, readout, obstacles, unexplained), readout)
     return ReleaseProgress(
         version=flag.file.version,
         candidate=flag.candidate,
-        stages=flag.plan.stages,
+        stages=flag.stages,
         stage=history.stage,
         is_stopped=history.is_stopped,
         steps=history.steps,
@@ -62,7 +67,7 @@ def release_progress(
         harmed_segments=harmed,
         is_current=observed.is_current,
         has_responder=observed.has_responder,
-        resume=None if observed.is_withdrawn else _propose_resumption(flag, observed, obstacles),
+        resume=None if observed.is_withdrawn else _propose_resumption(flag, observed, obstacles, next_stage),
         candidate_seen_at=observed.candidate_seen_at,
         finish=_held_while_unguarded(propose_finish(flag, readout, observed), readout),
         cleanup=describe_cleanup(flag, observed.check.audiences) if history.finish else None,
@@ -73,6 +78,7 @@ def release_progress(
         problems=observed.check.problems,
         audiences=observed.check.audiences,
         resumed=observed.resumed,
+        win=history.win if history.is_return else None,
     )
 
 
@@ -115,14 +121,22 @@ def _propose_stage(
     step = _stage_step(stage, flag.split_of(stage), obstacles)
     if flag.history.split.serves_candidate:
         because = "" if obstacles else explanation.brief(readout)
-        return replace(step, because=because, is_automatic=_is_automatic(flag, stage))
+        win = flag.history.win if flag.history.is_return and not flag.history.is_stopped else None
+        returns_to = win.number if win else None
+        return replace(step, because=because, is_automatic=_is_automatic(flag, stage), returns_to=returns_to)
     if any(traffic.variation == flag.candidate for traffic in unexplained):
         return replace(step, because=f"Users have had {flag.candidate} before, but this lake has no step for that.")
     return replace(step, is_automatic=_is_automatic(flag, stage) and flag.history.is_first_attempt)
 
 
+def _propose_return(flag: PlannedFlag, way_back: WayBack, obstacles: Sequence[Obstacle]) -> ProposedStep:
+    """Return the canary with which a winner's way back begins. Like any restart, it needs an approval."""
+    step = _stage_step("canary", flag.split_of("canary"), obstacles)
+    return replace(step, because=way_back.because, returns_to=way_back.win.number)
+
+
 def _propose_resumption(
-    flag: PlannedFlag, observed: ObservedPlan, obstacles: Sequence[Obstacle]
+    flag: PlannedFlag, observed: ObservedPlan, obstacles: Sequence[Obstacle], restart: ProposedStep | None
 ) -> ProposedStep | None:
     """Return the step back to the split that a rollback has ended; None if an ordinary restart does that.
 
@@ -134,11 +148,11 @@ def _propose_resumption(
     if not history.is_stopped or has_lost or reached is None:
         return None
     is_urgent = any(problem.code == "rollback_failing" for problem in observed.check.problems)
-    if reached.kind == flag.next_stage and not (is_urgent and obstacles):
+    if restart and reached.kind == restart.kind and not (is_urgent and obstacles):
         return None
     split = reached.split.without([*history.split.excluded, *flag.exclusions])
     step = _stage_step(reached.kind, split, [*obstacles, Obstacle("early", "It undoes the rollback.")])
-    return replace(step, status="early")
+    return replace(step, status="early", returns_to=(restart or reached).returns_to)
 
 
 def _held_while_unguarded(step: ProposedStep | None, readout: BaseReadout) -> ProposedStep | None:

@@ -4,12 +4,13 @@ import pytest
 
 from contracts.release_history import ReleaseHistory
 from contracts.release_steps import Step
+from readout.decide.release import way_back
 from responder.release import decision, problems, traffic, witnesses
 from responder.release.approvals import new_stop
 from responder.release.situation import ServiceReport
 from responder.rollbacks.state import Rollback
 from sinks.committing.withdrawals import PlanWithdrawals
-from tests.support.release_histories import History, violations_of
+from tests.support.release_histories import History, WinnersHistory, violations_of
 
 pytestmark = pytest.mark.slow
 
@@ -49,6 +50,15 @@ FIRST_GUESSES = [56, 217]
 
 def test_users_get_no_more_than_was_approved():
     assert [*filter(None, map(violations_of, [*range(60), *RARE_SEEDS]))] == []
+
+
+def test_a_winner_returns_without_a_test_only_after_failures():
+    assert [*filter(None, (violations_of(seed, kind=WinnersHistory) for seed in range(12)))] == []
+
+
+def test_the_histories_find_a_return_after_harm_to_a_metric(monkeypatch):
+    monkeypatch.setattr(way_back, "is_about_failures", lambda _: True)
+    assert any((violations_of(seed, kind=WinnersHistory) or "").startswith("3") for seed in range(16))
 
 
 @pytest.mark.parametrize("fault", FAULTS)
