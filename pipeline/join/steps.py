@@ -27,12 +27,12 @@ class FactSteps:
         self._is_call = [np.empty(0, bool)]
 
     def add_exposures(self, exposures: pa.Table, fact: Integers) -> None:
-        self._attempts.append(Attempts.read(_rows_of(exposures, fact), exposures))
+        self._attempts.append(Attempts.of_exposures(_rows_of(exposures, fact), exposures))
 
     def add_outcomes(self, outcomes: pa.Table, fact: Integers) -> None:
         names = DictionaryColumn.encode(outcomes["event"])
         is_call = self._call_event.take(fact).zip_with(names).where(str.__eq__)
-        self._outcomes.append(TimedOutcomes.read(_rows_of(outcomes, fact), outcomes).at(is_call))
+        self._outcomes.append(TimedOutcomes.of_outcomes(_rows_of(outcomes, fact), outcomes).at(is_call))
         self._is_call.append(is_call)
 
     def find(self) -> Steps | None:

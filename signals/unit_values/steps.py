@@ -16,14 +16,14 @@ from unit_metrics.kernel.steps import Steps
 
 def observe_attempts(rows: EventArrays, exposures: pa.Table) -> StepArrays:
     """Add to the observations of exposures what groups them into requests."""
-    attempts = Attempts.read(rows, exposures)
+    attempts = Attempts.of_exposures(rows, exposures)
     columns = {name: getattr(attempts, name) for name in ("call_id", "request_key", "marks", "checksum")}
     return StepArrays(**vars(rows), **columns)
 
 
 def observe_steps(rows: EventArrays, outcomes: pa.Table) -> StepArrays:
     """Add to the observations of call outcomes what pairs them with attempts."""
-    return StepArrays(**vars(rows) | vars(TimedOutcomes.read(rows, outcomes)))
+    return StepArrays(**vars(rows) | vars(TimedOutcomes.of_outcomes(rows, outcomes)))
 
 
 def combine_steps(metric: Metric, exposures: EventArrays, readings: EventArrays) -> EventArrays:

@@ -61,7 +61,7 @@ class TimedOutcomes(EventRows):
     """In milliseconds; NaN if unknown."""
 
     @staticmethod
-    def read(rows: EventRows, outcomes: pa.Table) -> "TimedOutcomes":
+    def of_outcomes(rows: EventRows, outcomes: pa.Table) -> "TimedOutcomes":
         """Return a row for each outcome with the `TIMED_COLUMNS`, given its time, unit and variation."""
         names = DictionaryColumn.encode(outcomes["event"])
         call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))

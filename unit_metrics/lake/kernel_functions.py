@@ -116,8 +116,8 @@ def _read_step_events(events: pa.Table) -> dict[str, Any]:
     unnumbered = np.zeros(len(events), np.int64)
     rows = EventRows(to_microseconds(events["event_time"]), unit=unnumbered, variation=unnumbered)
     is_outcome = DictionaryColumn.encode(events["kind"]).where("outcome".__eq__)
-    attempts = Attempts.read(rows, events)
-    outcomes = TimedOutcomes.read(rows, events)
+    attempts = Attempts.of_exposures(rows, events)
+    outcomes = TimedOutcomes.of_outcomes(rows, events)
 
     call_id = np.where(is_outcome, outcomes.call_id, attempts.call_id)
     return vars(attempts) | vars(outcomes) | {"call_id": call_id, "is_outcome": is_outcome, "copy": events["copy"]}
