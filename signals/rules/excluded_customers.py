@@ -97,7 +97,7 @@ class ExcludedCustomersDetector(FailureRateDetector):
         without_exclusions = replace(self.contract, exclusions=(), eligible_segment=None)
         of_all_users = FailureRateDetector(without_exclusions, self.name, self.rule)
         in_segment = is_excluded_sql(self._with_only_this_exclusion)
-        return of_all_users.units_sql(signal, value, rest, f"{only} AND (kind <> 'exposure' OR {in_segment})")
+        return of_all_users.units_sql(signal, value, rest, f"{only} AND kind = 'exposure' AND {in_segment}")
 
     @property
     def _with_only_this_exclusion(self) -> Contract:
