@@ -92,8 +92,8 @@ def _find_worst(group: UnitGroup, read_values: ReadValues, weights: UnitWeights,
 
 def _find_traces(flag_key: str, query: str, units: pa.Table, records: LakeRecords) -> dict[int, str]:
     """Return a trace ID for each of the units that has one in a part of the snapshot, by the unit's row number."""
-    connection = records.connection
-    if not connection.execute(_HAS_TRACES, [flag_key]).fetchall():
+    if not records.connection.execute(_HAS_TRACES, [flag_key]).fetchall():
         return {}
+    connection = records.connection_with_kernel
     connection.register("chosen", units.append_column("place", pa.array(np.arange(len(units)))))
     return dict(connection.execute(query).fetchall())

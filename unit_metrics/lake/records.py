@@ -23,6 +23,7 @@ from unit_metrics.lake.batches import BATCH_ROWS, combine_batches, filter_batch
 from unit_metrics.lake.connection import LakeSource, connect_to_tables, create_views, table_query
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translated_file_errors
+from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
 from unit_metrics.lake.record_selection import RecordSelection
 from unit_metrics.lake.table_files import ColumnsByKind, TableFileReader
@@ -74,6 +75,12 @@ class LakeRecords(LakeSource):
         """The connection `metadata`, prepared for queries of `source.records`."""
         self.metadata.execute(f"CREATE OR REPLACE MACRO source.may_lack_keys() AS {self._may_lack_keys()}")
         return self.metadata
+
+    @cached_property
+    def connection_with_kernel(self) -> duckdb.DuckDBPyConnection:
+        """`connection`, prepared for queries of steps and requests. Few readouts need them, and that takes 15 ms."""
+        create_kernel_functions(self.connection, self.snapshot.contracts)
+        return self.connection
 
     def read(self, *selections: RecordSelection) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
         """Yield batches of events of one flag, each with its selection. Run no other query until the last batch.
