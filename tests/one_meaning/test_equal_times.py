@@ -5,6 +5,7 @@ from contextlib import closing
 from itertools import count
 from statistics import fmean
 
+import duckdb
 import numpy as np
 import pyarrow.parquet as pq
 import pytest
@@ -110,3 +111,8 @@ def test_a_query_without_events_finds_no_requests(play):
     rule, _ = observe(play, "gross")
     signal = SIGNAL.model_copy(update={"flag_key": "other"})
     assert play.ask(rule.query(signal)) == []
+
+
+def test_a_query_names_the_flag_file_that_its_lake_lacks(play):
+    with pytest.raises(duckdb.Error, match="no flag file of the version 1234"):
+        play.ask("SELECT source.requests(records, '1234', 'ai_model_call') FROM source.records")

@@ -8,6 +8,7 @@ from contracts.flags import load_contract
 from signals.rules.kinds import detectors_of
 from tests.support.signals.rules import signals_of
 from tests.support.signals.traffic import MINUTE, START, contract_with, events
+from unit_metrics.lake.kernel_functions import create_kernel_functions
 
 CONTRACT = contract_with("fallbacks: {above: 0.05, window: 15m}")
 LISTED = load_contract(CONTRACT.text.replace("support_model_b", "support_model_b\n      models: [o3]"), "flag.yaml")
@@ -42,9 +43,9 @@ def test_an_unreported_fallback_raises_a_signal_whose_query_reproduces_its_count
 
     with duckdb.connect() as connection:
         connection.execute("CREATE SCHEMA source; USE source")
-        connection.execute("CREATE MACRO value_of(entries, name) AS NULL::DOUBLE")  # exposures have no values
+        create_kernel_functions(connection, [contract])
         as_records = f"""* REPLACE ('{contract.flag_key}' AS flag_key, map_entries("values") AS "values")"""
-        connection.from_arrow(exposures).select(f"{as_records}, event_time AS copy").create_view("records")
+        connection.from_arrow(exposures).select(f"{as_records}, hash(event_time) AS copy").create_view("records")
         [(_, units, share)] = connection.sql(detectors_of(contract)[0].query(signal)).fetchall()
     assert round(units * share) == signal.evidence.numbers["affected"]
 
