@@ -61,7 +61,8 @@ A query in which a row is an event, or a row of a table. It has a `reading` for 
 
 `named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event, and the row with the
 lowest `arrival` counts. `checksum` orders events of the same time. Events before `since` were deleted.
-`with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py.
+`with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py. It adds
+`event_id`, and `bytes` in place of a checksum of the record. An event without a timestamp has the time of its record.
 #}
 {% macro readings(source, flag_key, since, with_records=true) %}
 {% if source.table %}
@@ -87,6 +88,9 @@ SELECT
     , {{ is_read(column) }} AND "values"[{{ column.unreadable_mark | literal }}] IS NOT NULL AS {{ column.name }}_unreadable
     {% endif %}
     {% endfor %}
+    {% if not with_records %}
+    , event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
+    {% endif %}
 {{ flagless_events(source) }}
 {% endif %}
 {% if not source.table and not source.unit %}
@@ -112,6 +116,7 @@ SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_st
     {% for column in source.columns %}
     , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
+    {{ ", NULL, 0" if not with_records }}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}

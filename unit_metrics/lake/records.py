@@ -13,7 +13,7 @@ import duckdb
 import pyarrow as pa
 
 from contracts.relay_markers import VERSION_MARKER
-from sinks.formats.arrays import DictionaryColumn, map_lookup, to_mask
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.query_streams import stream_batches
 from sinks.sql_text import quote_identifier
@@ -91,6 +91,15 @@ class LakeRecords(LakeSource):
                 if (events := selection.select(rows, dated_at)) is not None:
                     yield selection, events
 
+    def read_duplicates(self, *selections: RecordSelection) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
+        """Like `read`, for the events that it leaves out because the join has found them to be duplicates."""
+        columns = {name for selection in selections for name in selection.stored_columns("event_time")}
+        for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
+            duplicates = filter_batch(rows, _is_duplicate(rows))
+            for selection in selections:
+                if (events := selection.select(duplicates, "event_time")) is not None:
+                    yield selection, events
+
     def query(self, sql: str) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
         yield from stream_batches(self.connection.sql(sql), BATCH_ROWS)
@@ -144,7 +153,7 @@ class LakeRecords(LakeSource):
         for rows in combine_batches(self._read_table("events", by_kind)):
             yield rows, "window_start"
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
-            yield _without_duplicates(rows), "event_time"
+            yield filter_batch(rows, ~_is_duplicate(rows)), "event_time"
 
     def _read_table(self, table: str, by_kind: ColumnsByKind, since: int = 0) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a table. They may include other flags, other kinds of event, and events before `since`."""
@@ -169,8 +178,8 @@ class LakeRecords(LakeSource):
         yield from stream_batches(self.tables.sql(query).select(*map(quote_identifier, columns)), BATCH_ROWS)
 
 
-def _without_duplicates(unjoined: pa.RecordBatch) -> pa.RecordBatch:
-    """Leave out duplicates, as `source.unjoined_records` does. A later version of a relayed row is no duplicate."""
+def _is_duplicate(unjoined: pa.RecordBatch) -> Booleans:
+    """Return the rows that `source.unjoined_records` leaves out. A later version of a relayed row is no duplicate."""
     is_first_copy = DictionaryColumn.encode(unjoined["reason"]).where(lambda reason: reason != "duplicate")
     is_version = to_mask(map_lookup(unjoined["values"], VERSION_MARKER).is_valid())
-    return filter_batch(unjoined, is_first_copy | is_version)
+    return ~is_first_copy & ~is_version
