@@ -20,6 +20,7 @@ from signals.responses import RollbackRecord
 from signals.signal import HarmKind
 from sinks.imports import ImportFindings
 from sinks.pipeline_health import PipelineProblem
+from unit_metrics.entries.recount import IdField
 from unit_metrics.history.history import Phase
 
 RECENT_SEGMENTS: Final = "last 3 days"
@@ -210,6 +211,20 @@ class MetricStats:
     """The mean per unit, if attrition may bias a metric of single events."""
     provisional: SamplePair | None = None
     """The samples of all units, whether or not their windows have ended."""
+    recount: SamplePair | None = None
+    """Like `overall`, but with the candidate's `doubted_ids` overruled; None if there are none."""
+
+
+@dataclass(frozen=True, slots=True)
+class DoubtedIds:
+    """The IDs of one field that different events, or what may be different requests, share."""
+
+    field: IdField
+    count: int
+    """The number of events that were dropped as duplicates, or of doubted requests."""
+    example: str
+    unit_id: str
+    """The unit that has the example."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,6 +309,7 @@ class CandidateStats:
     """In an A/B test: how many units of each variation have moved to the other variation."""
     return_days: SamplePair | None = None
     """In an A/B test: on how many days after its first day each unit was active."""
+    doubted_ids: Sequence[DoubtedIds] = ()
 
 
 @dataclass(frozen=True, slots=True)

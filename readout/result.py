@@ -70,6 +70,7 @@ ReasonCode = Literal[
     "gap",
     "coverage",
     "dominant",
+    "ids",
     "import",
     # Safety
     "rollback_rule",

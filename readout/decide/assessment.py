@@ -93,6 +93,11 @@ class CandidateAssessment:
         return refused_unequally(self.refused, [self.observed.units[name] for name in self.names])
 
     @property
+    def dropped_events(self) -> int:
+        """How many events were dropped as duplicates, although they differ from the event with their ID."""
+        return sum(doubted.count for doubted in self.stats.doubted_ids if doubted.field == "eventId")
+
+    @property
     def unexposed(self) -> ControlAndCandidate[int]:
         """How many units of each variation have outcomes before any exposure."""
         return ControlAndCandidate(*(self.observed.losses.unexposed.get(name, 0) for name in self.names))
@@ -197,7 +202,12 @@ class CandidateAssessment:
     def clean_row(self, metric: Metric | RatioMetric) -> MetricRow:
         """Return the row of the readout's first metric, computed only from the units that had no incident."""
         stats = replace(
-            self.stats.metrics[metric.name], overall=self.stats.clean, declared=None, final=None, dominant_units=()
+            self.stats.metrics[metric.name],
+            overall=self.stats.clean,
+            declared=None,
+            final=None,
+            dominant_units=(),
+            recount=None,
         )
         return self._row(metric, self._judge(metric, stats))
 
@@ -254,6 +264,7 @@ class CandidateAssessment:
             self.subgroup_context,
             has_unequal_refusals=self.has_unequal_refusals or self.count_relay_losses(metric) > 0,
             has_waited=entry_span > MAX_SOURCE_DELAY,
+            has_dropped_events=self.dropped_events > 0,
         )
         final_criteria = self._final_criteria(metric) if self.has_final_analysis else None
         return judge(metric, stats, self.criteria(metric), context, final_criteria)

@@ -3,8 +3,10 @@
 from datetime import timedelta
 from typing import Literal
 
+from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime
 from readout.decide.assessment import CandidateAssessment
+from readout.decide.comparison import MetricComparison, compare
 from readout.result import GOOD_VERDICTS
 from readout.thresholds import MAX_SOURCE_DELAY
 
@@ -35,9 +37,14 @@ def are_estimates_within_margins(assessment: CandidateAssessment) -> bool:
         verdict = assessment.verdicts[metric.name]
         if verdict.name in GOOD_VERDICTS:
             continue
-        effect = verdict.comparison.effect
-        if not verdict.is_inconclusive or effect is None:
+        if not verdict.is_inconclusive or not _is_within_margin(verdict.comparison, metric):
             return False
-        if effect.absolute.towards(metric.goal).estimate <= -verdict.comparison.absolute_margin:
+        recount = assessment.stats.metrics[metric.name].recount
+        if recount and not _is_within_margin(compare(recount, metric, assessment.criteria(metric)), metric):
             return False
     return True
+
+
+def _is_within_margin(comparison: MetricComparison, metric: Metric | RatioMetric) -> bool:
+    effect = comparison.effect
+    return effect is not None and effect.absolute.towards(metric.goal).estimate > -comparison.absolute_margin

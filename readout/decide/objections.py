@@ -128,6 +128,23 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "gap": CauseWording("gap", "Records were lost during {share:share} of the time: see the SQL view gaps."),
     "unused_column": CauseWording("import", "{text}"),
+    # Data quality: IDs
+    "shared_event_id": CauseWording(
+        "ids",
+        "{finding}, so {count:,} of them were dropped as duplicates. Counting them changes the result on {changes}.",
+        "Give each event its own eventId, such as a UUID. Then {restart}.",
+    ),
+    "shared_request_id": CauseWording(
+        "ids",
+        "{finding}. Splitting them at their pauses changes the result on {changes}.",
+        "Give each request its own userRequestId, such as a UUID; if these are steps of one request, give them the "
+        "same traceId. Then {restart}.",
+    ),
+    "shared_trace": CauseWording(
+        "ids",
+        "{finding}. Splitting them at their pauses changes the result on {changes}.",
+        "Give each request its own userRequestId, such as a UUID. Then {restart}.",
+    ),
     # Data quality: values that all variations lack
     "lost_field": CauseWording(
         "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"

@@ -10,7 +10,7 @@ from typing import Final, Literal, NamedTuple, get_args
 
 from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric, margin_problem
-from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare
+from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.decide.missing_data import MissingData
 from readout.decide.silences import SilentSubgroup, find_silence
 from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SamplePair
@@ -39,6 +39,7 @@ VerdictCause = Literal[
     "undeclared_split",
     "dominant",
     "attrition",
+    "doubted_ids",
     "interval",
 ]
 """The cause of a verdict."""
@@ -58,6 +59,8 @@ class VerdictContext:
     """Whether units have been entering for longer than `MAX_SOURCE_DELAY`."""
     is_guessed: bool = False
     """Whether an import has guessed which variation is control, or what a metric means."""
+    has_dropped_events: bool = False
+    """Whether different events were dropped as duplicates."""
 
 
 class MetricVerdict(NamedTuple):
@@ -132,6 +135,7 @@ class _Analysis:
         """Return the verdict of the first check that applies, or else the finding of the confidence interval."""
         checks = (
             self._check_usable,
+            self._check_recount,
             self._check_harm,
             self._check_margin,
             self._check_values,
@@ -153,6 +157,20 @@ class _Analysis:
         if self.context.is_guessed:
             return self._verdict("open", "guessed")
         return self._verdict("open", "unusable_source") if self.stats.coverage.problem else None
+
+    def _check_recount(self) -> MetricVerdict | None:
+        """Return `unfit` if only the recount shows harm, or if dropped events explain all of the harm.
+
+        A doubted request never excuses harm, because it may really be one request.
+        """
+        if self._recount is None or not self.context.is_comparable:
+            return None
+        if self._comparison.finding == "worse":
+            is_explained = self._recount.finding != "worse" and not looks_worse(self._recount, self.metric)
+            is_changed = self.context.has_dropped_events and is_explained
+        else:
+            is_changed = self._recount.finding == "worse"
+        return self._verdict("unfit", "doubted_ids") if is_changed else None
 
     def _check_harm(self) -> MetricVerdict | None:
         """Return `worse` if the interval shows harm.
@@ -238,7 +256,7 @@ class _Analysis:
         return self._verdict("open", "refusals") if self.context.has_unequal_refusals else None
 
     def _check_robustness(self) -> MetricVerdict | None:
-        """Downgrade a good finding that depends on one unit or customer, on an undeclared split, or on attrition.
+        """Downgrade a good finding that depends on one unit or customer, an undeclared split, attrition or doubted IDs.
 
         The comparison is repeated without each of these, and the weakest finding counts. For example, `better` becomes
         `as_good` if it is only that without the largest customer. Any weaker finding gives `open`, never `worse`.
@@ -252,6 +270,8 @@ class _Analysis:
             alternatives.append(self._verdict(in_declared_periods.finding, "undeclared_split"))
         if self._per_unit_finding:
             alternatives.append(self._verdict(self._per_unit_finding, "attrition"))
+        if self._recount:
+            alternatives.append(self._verdict(self._recount.finding, "doubted_ids"))
 
         rank = _FINDINGS_WORST_FIRST.index
         weakest = min(alternatives, key=lambda verdict: rank(verdict.name), default=None)
@@ -273,6 +293,11 @@ class _Analysis:
     @cached_property
     def _comparison(self) -> MetricComparison:
         return compare(self.pair, self.metric, self.criteria)
+
+    @cached_property
+    def _recount(self) -> MetricComparison | None:
+        """The comparison with doubted IDs overruled; None if no ID is doubted."""
+        return compare(self.stats.recount, self.metric, self.criteria) if self.stats.recount else None
 
     @cached_property
     def _per_unit_finding(self) -> IntervalFinding | None:

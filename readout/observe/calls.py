@@ -110,6 +110,15 @@ def read_calls(
     )
 
 
+def with_recounted_rates(stats: RequestStats, recount: Cohort) -> RequestStats:
+    """Add the shares of unanswered requests and of unusable answers in a recount."""
+    return replace(
+        stats,
+        unanswered=replace(stats.unanswered, recount=MetricSampler(recount, _unanswered_requests).pair()),
+        unusable=replace(stats.unusable, recount=MetricSampler(recount, _unusable_answers).pair()),
+    )
+
+
 def _read_route_shares(cohort: Cohort, weights: UnitWeights) -> _RouteShares:
     """Return which routes the candidate's calls ran."""
     return cohort.units.candidate.summarise(

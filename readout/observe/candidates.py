@@ -12,12 +12,13 @@ from contracts.durations import DAY
 from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime, to_microseconds
 from readout.observe.arrivals import new_customers_per_unit
-from readout.observe.calls import read_calls
+from readout.observe.calls import read_calls, with_recounted_rates
 from readout.observe.days import days_with_values
 from readout.observe.dilution import measure_dilution
 from readout.observe.influential_units import InfluenceFinder
 from readout.observe.live.values import provisional_values
 from readout.observe.moves import count_moved, current_split
+from readout.observe.recount import needs_recount, read_doubted_ids
 from readout.observe.samples import MetricSampler
 from readout.observe.segments import Segment, find_segments
 from readout.observe.sources import coverage_of
@@ -66,7 +67,7 @@ class CandidateReader:
         listed_attributes = [name for name in population.attributes if name in (contract.attributes or ())]
         step = f"Comparing {self.candidate} with {population.control}"
         metric_stats = [*report_each(map(self._read_metric, metrics), len(metrics), population.reader.progress, step)]
-        return CandidateStats(
+        stats = CandidateStats(
             units=ControlAndCandidate(*(cohort.count_compared(units.minutes) for units in cohort.units)),
             metrics={metric.name: stats for metric, stats in zip(metrics, metric_stats, strict=True)},
             periods=self._periods,
@@ -77,16 +78,40 @@ class CandidateReader:
             return_days=sample_return_days(cohort) if population.phase == "ab" else None,
             moved=count_moved(cohort) if population.phase == "ab" else ControlAndCandidate(0, 0),
         )
+        return self._with_recount(stats)
+
+    def _with_recount(self, stats: CandidateStats) -> CandidateStats:
+        """Add the doubted IDs of the compared units, and the results with these IDs overruled."""
+        metrics = self.population.history.contract.all_metrics
+        kinds_of_unit = dict.fromkeys([None, *(metric.unit for metric in metrics)])
+        if not any(needs_recount(self._cohort(unit=unit)) for unit in kinds_of_unit):
+            return stats
+
+        recount = CandidateReader(self.population.recount, self.candidate, self.final_at)
+        doubted_ids = read_doubted_ids(recount._cohort(unit=unit) for unit in kinds_of_unit)
+        if not doubted_ids:
+            return stats
+
+        metric_stats = dict(stats.metrics)
+        for metric in metrics:
+            sampler, _ = recount._prepare_sampler(metric)
+            metric_stats[metric.name] = replace(stats.metrics[metric.name], recount=sampler.pair())
+        calls = with_recounted_rates(stats.calls, recount._cohort())
+        return replace(stats, metrics=metric_stats, calls=calls, doubted_ids=doubted_ids)
+
+    def _prepare_sampler(self, metric: Metric | RatioMetric) -> tuple[MetricSampler, float]:
+        """Return the sampler of a metric in the compared phase, and the contrast between the routes that ran."""
+        sampler = MetricSampler(self._cohort(unit=metric.unit), self._measure(metric).values, metric.quantile)
+        if metric.unit:
+            sampler = replace(sampler, identified=self._cohort().summarise(_count_identified, metric.unit))
+        dilution = measure_dilution(sampler, metric)
+        return replace(sampler, undiluted=dilution.undiluted_quantiles), dilution.contrast
 
     def _read_metric(self, metric: Metric | RatioMetric) -> MetricStats:
         """Return all statistics of a metric. Those that only a decision needs are left out for the role `other`."""
         cohort = self._cohort(unit=metric.unit)
         measured = self._measure(metric)
-        sampler = MetricSampler(cohort, measured.values, metric.quantile)
-        if metric.unit:
-            sampler = replace(sampler, identified=self._cohort().summarise(_count_identified, metric.unit))
-        dilution = measure_dilution(sampler, metric)
-        sampler = replace(sampler, undiluted=dilution.undiluted_quantiles)
+        sampler, contrast = self._prepare_sampler(metric)
 
         overall = sampler.pair()
         provisional = MetricSampler(cohort, provisional_values(self.population, metric), metric.quantile)
@@ -94,7 +119,7 @@ class CandidateReader:
             overall=overall,
             provisional=provisional.pair() if measured.pending_units else overall,
             declared=sampler.without(self._undeclared_spans).pair() if self._undeclared_spans else None,
-            contrast=dilution.contrast,
+            contrast=contrast,
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=_read_trend(replace(sampler, undiluted=None), overall),
             dominant_units=self._influence_finder(metric.unit).of_metric(sampler, metric),

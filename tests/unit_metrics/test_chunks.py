@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from unit_metrics.entries.chunks import UnitChunks, drop_duplicates
+from unit_metrics.entries.chunks import UnitChunks, mark_duplicates
 
 
 def events(count, units):
@@ -32,12 +32,14 @@ def test_all_rows_of_a_unit_are_in_exactly_one_chunk(count, rows, units):
 def test_deduplication_keeps_the_first_of_consecutive_copies(count):
     rng = np.random.default_rng(count)
     copies = rng.choice(rng.integers(2**64, size=count + 1, dtype=np.uint64), count)
-    rows = pa.table({"copy": copies, "time": rng.permutation(count)})
+    rows = pa.table({"copy": copies, "time": rng.permutation(count), "is_dropped": rng.random(count) < 0.1})
 
     expected = []
     last_seen = {}
     for row in rows.sort_by("time").to_pylist():
+        if row["is_dropped"]:
+            continue
         if row["time"] - last_seen.get(row["copy"], -5_000) >= 5_000:
             expected.append(row)
         last_seen[row["copy"]] = row["time"]
-    assert drop_duplicates(rows, ["time"], 5_000).sort_by("time").to_pylist() == expected
+    assert rows.filter(~mark_duplicates(rows, ["time"], 5_000)).sort_by("time").to_pylist() == expected

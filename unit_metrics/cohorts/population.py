@@ -1,7 +1,7 @@
 """Selects each candidate's cohorts: the units of the current phase, and the units of the last few days."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final
 
@@ -46,6 +46,7 @@ class ExperimentPopulation:
     segments: Sequence[str] = ()
     """`attributes`, `ids` and `segments` are read from each unit's entry; see `EntryQuery`."""
     with_ids: bool = False
+    is_recount: bool = False
     _entries: dict[tuple[int, str | None, str | None], EntrySet] = field(default_factory=dict)
     _cohorts: dict[tuple[str, str, str | None], Cohort] = field(default_factory=dict)
 
@@ -76,6 +77,11 @@ class ExperimentPopulation:
         phase_ends = [span.until for span in self.history.spans_of_states([self.phase])[-1:]]
         decision_time = self.history.contract.decision_time or ALL_TIME.until
         return min(decision_time, self._ran_until([self.control]), self._ran_until(self.candidates), *phase_ends)
+
+    @cached_property
+    def recount(self) -> "ExperimentPopulation":
+        """The same experiment with its doubted IDs overruled, and without attributes and segments."""
+        return replace(self, attributes=(), segments=(), with_ids=True, is_recount=True, _entries={}, _cohorts={})
 
     def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
         """Return the cohort of a candidate and control.
@@ -109,6 +115,7 @@ class ExperimentPopulation:
                 with_ids=self.with_ids,
                 only=only,
                 grows_until=self.grows_until,
+                is_recount=self.is_recount,
             )
             self._entries[since, unit, only] = EntrySet.read(self.reader, self.history, query)
         return self._entries[since, unit, only]

@@ -40,7 +40,7 @@ class CallRoles:
 
     def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents) -> None:
         self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
-        attempts = _as_attempts(calls.without(~self.is_attempt))
+        attempts = as_attempts(calls.without(~self.is_attempt))
         may_have_steps = len(find_shared_keys(attempts)) > 0
         self.steps = _find_steps(attempts, readings) if may_have_steps else None
         """For each reading; None if every request has one attempt."""
@@ -48,7 +48,7 @@ class CallRoles:
         # Entries need the outcomes of requests only for faults, and to divide traces.
         needs_outcomes = may_have_steps or readings["faults"].any()
         outcomes = readings.without((readings["preference"] == OutcomePreference.NONE) | (not needs_outcomes))
-        requests = Requests.of(attempts, _as_outcomes(outcomes))
+        requests = Requests.of(attempts, as_outcomes(outcomes))
         last_attempts = np.flatnonzero(self.is_attempt)[requests.last_attempt]
 
         def by_call(by_request: npt.NDArray[Any]) -> npt.NDArray[Any]:
@@ -122,12 +122,12 @@ def describe_calls(
     return columns
 
 
-def _as_attempts(calls: UnitEvents) -> Attempts:
+def as_attempts(calls: UnitEvents) -> Attempts:
     columns = {name: calls[name] for name in ("time", "call_id", "request_key", "marks")}
     return Attempts(unit=calls.unit, variation=calls["variation"].astype(np.int64), arrival=calls["time"], **columns)
 
 
-def _as_outcomes(readings: UnitEvents) -> CallOutcomes:
+def as_outcomes(readings: UnitEvents) -> CallOutcomes:
     columns = {name: readings[name] for name in ("time", *OUTCOME_COLUMNS)}
     return CallOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
 
@@ -135,7 +135,7 @@ def _as_outcomes(readings: UnitEvents) -> CallOutcomes:
 def _find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
     """Return for each reading which request it is a step of."""
     is_call = np.equal(readings["preference"], OutcomePreference.CALL_EVENT)
-    return Steps.of(attempts, _as_outcomes(readings.without(~is_call))).spread(is_call)
+    return Steps.of(attempts, as_outcomes(readings.without(~is_call))).spread(is_call)
 
 
 def _faults_with_metric(contract: Contract) -> int:

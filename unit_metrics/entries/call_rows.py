@@ -67,13 +67,17 @@ class CallConverter:
         """The columns of calls."""
         query = self.query
         ids = ["unit_id", "assigned_id"] if query.with_ids or query.unit else []
+        ids += ["event_id", "request_id"] if query.is_recount else []
         return pa.schema(
             {
                 "unit": pa.uint64(),  # the hash of the compared unit's ID
                 "time": pa.int64(),
                 "copy": pa.uint64(),  # a hash that all copies of an exposure share
+                "bytes": pa.int32(),  # the checksum of the record
+                "is_dropped": pa.bool_(),  # whether the join has found it to be a duplicate
                 "call_id": pa.int64(),  # this and `request_key` are as in `Attempts`
                 "request_key": pa.int64(),
+                "trace": pa.int32(),  # a hash; 0 without a trace
                 "variation": pa.uint16(),
                 "marks": pa.uint16(),
                 "routes": pa.from_numpy_dtype(self.classifier.routes_type),
@@ -91,7 +95,7 @@ class CallConverter:
         """The exposures to convert, besides those of `read_facts`."""
         query = self.query
         columns = ["unit_id", "event_time", "copy", "partition", "segments", *REPORT_COLUMNS]
-        columns += ["event_id", "user_request_id", "trace_id"]
+        columns += ["event_id", "user_request_id", "trace_id", "checksum"]
         if query.attributes or query.ids or query.unit or exclusion_columns(self.contract):
             columns.append("attributes")
         return RecordSelection(self.contract.flag_key, ["exposure"], columns, self.events_since)
@@ -138,13 +142,17 @@ class CallConverter:
         reports = encode_reports(exposures, self.named_settings)
         variation, marks, routes = self.classifier.classify(reports, time)
         marks[is_during(self.offline, time)] |= CallMark.OFFLINE.value
+        request_ids, traces = (self._hash_key(exposures, name) for name in ("user_request_id", "trace_id"))
 
         columns: dict[str, Any] = {
             "unit": units,
             "time": time,
             "copy": hash_rows(units, exposures["copy"].to_numpy()).view(np.uint64),
+            "bytes": exposures["checksum"].fill_null(0),
+            "is_dropped": np.zeros(len(time), bool),
             "call_id": hash_texts(exposures["event_id"]),
-            "request_key": request_keys(*(self._hash_key(exposures, name) for name in ("user_request_id", "trace_id"))),
+            "request_key": request_keys(request_ids, traces),
+            "trace": traces.astype(np.int32),
             "variation": variation,
             "marks": marks,
             "routes": routes,
@@ -154,6 +162,9 @@ class CallConverter:
         }
         if "unit_id" in self.schema.names:
             columns |= {"unit_id": owners.cast(pa.string()), "assigned_id": exposures["unit_id"].cast(pa.string())}
+        if query.is_recount:
+            request_id = pc.coalesce(*(exposures[name].cast(pa.string()) for name in ("user_request_id", "trace_id")))
+            columns |= {"event_id": exposures["event_id"].cast(pa.string()), "request_id": request_id}
         for number, name in enumerate(query.attributes):
             columns[f"attribute_{number}"] = map_lookup(exposures["attributes"], name).cast(pa.string())
         for number, name in enumerate(query.ids):

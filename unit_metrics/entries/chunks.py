@@ -3,7 +3,7 @@
 Units are independent, so each chunk is reduced on its own. Small chunks also stay in the processor's cache.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import cached_property
 from itertools import pairwise
@@ -15,7 +15,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from sinks.formats.arrays import Booleans
 from sinks.formats.parquet import BUFFER_BYTES
+from unit_metrics.kernel.arrays import is_set
 from unit_metrics.kernel.duplicates import find_duplicates
 
 CALLS_PER_CHUNK: Final = 150_000
@@ -74,15 +76,24 @@ class UnitChunks:
         return pa.ipc.new_file(self._buffer, self._schema)
 
 
-def drop_duplicates(rows: pa.Table, order: Iterable[str], within: int) -> pa.Table:
-    """Return each event once. Among rows with the same `copy`, the first row by the `order` columns is kept."""
-    is_duplicate = find_duplicates(
-        rows["copy"].to_numpy(),
-        rows["time"].to_numpy(),
-        lambda suspects: [rows[name].take(suspects).to_numpy() for name in order],
+def mark_duplicates(rows: pa.Table, order: Sequence[str], within: int) -> Booleans:
+    """Return which rows are duplicates. Among rows with the same `copy`, the first row by the `order` columns is kept.
+
+    Rows with `is_dropped` are duplicates already, and have no effect on the other rows.
+    """
+    is_duplicate = is_set(rows["is_dropped"]).copy()
+    is_undecided = ~is_duplicate
+    undecided = rows.select([*{"copy", "time", *order}])
+    if is_duplicate.any():
+        undecided = undecided.filter(pa.array(is_undecided))
+
+    is_duplicate[is_undecided] = find_duplicates(
+        undecided["copy"].to_numpy(),
+        undecided["time"].to_numpy(),
+        lambda suspects: [undecided[name].take(suspects).to_numpy() for name in order],
         within,
     )
-    return rows.filter(pa.array(~is_duplicate)) if is_duplicate.any() else rows
+    return is_duplicate
 
 
 def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:

@@ -40,6 +40,8 @@ class EntryQuery:
     """If set, only the unit with this ID is read."""
     grows_until: int = ALL_TIME.until
     """From this time on, only events within a metric's `minimumWindow` count."""
+    is_recount: bool = False
+    """Whether doubted IDs are overruled; see `unit_metrics.entries.recount`."""
 
     def scopes_at(self, times: Integers) -> npt.NDArray[np.uint8]:
         """Return for each time a bit for each scope that contains it."""

@@ -18,11 +18,12 @@ from contracts.errors import StorageUnavailable
 from contracts.windows import MetricWindow
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks, drop_duplicates
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
 from unit_metrics.entries.reading_rows import ReadingConverter
+from unit_metrics.entries.recount import CheckedEvents, CheckedRequests, count_doubted_ids, mark_doubted_units
 from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.history import ExperimentHistory
@@ -66,11 +67,12 @@ class EntryTask:
     def _read_rows(self, records: LakeRecords, calls: UnitChunks, readings: UnitChunks) -> None:
         """Add the calls and the readings of the slice to their chunks."""
         convert_exposures = self.calls.for_slice(records, self.units)
-        for selection, rows in records.read(self.calls.selection, self.readings.selection):
-            if "exposure" in selection.kinds:
-                calls.add(convert_exposures(rows))
-            else:
-                readings.add(self.readings.convert_events(rows, self.units))
+        for read, is_dropped in ((records.read, False), (records.read_duplicates, True)):
+            for selection, rows in read(self.calls.selection, self.readings.selection):
+                is_exposure = "exposure" in selection.kinds
+                converted = convert_exposures(rows) if is_exposure else self.readings.convert_events(rows, self.units)
+                chunks = calls if is_exposure else readings
+                chunks.add(_as_dropped(converted) if is_dropped else converted)
 
         for exposures in self.calls.read_facts(records):
             calls.add(convert_exposures(exposures))
@@ -89,18 +91,27 @@ class EntryTask:
         """Return the entries of some units, given all their rows."""
         query = self.layout.query
         longest_window = max(window.maximum for window in self.windows)
-        calls, readings = sort_by_unit(
-            drop_duplicates(all_calls, ["time", "variation"], longest_window),
-            drop_duplicates(all_readings, ["arrival", "checksum"], longest_window),
-        )
+        checked_calls = CheckedEvents.of_calls(all_calls, longest_window)
+        checked_readings = CheckedEvents.of_readings(all_readings, longest_window)
+        count = CheckedEvents.recount if query.is_recount else CheckedEvents.count_once
+        calls, readings = sort_by_unit(count(checked_calls), count(checked_readings))
         is_offline = CallMark.OFFLINE.is_in(calls["marks"])
         aftermaths = OutageIntervals.of(calls.unit, calls["time"], is_offline)
         calls = calls.without(is_offline)
         readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
+        requests = CheckedRequests.of(calls, readings)
+        if query.is_recount:
+            calls = requests.split()
 
         entering = FirstExposures.among(calls)
         roles = CallRoles(self.calls.contract, calls, readings)
         columns = describe_calls(entering, roles, self.windows, self.counted_routes, query.grows_until)
+        if query.is_recount:
+            window = MetricWindow(max(window.minimum for window in self.windows), longest_window)
+            columns |= count_doubted_ids(entering, requests, readings, window, query.grows_until)
+        else:
+            columns |= mark_doubted_units(entering, checked_calls, checked_readings, requests)
+
         sources = self.readings.sources
         if roles.steps is not None:
             readings = combine_steps(readings, roles.steps, sources[0])
@@ -168,6 +179,7 @@ class EntryPlan:
             variations=self.layout.variations,
             offline=history.spans_of_states(["offline"]),
             events_since=history.traffic.events_since,
+            is_recount=self.query.is_recount,
         )
 
     @cached_property
@@ -186,3 +198,7 @@ class EntryPlan:
     def _windows(self) -> list[MetricWindow]:
         metric_windows = (column.metric.window for source in self._sources for column in source.columns)
         return sorted({self.history.contract.window, *metric_windows})
+
+
+def _as_dropped(rows: pa.RecordBatch) -> pa.RecordBatch:
+    return rows.set_column(rows.column_names.index("is_dropped"), "is_dropped", pa.array(np.ones(len(rows), bool)))

@@ -4,7 +4,7 @@
 -- A row is an exposure that only a fact describes, with columns of `source.records`.
 SELECT
     *, NULL::VARCHAR AS assignment_unit, NULL::VARCHAR[] AS segments, NULL::VARCHAR AS settings, false AS cancelled,
-    NULL::VARCHAR AS event_id, NULL::VARCHAR AS user_request_id
+    NULL::VARCHAR AS event_id, NULL::VARCHAR AS user_request_id, NULL::INTEGER AS checksum
 FROM (
     -- A fact stands in for its deleted events.
     SELECT

@@ -42,6 +42,7 @@ class ReadingConverter:
     offline: Sequence[TimeSpan]
     events_since: int
     """Earlier events were deleted because of their age; their facts stand in for them."""
+    is_recount: bool
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -54,6 +55,9 @@ class ReadingConverter:
                 "copy": pa.uint64(),
                 "arrival": pa.int64(),
                 "checksum": pa.int32(),
+                "bytes": pa.int32(),  # equal for records with the same bytes
+                "is_dropped": pa.bool_(),  # whether the join has found it to be a duplicate
+                **({"event_id": pa.string()} if self.is_recount else {}),
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
                 **OUTCOME_COLUMNS,
@@ -85,9 +89,10 @@ class ReadingConverter:
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
         """Return the readings of some units among events with a flag."""
         events = NamedEvents(rows)
-        columns = {name: rows[name] for name in ("unit_id", "event_time", "copy")} | {
+        columns = {name: rows[name] for name in ("unit_id", "event_time", "copy", "event_id")} | {
             "arrival": _order_of_copies(events),
             "checksum": _checksums(rows),
+            "bytes": rows["checksum"].fill_null(0),
             "named": rows["variation"],
             "is_outcome": events.is_outcome,
             **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event)),
@@ -111,9 +116,12 @@ class ReadingConverter:
         columns |= {
             "unit": hashes,
             "time": time,
+            "is_dropped": np.zeros(len(time), bool),
             "copy": hash_rows(hashes, columns["copy"].to_numpy()).view(np.uint64),
             "named": named.map_to_integers(lambda name: numbers.get(name, len(self.variations)), np.int16),
         }
+        if self.is_recount and "event_id" in columns:
+            columns["event_id"] = columns["event_id"].cast(pa.string())
         absent = {field.name: pa.nulls(len(time), field.type) for field in self.schema if field.name not in columns}
         readings = pa.RecordBatch.from_pydict(columns | absent, self.schema)
         return filter_batch(readings, units.contains(hashes) & ~is_during(self.offline, time))

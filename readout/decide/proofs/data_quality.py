@@ -10,6 +10,7 @@ from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData
 from readout.decide.objections import ReleaseObjection
 from readout.decide.optional_values import is_optional, response_rates
+from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
 from readout.decide.proofs.proof import Proof
 from readout.decide.rows import effect_row
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
@@ -22,13 +23,16 @@ def prove_data_quality(assessment: CandidateAssessment) -> Proof:
     """Check that few records are missing, and that each deciding metric has values for the compared units."""
     is_internal = assessment.observed.phase == "internal"  # this state shows whether every metric receives values
     metrics = metrics_by_role(assessment.contract) if is_internal else assessment.deciding_metrics
+    doubts = [*id_objections(assessment)]
     objections = [
+        *doubts,
         *_relay_objections(assessment, metrics),
         *_lost_record_objections(assessment),
         *_metric_objections(assessment, metrics),
     ]
     is_complete = not _has_deleted_data(assessment)
-    return Proof("evidence", _summarise(assessment, metrics), objections, is_complete)
+    remark = "" if doubts else describe_doubted_ids(assessment)
+    return Proof("evidence", _summarise(assessment, metrics), objections, is_complete, remark)
 
 
 def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
@@ -100,10 +104,10 @@ def _has_deleted_data(assessment: CandidateAssessment) -> bool:
 
 
 def _describe_missing_records(assessment: CandidateAssessment) -> str:
-    """Say how many records were refused or lost, or how many rows an import skipped."""
+    """Say how many records were refused, lost or wrongly dropped as duplicates, or how many rows an import skipped."""
     losses = assessment.observed.losses
     # Refused records of either variation, dead letters without a variation, and records that the relay has lost.
-    missing = sum(assessment.refused) + losses.unassigned + losses.unrelayed
+    missing = sum(assessment.refused) + losses.unassigned + losses.unrelayed + assessment.dropped_events
     if assessment.observed.imported is not None:
         return {0: "no row was skipped", 1: "1 row was skipped"}.get(missing, f"{missing:,} rows were skipped")
     if losses.expired:

@@ -1,0 +1,181 @@
+"""Checks the IDs of calls and readings, and prepares these rows for a recount.
+
+Entries take each ID at its word, and only note which units have a doubted ID. If any unit has one, a readout reads the
+entries again, as a *recount*: different events with one `eventId` all count, and doubted requests are split at their
+pauses. A recount decides nothing by itself. It shows whether a verdict rests on these IDs.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, Literal, NamedTuple, Self, get_args
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.flags import ALLOWED_EARLINESS
+from contracts.windows import MetricWindow
+from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.entries.call_counts import as_attempts, as_outcomes
+from unit_metrics.entries.chunks import mark_duplicates
+from unit_metrics.kernel.arrays import hash_rows, is_set
+from unit_metrics.kernel.call_outcomes import OutcomePreference
+from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark
+from unit_metrics.kernel.event_ids import EventCopies
+from unit_metrics.kernel.first_exposures import FirstExposures
+from unit_metrics.kernel.grouping import find_shared_keys
+from unit_metrics.kernel.ranges import EntryWindows, UnitEvents
+from unit_metrics.kernel.request_ids import RequestDoubts
+
+IdField = Literal["eventId", "userRequestId", "traceId"]
+ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)
+
+_CALL_CONTENT: Final = ("variation", "marks", "routes", "request_key")
+_READING_CONTENT: Final = ("named", "preference", "faults")
+
+
+@dataclass(frozen=True)
+class CheckedEvents:
+    """Calls or readings with their duplicates."""
+
+    rows: pa.Table
+    is_duplicate: Booleans
+    is_different: Booleans
+    """Which duplicates are events of their own."""
+
+    @classmethod
+    def of_calls(cls, calls: pa.Table, within: int) -> Self:
+        return cls._of(calls, mark_duplicates(calls, ["time", "variation"], within), _CALL_CONTENT)
+
+    @classmethod
+    def of_readings(cls, readings: pa.Table, within: int) -> Self:
+        values = [field.name for field in readings.schema if field.type == pa.float64()]
+        is_duplicate = mark_duplicates(readings, ["arrival", "checksum"], within)
+        checked = cls._of(readings, is_duplicate, [*_READING_CONTENT, *values])
+        if checked.is_different.any():  # the relay's corrections differ on purpose; only they have a negative `arrival`
+            checked.is_different[_find_copies(readings, readings["arrival"].to_numpy() < 0)] = False
+        return checked
+
+    @classmethod
+    def _of(cls, rows: pa.Table, is_duplicate: Booleans, content: Iterable[str]) -> Self:
+        is_different = np.zeros(len(rows), bool)
+        if is_duplicate.any():
+            copies = _find_copies(rows, is_duplicate)
+
+            def read(name: str) -> Integers:
+                return _as_integers(rows[name].take(copies))
+
+            hashes = hash_rows(*map(read, content))
+            suspects = EventCopies(read("copy"), read("time"), read("bytes"), hashes, is_duplicate[copies])
+            is_different[copies] = suspects.find_different()
+        return cls(rows, is_duplicate, is_different)
+
+    def count_once(self) -> pa.Table:
+        """Return one row for each ID."""
+        return self.rows.filter(pa.array(~self.is_duplicate)) if self.is_duplicate.any() else self.rows
+
+    def recount(self) -> pa.Table:
+        """Return one row for each different event, with the column `is_restored`.
+
+        An ID that such events share cannot pair a call with its outcome, so their times do that.
+        """
+        rows = self.rows.append_column("is_restored", pa.array(self.is_different))
+        has_shared_id = np.zeros(len(rows), bool)
+        has_shared_id[_find_copies(rows, self.is_different)] = True
+        for name in {"call_id", "is_from_client"}.intersection(rows.column_names):
+            values = rows[name].to_numpy()
+            rows = _with_column(rows, name, np.where(has_shared_id, np.zeros_like(values), values))
+        return rows.filter(pa.array(~self.is_duplicate | self.is_different))
+
+    @property
+    def doubted_units(self) -> Integers:
+        """The hash of the unit of each different event."""
+        return _as_integers(self.rows["unit"].take(np.flatnonzero(self.is_different)))
+
+
+class CheckedRequests(NamedTuple):
+    """Calls without duplicates, and the doubts about their requests."""
+
+    calls: UnitEvents
+    is_doubted: Booleans
+    split_keys: Integers
+    """These two columns are as in `RequestDoubts`, but for each call."""
+
+    @classmethod
+    def of(cls, calls: UnitEvents, readings: UnitEvents) -> Self:
+        checked = cls(calls, np.zeros(len(calls.rows), bool), calls["request_key"].copy())
+        if not checked.split_keys.any():
+            return checked
+
+        is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
+        attempts = as_attempts(calls.without(~is_attempt))
+        if len(find_shared_keys(attempts)):
+            outcomes = as_outcomes(readings.without(np.equal(readings["preference"], OutcomePreference.NONE)))
+            doubts = RequestDoubts.of(attempts, outcomes, calls["trace"][is_attempt])
+            checked.is_doubted[is_attempt] = doubts.is_doubted
+            checked.split_keys[is_attempt] = doubts.split_keys
+        return checked
+
+    def split(self) -> UnitEvents:
+        """Return the calls, with each doubted request split at its pauses."""
+        table = self.calls.table
+        keys = table["request_key"].to_numpy().copy()
+        keys[self.calls.rows] = self.split_keys
+        return replace(self.calls, table=_with_column(table, "request_key", keys), _columns={})
+
+    @property
+    def doubted_units(self) -> Integers:
+        """The hash of the unit of each doubted request."""
+        return _as_integers(self.calls.table["unit"].take(self.calls.rows[self.is_doubted]))
+
+
+def mark_doubted_units(entering: FirstExposures, *checks: CheckedEvents | CheckedRequests) -> dict[str, Booleans]:
+    """Return the entries' column `needs_recount`."""
+    doubted_units = np.concatenate([check.doubted_units for check in checks])
+    units = entering.calls.table["unit"].take(entering.calls.rows[entering.positions])
+    return {"needs_recount": np.isin(_as_integers(units), doubted_units)}
+
+
+def count_doubted_ids(
+    entering: FirstExposures, requests: CheckedRequests, readings: UnitEvents, window: MetricWindow, grows_until: int
+) -> dict[str, Any]:
+    """Return two columns of a recount's entries for each ID field: the doubts in the window, and an ID among them."""
+
+    def count(events: UnitEvents, is_doubted: Booleans, id_column: str) -> tuple[Integers, pa.ChunkedArray]:
+        windows = EntryWindows(events, entering.unit, entering.time, grows_until)
+        ranges = windows.ranges(window, -ALLOWED_EARLINESS).among(is_doubted)
+        ids = events.table[id_column].take(events.rows[is_doubted])
+        return ranges.stop - ranges.start, ids.take(pa.array(ranges.start, mask=ranges.sizes == 0))
+
+    calls = requests.calls
+    exposure_counts, exposure_ids = count(calls, calls["is_restored"], "event_id")
+    outcome_counts, outcome_ids = count(readings, readings["is_restored"], "event_id")
+    has_request_id = calls["request_key"] & IS_REQUEST_ID > 0
+    doubts = {
+        "eventId": (exposure_counts + outcome_counts, pc.coalesce(exposure_ids, outcome_ids)),
+        "userRequestId": count(calls, requests.is_doubted & has_request_id, "request_id"),
+        "traceId": count(calls, requests.is_doubted & ~has_request_id, "request_id"),
+    }
+
+    columns: dict[str, Any] = {}
+    for field, (counts, ids) in doubts.items():
+        columns |= {f"doubts_{field}": counts, f"doubted_{field}": ids}
+    return columns
+
+
+def _find_copies(rows: pa.Table, is_marked: Booleans) -> Integers:
+    """Return the marked rows, and all other rows with their IDs."""
+    marked_keys = rows["copy"].to_numpy()[is_marked]
+    return np.flatnonzero(is_set(pc.is_in(rows["copy"], pa.array(marked_keys))))
+
+
+def _as_integers(column: pa.ChunkedArray) -> Integers:
+    """Return a column of numbers as integers that are equal where the numbers are equal, or both unknown."""
+    values = column.to_numpy()
+    if values.dtype == np.float64:
+        return np.where(np.isnan(values), np.nan, values).view(np.int64)
+    return np.asarray(values).astype(np.int64)
+
+
+def _with_column(rows: pa.Table, name: str, values: Integers | Booleans) -> pa.Table:
+    return rows.set_column(rows.column_names.index(name), name, pa.array(values))
