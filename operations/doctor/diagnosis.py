@@ -8,8 +8,10 @@ from typing import Final
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError
 from operations.dead_letters.reading import parse_time_or_age
 from operations.doctor.clocks import check_clocks
+from operations.doctor.dependence import check_independence
 from operations.doctor.exposures import check_exposures
 from operations.doctor.findings import CheckResult, DoctorFinding, DoctorReport, FindingDetail, PassedCheck
+from operations.doctor.ids import check_event_ids, check_request_ids
 from operations.doctor.metrics import check_metrics
 from operations.doctor.records import (
     check_fields,
@@ -24,7 +26,7 @@ from operations.doctor.requests import check_attempts, check_pauses
 from operations.doctor.rollback_rules import check_rules
 from operations.doctor.sample import FlagSample, SampleLimits, TopicsSample, take_sample
 from operations.doctor.stalls import check_canary_traffic
-from operations.doctor.units import check_event_ids, check_shared_ids, check_sources, check_unit_events
+from operations.doctor.units import check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations
 from operations.memory import gc_disabled
 from pipeline.flags_in_use import known_flags
@@ -50,6 +52,7 @@ _CHECKS: Final[Sequence[Callable[[TopicsSample], Iterator[CheckResult]]]] = (
     check_fields,
     check_event_ids,
     check_unit_events,
+    check_independence,
 )
 _FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[CheckResult]]]] = (
     check_shared_ids,
@@ -59,6 +62,7 @@ _FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[CheckResult]]]] = (
     check_variations,
     check_attempts,
     check_pauses,
+    check_request_ids,
     check_exposures,
     check_metrics,
     check_rules,

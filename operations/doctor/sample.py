@@ -9,6 +9,7 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -26,7 +27,10 @@ from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from unit_metrics.history.retention_needs import RetentionShortfall
+from unit_metrics.kernel.arrays import hash_texts
 from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.call_outcomes import CallOutcomes
+from unit_metrics.kernel.request_ids import RequestDoubts
 from unit_metrics.lake.duplicates import find_duplicates
 
 MAX_TOPIC_RECORDS: Final = 500_000  # the most records read per topic; they take about 250 MB of memory
@@ -47,6 +51,8 @@ _SCALAR_COLUMNS: Final = (
     "cancelled",
     "model_route",
     "trace_id",
+    "user_request_id",
+    "segments",
     "event_id",
     "checksum",
 )
@@ -71,6 +77,8 @@ class SampledEvent(NamedTuple):
     cancelled: bool | None
     model: str | None
     trace: str | None
+    request_id: str | None
+    segments: Sequence[str] | None
     event_id: str | None
     checksum: int
     values: Mapping[str, float]
@@ -214,13 +222,29 @@ class FlagSample:
     @cached_property
     def requests(self) -> Sequence[SampledRequest]:
         """The requests, in order of time."""
-        key = self.contract.flag_key
-        by_row = [event for event in self.topics.exposures.events if event.flag == key and not event.is_duplicate]
-        requests = CallEvents.of(self.contract, self.rows).requests(needs_outcomes=False)
+        requests = self._calls.requests(needs_outcomes=False)
         requests = requests.at(requests.start.argsort(kind="stable"))
-        last_attempts = (by_row[row] for row in requests.last_attempt)
+        last_attempts = (self._exposures_by_row[row] for row in requests.last_attempt)
         columns = (requests.is_answered, requests.fallback, requests.is_guessed, requests.has_parts)
         return [*map(SampledRequest, last_attempts, *(column.tolist() for column in columns))]
+
+    @cached_property
+    def doubted_requests(self) -> Sequence[SampledEvent]:
+        """An exposure of each request that may be several requests, in order of time; see `RequestDoubts`."""
+        calls = self._calls
+        rows, attempts = calls.attempts()
+        outcomes = CallOutcomes.select(calls, np.flatnonzero(calls.is_needed & ~calls.is_exposure))
+        doubts = RequestDoubts.of(attempts, outcomes, hash_texts(self.rows["trace_id"])[rows])
+        return sorted((self._exposures_by_row[row] for row in rows[doubts.is_doubted]), key=attrgetter("time"))
+
+    @cached_property
+    def _calls(self) -> CallEvents:
+        return CallEvents.of(self.contract, self.rows)
+
+    @cached_property
+    def _exposures_by_row(self) -> Sequence[SampledEvent]:
+        key = self.contract.flag_key
+        return [event for event in self.topics.exposures.events if event.flag == key and not event.is_duplicate]
 
     def ids_of(self, metric: Metric) -> set[str]:
         """Return the IDs that a metric's events can join: the exposed units, or the values of its `unit` attribute."""

@@ -1,4 +1,4 @@
-"""Checks for unit IDs that many units share, reused event IDs, and events of units that were never exposed."""
+"""Checks for unit IDs that many units share, and for events of units that were never exposed."""
 
 import re
 from collections import Counter
@@ -23,7 +23,7 @@ from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 MIN_SHARED_ID_EXPOSURES: Final = 50
 MIN_SHARED_ID_SHARE: Final = 0.1
 
-_MAX_SHOWN_LENGTH: Final = 40  # characters of an ID
+MAX_SHOWN_ID_LENGTH: Final = 40  # characters
 _LONG_ID_LENGTH: Final = 16  # characters of an ID that stays unique without its punctuation, as a UUID does
 
 
@@ -33,7 +33,9 @@ def check_shared_ids(flag: FlagSample) -> Iterator[CheckResult]:
         positions = [event.position for event in flag.exposures if event.unit == unit_id]
         summary = f"{SampleShare(len(positions), len(flag.exposures))} exposures have the same unit ID."
         yield DoctorFinding(
-            "shared_unit_id", summary, [FindingDetail(f"its ID is {shorten(unit_id, _MAX_SHOWN_LENGTH)}", positions[0])]
+            "shared_unit_id",
+            summary,
+            [FindingDetail(f"its ID is {shorten(unit_id, MAX_SHOWN_ID_LENGTH)}", positions[0])],
         )
 
 
@@ -41,28 +43,6 @@ def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
     """Return the most frequent unit ID, if it has too many exposures to be a single unit."""
     [(unit, count)] = Counter(event.unit for event in exposures).most_common(1) or [("", 0)]
     return unit if count >= max(MIN_SHARED_ID_EXPOSURES, MIN_SHARED_ID_SHARE * len(exposures)) else None
-
-
-def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
-    """Report events that the join drops as duplicates because of their ID, although their content differs."""
-    details = []
-    for topic in sample.topics:
-        events = [event for event in topic.accepted if event.event_id is not None]
-        original_fingerprints = {
-            fingerprint for event in events if not event.is_duplicate for fingerprint in _fingerprints(event)
-        }
-        reused_count = sum(
-            event.is_duplicate and original_fingerprints.isdisjoint(_fingerprints(event)) for event in events
-        )
-        if (share := SampleShare(reused_count, len(events))).is_substantial:
-            details.append(FindingDetail(f"{topic.name}: {share} events have the ID of an earlier event"))
-    if details:
-        yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
-
-
-def _fingerprints(event: SampledEvent) -> tuple[object, object]:
-    """Return a key for an event's bytes and a key for its content. A true duplicate matches in at least one key."""
-    return (event.unit, event.checksum), (event.flag, event.unit, event.name, event.time, *sorted(event.values.items()))
 
 
 def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
@@ -113,7 +93,7 @@ def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckRes
     exposures = flag.topics.exposures
     if len(units) >= MIN_FAULTY_RECORDS and exposures.is_read_whole:
         return DoctorFinding(
-            "unknown_units", no_match_summary, [FindingDetail(f"such as {shorten(min(units), _MAX_SHOWN_LENGTH)}")]
+            "unknown_units", no_match_summary, [FindingDetail(f"such as {shorten(min(units), MAX_SHOWN_ID_LENGTH)}")]
         )
     return NotChecked(f"whether units of {metric.event} were exposed, perhaps before this sample")
 

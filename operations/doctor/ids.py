@@ -1,0 +1,103 @@
+"""Checks for event IDs that different events share, and for request IDs that several requests seem to share."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import numpy as np
+
+from contracts.relay_markers import VERSION_MARKER
+from contracts.text import shorten
+from operations.doctor.findings import (
+    MIN_FAULTY_RECORDS,
+    CheckResult,
+    DoctorFinding,
+    FindingDetail,
+    NotChecked,
+    SampleShare,
+)
+from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
+from operations.doctor.units import MAX_SHOWN_ID_LENGTH, shared_id
+from unit_metrics.kernel.event_ids import EventCopies
+
+MIN_DOUBTED_SHARE: Final = 0.5
+"""If IDs look unique, this share of the requests must be doubted. Fewer may be slow tools, or waits for approval."""
+
+
+def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
+    """Report events that the join drops as duplicates because of their ID, although they are different events."""
+    details = []
+    for topic in sample.topics:
+        events = [event for event in topic.accepted if event.event_id is not None]
+        different = _find_different(events)
+        if (share := SampleShare(len(different), len(events))).is_substantial:
+            example = different[0]
+            text = f"{topic.name}: {share} events have the ID of another event, {_name(example.event_id, example)}"
+            details.append(FindingDetail(text, example.position))
+    if details:
+        yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
+
+
+def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
+    """Report IDs that seem to name several requests of a unit.
+
+    A pause in a request may be a slow tool. So it is a finding only if most requests are doubted, or if their IDs were
+    not made for one request: other units have them too, as they have a turn's number, or they are the unit's own ID.
+    """
+    if shared_id(flag.exposures) is not None:  # the requests of many people are mixed
+        return
+    uses = {(_request_id(event), event.unit) for event in flag.exposures}
+    unit_counts = Counter(request_id for request_id, _ in uses)
+    reused_ids = {request_id for request_id, unit in uses if unit_counts[request_id] > 1 or request_id == unit}
+    doubted = flag.doubted_requests
+    repeated = [event for event in doubted if _request_id(event) in reused_ids]
+
+    request_count = len(flag.requests)
+    is_repeated = SampleShare(len(repeated), request_count).is_substantial
+    suspects = repeated if is_repeated else doubted
+    share = SampleShare(len(suspects), request_count)
+    if not share.is_substantial:
+        return
+
+    example = suspects[0]
+    field = "userRequestId" if example.request_id else "traceId"
+    named = _name(_request_id(example), example)
+    if is_repeated or share.part >= max(MIN_FAULTY_RECORDS, MIN_DOUBTED_SHARE * request_count):
+        detail = FindingDetail(f"{share} requests go on after a pause, {named}", example.position)
+        yield DoctorFinding("reused_request_id", f"several requests of a unit seem to have the same {field}.", [detail])
+    else:
+        yield NotChecked(f"whether {share} requests wait for a tool or a person, or repeat a {field}, {named}")
+
+
+def _find_different(events: Sequence[SampledEvent]) -> list[SampledEvent]:
+    """Return the duplicates that are events of their own. The relay's corrections differ on purpose."""
+    repeated_keys = {_copy_key(event) for event in events if event.is_duplicate}
+    repeated_keys -= {_copy_key(event) for event in events if VERSION_MARKER in event.values}
+    copies = [event for event in events if _copy_key(event) in repeated_keys]
+    columns = EventCopies(
+        key=np.array([hash(_copy_key(event)) for event in copies], np.int64),
+        time=np.array([event.time for event in copies], np.int64),
+        checksum=np.array([event.checksum for event in copies], np.int64),
+        content=np.array([hash(_content(event)) for event in copies], np.int64),
+        is_duplicate=np.array([event.is_duplicate for event in copies], bool),
+    )
+    return [copies[row] for row in np.flatnonzero(columns.find_different())]
+
+
+def _copy_key(event: SampledEvent) -> tuple[str | None, ...]:
+    """Return what copies of an event share. Events without a flag are copies only if their names are equal too."""
+    return event.flag, event.unit, event.event_id, None if event.flag else event.name
+
+
+def _content(event: SampledEvent) -> tuple[object, ...]:
+    ending = bool(event.failed), bool(event.cancelled), bool(event.fallback)
+    return event.name, event.variation, event.model, _request_id(event), ending, frozenset(event.values.items())
+
+
+def _request_id(exposure: SampledEvent) -> str | None:
+    return exposure.request_id or exposure.trace
+
+
+def _name(example_id: str | None, event: SampledEvent) -> str:
+    shown_id, unit_id = (shorten(text or "", MAX_SHOWN_ID_LENGTH) for text in (example_id, event.unit))
+    return f"such as {shown_id!r} of {unit_id!r}"
