@@ -1,6 +1,9 @@
 # LiteLLM's standard logging payload: one record per attempt of a call. Prompts and answers are not mapped.
 # Callers name the assignment in their request: metadata: {flagKey: …, variation: …, unitId: …}
-# An agent adds userRequestId, with the same value in all calls for one request of a user.
+# An agent adds userRequestId, with the same value in all calls for one request of a user. Make it a UUID, because a
+# turn's number or a session's ID would merge requests.
+# `id` is not used as eventId: it comes from the model server, and caches and some servers repeat it. The default, the
+# record's position, is unique.
 # The names of the events and fields are those of the file from `evidence init`.
 topic: litellm.logs
 events:
@@ -9,7 +12,6 @@ events:
       metadata.requester_metadata.flagKey: {not: null}
     set: {event: model_called, assignmentUnit: user}
     fields:
-      eventId: id
       unitId: metadata.requester_metadata.unitId
       timestamp: startTime
       flagKey: metadata.requester_metadata.flagKey
@@ -25,7 +27,6 @@ events:
       status: success
     set: {event: ai_model_call}
     fields:
-      eventId: id
       unitId: metadata.requester_metadata.unitId
       timestamp: endTime
       flagKey: metadata.requester_metadata.flagKey

@@ -6,7 +6,7 @@ events:
     where: {type: [closed, merged]}
     set: {event: task_done}  # the outcome in the file from `evidence init --unit conversation`
     fields:
-      eventId: id
+      eventId: id  # of this record; a ticket's ID repeats when the ticket is closed again
       unitId: [ticket.conversation_id, ticket.id]
       timestamp: closed_at
       solved: {from: status, map: {solved: true, escalated: false}}

@@ -2,6 +2,7 @@
 
 import re
 from datetime import timedelta
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -49,6 +50,7 @@ class Relayed(Play):
         added = "".join(f"    {metric}\n" for metric in re.findall(r"^#   (\w+: \{event: .*)$", text, re.MULTILINE))
         self._text = starter.text.replace("  metrics:\n", f"  metrics:\n{added}")
         self.unit = unit
+        self._offsets = count()
         super().__init__(root / "lake")
 
     def contract(self):
@@ -57,7 +59,7 @@ class Relayed(Play):
     def relay(self, name, *records, **settings):
         reader = source(name, **settings)
         for record in records:
-            for kind, fields, *_ in reader.read(message(record)).events:
+            for kind, fields, *_ in reader.read(message(record, offset=next(self._offsets))).events:
                 self.lab.publish(f"{kind}s", encode_event(fields))
 
     def expose_unit(self, unit_id, time=TIME):
@@ -111,7 +113,7 @@ def logged_call(number, variation, second, cost, **metadata):
     start = TIME.timestamp() + second
     caller = {"flagKey": FLAG, "variation": variation, "unitId": f"u{number}"} | metadata
     times = {"startTime": start, "endTime": start + 2, "response_time": 2}
-    ids = {"id": f"{number} at {second}", "trace_id": f"{number} at {second}"}
+    ids = {"id": "chatcmpl-1", "trace_id": f"{number} at {second}"}
     return call_log(
         **ids, **times, model=MODELS[variation], response_cost=cost, metadata={"requester_metadata": caller}
     )

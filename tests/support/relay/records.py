@@ -54,11 +54,11 @@ def avro(url, schema, record):
         return AvroSerializer(client, schema)(record, SerializationContext("tickets", MessageField.VALUE))
 
 
-def message(value, key=None, headers=None):
+def message(value, key=None, headers=None, offset=7):
     """Return a record as a consumer does; a dict or list is written as JSON."""
     value = json.dumps(value).encode() if isinstance(value, dict | list) else value
     timestamp = (1, int(TIME.timestamp()) * 1000)
-    return Message(topic="t", partition=0, offset=7, key=key, value=value, headers=headers, timestamp=timestamp)
+    return Message(topic="t", partition=0, offset=offset, key=key, value=value, headers=headers, timestamp=timestamp)
 
 
 def track(name, message_id, user="user_77", **properties):
