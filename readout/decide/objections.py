@@ -131,18 +131,18 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     # Data quality: IDs
     "shared_event_id": CauseWording(
         "ids",
-        "{finding}, so {count:,} of them were dropped as duplicates. Counting them changes the result on {changes}.",
+        "{finding}, so the readout lacks {events}. Counting these events gives another result: {changes}.",
         "Give each event its own eventId, such as a UUID. Then {restart}.",
     ),
     "shared_request_id": CauseWording(
         "ids",
-        "{finding}. Splitting them at their pauses changes the result on {changes}.",
+        "{finding}. Splitting them at their pauses gives another result: {changes}.",
         "Give each request its own userRequestId, such as a UUID; if these are steps of one request, give them the "
         "same traceId. Then {restart}.",
     ),
     "shared_trace": CauseWording(
         "ids",
-        "{finding}. Splitting them at their pauses changes the result on {changes}.",
+        "{finding}. Splitting them at their pauses gives another result: {changes}.",
         "Give each request its own userRequestId, such as a UUID. Then {restart}.",
     ),
     # Data quality: values that all variations lack

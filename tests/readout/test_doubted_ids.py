@@ -5,6 +5,7 @@ import json
 import pytest
 
 from contracts.durations import MINUTE
+from contracts.relay_markers import VERSION_MARKER
 from contracts.times import format_time
 from tests.support.flag_services.splits import FLAGS
 from tests.support.readout.releases import SOLVED, Play, metric, row, said, status
@@ -146,6 +147,28 @@ def test_true_duplicates_are_no_doubt(tmp_path, close):
     result = play.read(close=close)
     assert result.next_step == "expand"
     assert evidence(result).endswith("no record is missing.")
+
+
+@pytest.mark.parametrize("close", [True, False])
+def test_a_correction_of_the_relay_is_no_doubt(tmp_path, close):
+    play = Play(tmp_path)
+    for day, unit, variation in play.units(0, 2, 100):
+        play.call(day, unit, variation, eventId="ticket")
+        play.call(day, unit, variation, eventId="ticket", **{VERSION_MARKER: 1})
+    assert evidence(play.read(close=close)).endswith("no record is missing.")
+
+
+def test_the_events_of_a_customer_are_checked_too(tmp_path):
+    refunds = metric("amount", "mean", "sum", "decrease", event="refund", margin="20%", unit="customer_id")
+    play = Play(tmp_path, metrics={"solved": SOLVED, "refunds": refunds}, guardrailMetrics=["refunds"])
+    for day, unit, variation in play.units(0, 2, 400):
+        play.call(day, unit, variation, ran={"attributes": {"customer_id": f"of-{unit}"}})
+        for number in range(3 if variation == "candidate" else 1):
+            refund = {"event": "refund", "amount": play.rng.uniform(9, 11), "eventId": "t7"}
+            play.send("outcomes", day + number * 60 * SECOND, f"of-{unit}", None, **refund)
+    result = play.read()
+    assert (result.next_step, row(result, "refunds").cause) == ("pause", "doubted_ids")
+    assert "'t7' of 'of-u" in said(result)
 
 
 @pytest.mark.parametrize("seconds", [(0, 3, 600), (0, 90), (0, 3, 7_200)])

@@ -42,7 +42,7 @@ def id_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]
             _CAUSES[doubted.field],
             [result.metric.name for result in results if result.metric in assessment.deciding_metrics],
             finding=_describe(doubted),
-            count=doubted.count,
+            events=count_of(doubted.count, "event"),
             changes=shortlist([_describe_change(assessment, result) for result in results]),
             restart=_describe_restart(assessment),
             stops_rollout=any(result.stops_rollout for result in results),
