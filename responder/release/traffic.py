@@ -56,6 +56,11 @@ class ReleaseTraffic:
         if stop and flag.history.state == "stopping":  # its rollback watches that variation
             counts_from[stop.candidate] = max(counts_from.get(stop.candidate, 0), now + 1)
 
+        # Readouts tell old conversations from new users only among the exposures since the last step.
+        if last_step := flag.history.last_taken:
+            for name in flag.reduced_variations:
+                counts_from[name] = max(counts_from.get(name, self.watched_since), last_step.since_us)
+
         excess = {}
         seen = set()
         replacements = {}

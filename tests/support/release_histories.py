@@ -371,6 +371,7 @@ class HealthyHistory(World):
             self.tick()
         steps = len(self.planned().history.steps)
         self.approve_next_step()
+        self.tick()  # an edit of the flag file would drop a person's approval
         self.inbox.clear()
         self.release(actions, until="expand")
         kinds = [step.kind for step in self.planned().history.steps[steps:] if step.is_taken]

@@ -225,12 +225,12 @@ def test_old_conversations_may_resume_after_a_restart_at_a_smaller_share(tested)
     release.serve(0.2, 50)
     release.respond(2)
     release.advance()
+    release.inbox.clear()
     release.expose(conversations, "candidate")  # while the restart is pending
     release.work()
     release.respond(2)
     assert release.steps[-1] == ("canary", "applied")
 
-    release.inbox.clear()
     for new_users in (0, 600):
         release.serve(0.3, new_users)
         release.now += 15 * MINUTE
@@ -254,8 +254,9 @@ def test_old_conversations_may_resume_in_an_excluded_segment(tested):
 
     release.inbox.clear()
     release.now += 15 * MINUTE
-    release.expose(range(1000, 1600), "control")
-    release.expose(range(2000, 2600), "candidate")
+    for first in range(1000, 2200, 40):  # enough users of other plans to accept the exclusion of an absent segment
+        release.expose(range(first, first + 20), "control")
+        release.expose(range(first + 20, first + 40), "candidate")
     release.expose(conversations, "candidate", **enterprise)
     release.work()
     release.respond()
