@@ -72,8 +72,8 @@ def changes(
 ) -> list[ContractChange]:
     """Return what changed from the old contracts to the new ones, worst first, then by file and line.
 
-    If the old file's states say that the experiment is not live at `now_us`, all its changes are additive, because no
-    evidence is being collected. A flag without states counts as live.
+    If the old file's states say that the experiment is not live at `now_us`, no evidence is being collected. Its
+    changes are then additive, unless they break events or queries. A flag without states counts as live.
 
     The step from one release to the next begins a new epoch, but loses nothing. `have_ended` says by flag whether the
     old file's release plan has ended. Where that is unknown, the new file shows it by retiring the loser.
@@ -85,7 +85,7 @@ def changes(
         if (after := new.flags.get(before.flag_key)) is not None:
             differences = [*_compare_fields(before, after, now_us)]
             retires_loser = not before.allocation.keys().isdisjoint(after.flag.retired)
-            has_ended = before.plan and have_ended.get(before.flag_key, retires_loser)
+            has_ended = have_ended.get(before.flag_key, retires_loser) if before.plan else not _is_live(before, now_us)
             is_next_release = has_ended and before.experiment_key != after.experiment_key
             all_changes += map(_after_release, differences) if is_next_release else differences
     return sorted(
@@ -164,8 +164,12 @@ def _change_of_whole_flag(contract: Contract, action: str) -> ContractChange:
     )
 
 
+def _is_live(contract: Contract, now_us: int) -> bool:
+    return not contract.states or contract.state_at(now_us) in _LIVE_STATES
+
+
 def _compare_fields(before: Contract, after: Contract, now_us: int) -> Iterator[ContractChange]:
-    is_live = not before.states or before.state_at(now_us) in _LIVE_STATES
+    is_live = _is_live(before, now_us)
     old = _fields(before)
     new = _fields(after)
     if old == new:
@@ -184,7 +188,9 @@ def _compare_fields(before: Contract, after: Contract, now_us: int) -> Iterator[
         else:
             description = f"{_format_value(old_yaml, path)} became {_format_value(new_yaml, path)}"
         yaml = new_yaml if path in new else old_yaml
-        effect = _effect(path, old, new) if is_live else "additive"
+        effect = _effect(path, old, new)
+        if not is_live and effect == "epoch":
+            effect = "additive"
         is_replaced = path in new or (path == _STATES and after.plan is not None)  # a plan begins with nobody
         restarts = is_live and path in old and is_replaced and _restarts(path, before, after, now_us)
         yield ContractChange(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description, restarts)

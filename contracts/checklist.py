@@ -366,8 +366,10 @@ def _check_length(contract: Contract, field: str, length: int, spans: int) -> It
         yield "covers less than a minute, so its events may not have arrived; use 10m"
     max_length = (contract.window_us + HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
     if length > max_length:
-        problem = f"looks back further than workers keep events, which is {_name_window(contract)} plus an hour"
-        yield f"{problem}; set {field} to {format_duration(max_length)} or less"
+        needed = format_duration(spans * length) + (f" ({spans} times its {field})" if spans > 1 else "")
+        kept = f"{format_duration(contract.window_us + HOUR)} ({_name_window(contract)} plus an hour)"
+        fix = f"set {field} to {format_duration(max_length)} or less"
+        yield f"needs the events of {needed}, but workers keep {kept}; {fix}"
 
 
 def _check_threshold(contract: Contract, rule: RollbackRule) -> Iterator[str]:

@@ -112,6 +112,7 @@ class ObservedPlan(Struct, frozen=True):
     """The ID of the incident for which a winner was rolled back, if its only harm was failures."""
     is_return: bool = False
     """Whether the candidate is a winner on its way back."""
+    first_stage: Stage = "internal"
 
 
 class ReleaseProgress(Struct, frozen=True, kw_only=True):

@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, get_args
 
+import msgspec
+
 from contracts.flags import Metric, RatioMetric
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.canary import CanarySize
@@ -18,7 +20,16 @@ from readout.decide.proofs.safety import prove_safety
 from readout.decide.proofs.traffic_split import prove_traffic_split
 from readout.format import change, future_day, join_names, plain, shortlist, unit_name
 from readout.observed import metrics_by_role
-from readout.result import GOOD_VERDICTS, NextStep, ProofName, Proposal, ReasonCode, ReasonRow, shown_difference
+from readout.result import (
+    GOOD_VERDICTS,
+    BaseReadout,
+    NextStep,
+    ProofName,
+    Proposal,
+    ReasonCode,
+    ReasonRow,
+    shown_difference,
+)
 from readout.states import STATE_POLICIES, StatePolicy
 from readout.statistics import CANARY_HARM_LEVEL
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
@@ -101,6 +112,19 @@ def reasons_of(assessment: CandidateAssessment, objections: Iterable[ReleaseObje
 def most_urgent(steps: Iterable[NextStep | None]) -> NextStep | None:
     """Return the step that a flag with several candidates shows first."""
     return max((step for step in steps if step), key=get_args(NextStep).index, default=None)
+
+
+def with_steps(
+    outline: BaseReadout, next_step: NextStep | None, by_candidate: Mapping[str, NextStep | None]
+) -> BaseReadout:
+    """Set the next step of the flag and of each candidate, with the coarser `proposal` that older programs read."""
+    return msgspec.structs.replace(
+        outline,
+        next_step=next_step,
+        next_steps=by_candidate,
+        proposal=PROPOSALS.get(next_step),
+        proposals={name: PROPOSALS.get(step) for name, step in by_candidate.items()},
+    )
 
 
 def _has_no_test(assessment: CandidateAssessment) -> bool:

@@ -17,7 +17,7 @@ from contracts.times import to_microseconds
 from readout.decide.assessment import CandidateAssessment, assess, state_of
 from readout.decide.canary import CanarySize
 from readout.decide.checks import check_rows, grade_evidence
-from readout.decide.decision import PROPOSALS, advise, most_urgent, prove
+from readout.decide.decision import advise, most_urgent, prove, with_steps
 from readout.decide.explain.explanation import DELETED
 from readout.decide.gate.first_step import FirstStep, first_step
 from readout.decide.outline import (
@@ -78,7 +78,7 @@ def _after_deletion(result: BaseReadout, observed: ObservedRelease) -> BaseReado
     if stops_harm or not has_ended:
         return result
 
-    unknown = _with_steps(result, None, dict.fromkeys(result.next_steps))
+    unknown = with_steps(result, None, dict.fromkeys(result.next_steps))
     if isinstance(unknown, FullReadout):
         reasons = [ReasonRow(name, "deleted", None, DELETED) for name in result.next_steps]
         proofs = [
@@ -107,7 +107,7 @@ def _with_first_step(outline: BaseReadout, first: FirstStep) -> BaseReadout:
         return outline
     next_step = most_urgent([outline.next_step, *first.steps.values()])
     return msgspec.structs.replace(
-        _with_steps(outline, next_step, first.steps),
+        with_steps(outline, next_step, first.steps),
         question="Is the candidate good enough for production traffic?",
         why_no_comparison=first.reason,
     )
@@ -124,21 +124,8 @@ def _without_metrics(outline: BaseReadout, contract: Contract, observed: Observe
     }
     step = outline.next_step or steps.get(outline.state)
     unmeasured = f"The plan has no A/B test and no metrics, so only the rollback rules judge {candidate}."
-    outline = _with_steps(outline, step, {candidate: step})
+    outline = with_steps(outline, step, {candidate: step})
     return msgspec.structs.replace(outline, why_no_comparison=" ".join([*shortfalls, unmeasured]))
-
-
-def _with_steps(
-    outline: BaseReadout, next_step: NextStep | None, by_candidate: Mapping[str, NextStep | None]
-) -> BaseReadout:
-    """Set the next step of the flag and of each candidate, with the coarser `proposal` that older programs read."""
-    return msgspec.structs.replace(
-        outline,
-        next_step=next_step,
-        next_steps=by_candidate,
-        proposal=PROPOSALS.get(next_step),
-        proposals={name: PROPOSALS.get(step) for name, step in by_candidate.items()},
-    )
 
 
 def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAssessment]) -> FullReadout:
@@ -175,7 +162,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     checks = [*check_rows(observed, is_split_as_declared=not has_ratio_mismatch)]
     trends_by_metric = zip(*(assessment.trends() for assessment in assessments), strict=True)
 
-    outline = _with_steps(outline, next_step, next_steps)
+    outline = with_steps(outline, next_step, next_steps)
     outline = msgspec.structs.replace(outline, notes=[*outline.notes, *dict.fromkeys(notes)])
     return FullReadout(
         **msgspec.structs.asdict(outline),

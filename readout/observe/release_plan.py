@@ -89,6 +89,7 @@ def observe_plan(
         resumed=find_resumed(reader, history.traffic, flag, check.audiences or ()),
         outage=outage.id if outage else None,
         is_return=flag.history.is_return,
+        first_stage=flag.plan.stages[0],
     )
 
 

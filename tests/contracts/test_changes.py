@@ -115,13 +115,13 @@ def test_renaming_a_flag_is_a_removal_and_an_addition() -> None:
 @pytest.mark.parametrize(
     ("day", "effects"),
     [
-        pytest.param("2026-05-24", ["additive", "additive"], id="before the first live state"),
+        pytest.param("2026-05-24", ["breaking", "additive"], id="before the first live state"),
         pytest.param("2026-05-25", ["breaking", "epoch"], id="live"),
         pytest.param("2026-07-12", ["breaking", "epoch"], id="before cleanup"),
-        pytest.param("2026-07-13", ["additive", "additive"], id="in cleanup"),
+        pytest.param("2026-07-13", ["breaking", "additive"], id="in cleanup"),
     ],
 )
-def test_changes_are_harmless_while_the_experiment_is_not_live(day: str, effects: list[str]) -> None:
+def test_only_breaking_changes_matter_while_the_experiment_is_not_live(day: str, effects: list[str]) -> None:
     new = edited(("support_model_b", "support_model_c"), ("[locale, plan]", "[plan]"))
     assert [change.effect for change in diff(EXAMPLE, new, day)] == effects
 
@@ -184,3 +184,10 @@ def test_the_edits_of_a_release_restart_no_comparison(edit, restarts):
 def test_a_route_may_change_without_a_restart_only_if_control_changes_alike(control, restarts):
     text = "flag: {key: f, type: json, variations: {control: {promptVersion: %s}, new: {promptVersion: %s}}}"
     assert {change.restarts for change in diff(text % ("p1", "p1"), text % (control, "p2"))} == {restarts}
+
+
+def test_the_next_experiment_breaks_nothing_after_a_cleanup():
+    [change] = diff(
+        EXAMPLE, edited((f"key: {load_contract(EXAMPLE, 'flag.yaml').experiment_key}", "key: next")), "2026-07-13"
+    )
+    assert (change.effect, change.restarts) == ("epoch", False)

@@ -1,7 +1,7 @@
 """Chooses the next step of a release that has not reached its first live state."""
 
 from collections.abc import Iterator, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from contracts.flags import Contract
 from contracts.formatting import count_of
@@ -10,6 +10,8 @@ from readout.decide.explain.gate_words import ask_for_result, headline, summary
 from readout.format import moment
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.result import NextStep
+
+_STARTS: Final[Mapping[str, NextStep]] = {"internal": "start_internal", "canary": "start_canary", "ab": "start_test"}
 
 
 class FirstStep(NamedTuple):
@@ -22,8 +24,8 @@ class FirstStep(NamedTuple):
 def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
     """Return what to do before the first live state.
 
-    A candidate that has passed the offline gate gets internal traffic. A candidate that already has traffic is paused,
-    unless it has passed the gate since that traffic ended.
+    A candidate that has passed the offline gate begins the release's first stage. A candidate that already has traffic
+    is paused, unless it has passed the gate since that traffic ended.
     """
     passed_at = {result.variation: result.at for result in observed.gates if result.status == "passed"}
 
@@ -40,7 +42,7 @@ def first_step(contract: Contract, observed: ObservedRelease) -> FirstStep:
     if contract.offline_gate and not observed.gates:
         return FirstStep({}, ask_for_result(contract.flag_key))
     reason = " ".join(f"{headline(result)}. {summary(result)}" for result in observed.gates)
-    return FirstStep(dict.fromkeys(passed_at, "start_internal"), reason)
+    return FirstStep(dict.fromkeys(passed_at, _start_of_first_stage(contract, observed)), reason)
 
 
 def describe_skipped_steps(contract: Contract, observed: ObservedRelease) -> Iterator[str]:
@@ -57,6 +59,12 @@ def describe_skipped_steps(contract: Contract, observed: ObservedRelease) -> Ite
     if contract.offline_gate and not observed.gates:
         yield "The offline gate has no recorded result."
     yield from (f"{headline(result)}." for result in observed.gates if result.status != "passed")
+
+
+def _start_of_first_stage(contract: Contract, observed: ObservedRelease) -> NextStep:
+    """Return the step that begins the first stage of the plan, or of the flag file's states."""
+    stages = [observed.plan.first_stage] if observed.plan else [state for state, _ in contract.states]
+    return next((_STARTS[stage] for stage in stages if stage in _STARTS), "start_internal")
 
 
 def _describe_early_traffic(traffic: EarlyTraffic) -> str:

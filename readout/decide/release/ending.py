@@ -7,10 +7,11 @@ from msgspec.structs import replace
 from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag, describe_route
 from contracts.release_steps import Split
+from readout.decide.decision import with_steps
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import WITHDRAWN
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
-from readout.result import STOP_STEPS, BaseReadout
+from readout.result import STOP_STEPS, BaseReadout, NextStep
 
 
 def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPlan) -> ProposedStep | None:
@@ -42,18 +43,19 @@ def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
 
 
 def without_orders(readout: BaseReadout, progress: ReleaseProgress) -> BaseReadout:
-    """Return the readout of a finished release without a next step, unless something has gone wrong since."""
+    """Return the readout of a decided release without advice that its steps have overtaken.
+
+    A finished release has no next step, unless something has gone wrong since. Nor is control kept once the candidate
+    has all users: that expansion stands, whether the readout has proposed it or a person has chosen it.
+    """
+    if progress.finish and readout.next_step == "keep_control":
+        expansion = progress.releases[-1].deciding_step
+        return _with_step(readout, "make_default" if expansion and expansion.readout == "expand" else None)
+
     has_signal = any(signal.holds_release and signal.severity == "severe" for signal in readout.signals)
     if not progress.is_finished or progress.is_stopped or has_signal:
         return readout
-    return replace(
-        readout,
-        ended=progress.releases[-1],
-        next_step=None,
-        next_steps=dict.fromkeys(readout.next_steps),
-        proposal=None,
-        proposals=dict.fromkeys(readout.proposals),
-    )
+    return replace(_with_step(readout, None), ended=progress.releases[-1])
 
 
 def describe_cleanup(flag: PlannedFlag, audiences: Mapping[str, Split] | None) -> str:
@@ -89,6 +91,10 @@ def routes_to_keep(flag: PlannedFlag, audiences: Mapping[str, Split] | None) -> 
             users = audience if audience.serves_candidate else "some users"
             warnings[name] = f"Keep {describe_route(flag.file, name)} while the flag's rule serves it to {users}."
     return warnings
+
+
+def _with_step(readout: BaseReadout, step: NextStep | None) -> BaseReadout:
+    return with_steps(readout, step, dict.fromkeys(readout.next_steps, step))
 
 
 def _excluded_audiences(flag: PlannedFlag) -> dict[str, Split]:

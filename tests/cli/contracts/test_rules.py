@@ -298,3 +298,10 @@ def test_ordinary_values_are_not_taken_for_secrets(text: str) -> None:
 def test_long_lines_are_searched_quickly(piece: str) -> None:
     """A pattern that backtracks would take hours."""
     secret_lines(piece * (250_000 // len(piece)))
+
+
+def test_a_rule_that_looks_back_too_far_is_told_why_and_passes_with_the_advised_length():
+    [message] = messages("rollback-bounds", ("{for: 10m}", "{for: 7h}"))
+    assert "needs the events of 28h (4 times its for), but workers keep 25h (the longest metric window plus" in message
+    [advised] = re.findall(r"set for to (\w+) or less", message)
+    assert messages("rollback-bounds", ("{for: 10m}", f"{{for: {advised}}}")) == []

@@ -90,12 +90,28 @@ def test_a_short_test_ends_on_time_and_may_pass_unproven(begin, at_deadline, rat
     assert last_step(release) == step
 
 
+def test_a_migration_that_has_all_users_stands_when_its_test_is_judged_anew(begin):
+    release = begin_test(begin, "test: 6h, goal: as_good, atDeadline: expand", ("margin: 0.1", "margin: 0.06"))
+    release.serve(5, 250, solves(0.7))
+    release.serve(3, 60, solves(0.7))
+    assert last_step(release) == "expand"
+    release.edit("margin: 0.06", "margin: 0.001")
+    release.edit("  primaryMetric", "  minimumUnits: 5000\n  primaryMetric")
+    release.serve(1, 60, solves(0.7))
+    assert (release.readout().next_step, release.readout().proposal) == ("make_default", "expand")
+
+
 def test_a_test_with_too_few_units_asks_at_its_deadline(begin):
     release = begin_test(begin, "test: 6h", ("  primaryMetric", "  minimumUnits: 5000\n  primaryMetric"))
     release.serve(8, 600, solves(0.95))
     assert words(release).startswith("Your choice")
     assert last_step(release) == "ab"
     assert "evidence release" in str(release.inbox[-1])
+
+    release.advance(to="expand", why="The provider shuts the old model down")
+    release.respond()
+    release.serve(1, 60, solves(0.95))
+    assert (release.steps[-1][0], release.readout().next_step) == ("expand", None)
 
 
 @pytest.mark.parametrize(("fewer_visits", "step"), [("harmful", "pause"), ("intended", "expand")])

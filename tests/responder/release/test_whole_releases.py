@@ -68,6 +68,9 @@ def test_a_candidate_that_harms_a_segment_reaches_everyone_else(release):
 
     reach_the_test(release)
     release.serve(24, 2500, solves)
+    advice = page(release.readout())
+    assert "evidence release exclude" in advice
+    assert "flag.assignment" not in advice
     release.respond(2)
     assert release.steps[-1] == ("exclude", "applied")
     release.serve(4, 400, solves)
@@ -146,6 +149,18 @@ def test_a_lake_that_has_lost_its_steps_does_not_start_a_stopped_candidate(relea
     release.respond()
     assert (release.steps, release.flag.served(role="employee")) == ([], set())
     assert "this lake has no step for that" in release.readout().release.next.because
+
+
+def test_a_passed_gate_recommends_the_first_stage_of_the_plan(tmp_path):
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag, "canary: 10%, test: 3d")
+        release.edit("  metrics:", "  offlineGate: {correct: {goal: increase, margin: 0.05}}\n  metrics:")
+        scores = {name: {"correct": {str(case): [1.0] for case in range(400)}} for name in ("control", "candidate")}
+        record_result(
+            release.storage, judge(release.desk.read().file, scores, "control", "candidate", to_datetime(release.now))
+        )
+        release.serve(0.1, 10)
+        assert (release.readout().next_step, release.readout().release.ready.kind) == ("start_canary", "canary")
 
 
 def test_a_changed_route_must_pass_the_gate_again(release):
