@@ -14,9 +14,9 @@ import numpy.typing as npt
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
-from signals.statistics.incidents import RECENT_SPANS
 from signals.statistics.silence import find_silence
 from signals.statistics.spans import SpanMeans, SpanShares
+from signals.statistics.surges import RECENT_SPANS
 from signals.statistics.threshold_significance import ThresholdTest, is_outage, span_lengths
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.unit_values.observations import EXPOSED, EventArrays, concatenate

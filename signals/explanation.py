@@ -76,7 +76,7 @@ def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> 
         with read_with_retries(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
             traces = rows
 
-    incidents = _read_incidents(lake, signal, detector) if isinstance(detector, SevereIssueDetector) else None
+    incidents = _read_reports(lake, signal, detector) if isinstance(detector, SevereIssueDetector) else None
     if incidents:
         traced = {report["unit_id"]: report["trace_id"] for report in incidents["first"] if report["trace_id"]}
         traces = [*traced.items()][:_MAX_TRACES]
@@ -88,9 +88,9 @@ def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> 
     }
 
 
-def _read_incidents(lake: str | Path, signal: Signal, detector: SevereIssueDetector) -> dict[str, Any] | None:
+def _read_reports(lake: str | Path, signal: Signal, detector: SevereIssueDetector) -> dict[str, Any] | None:
     """Return how many reports and units a severe issue has, and the first reports; None before their checkpoint."""
-    query = detector.incidents_query(signal)
+    query = detector.reports_query(signal)
     with read_with_retries(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
         first = [
             {"time": format_time(time), "unit_id": unit, "guardrail": guardrail, "trace_id": trace}

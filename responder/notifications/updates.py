@@ -8,9 +8,9 @@ from contracts.release_steps import Step
 from readout.show.release_words import describe_record
 from signals.signal import Signal
 
-IncidentStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
+ReportedStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
 
-STATUS_TITLES: Final[dict[IncidentStatus, str]] = {
+STATUS_TITLES: Final[dict[ReportedStatus, str]] = {
     "changed": "Verifying the rollback",
     "rolled_back": "Rolled back",
     "needs_action": "Action needed",
@@ -20,11 +20,11 @@ STATUS_TITLES: Final[dict[IncidentStatus, str]] = {
 }
 
 
-class IncidentUpdate(NamedTuple):
+class RollbackUpdate(NamedTuple):
     """A new status of a rollback."""
 
     signal: Signal
-    status: IncidentStatus
+    status: ReportedStatus
     detail: str
 
 
@@ -45,7 +45,7 @@ class StepChange(NamedTuple):
     link: str
 
 
-Update = IncidentUpdate | ReleaseUpdate | StepChange
+Update = RollbackUpdate | ReleaseUpdate | StepChange
 
 
 def flag_link(pages_url: str, flag_key: str) -> str:

@@ -28,7 +28,7 @@ from responder.flag_services.rollback import (
     roll_back,
     rollback_target,
 )
-from responder.notifications.updates import IncidentUpdate, record_update
+from responder.notifications.updates import RollbackUpdate, record_update
 from responder.policy import ResponsePolicy
 from responder.release import stops
 from responder.release.witnesses import ReleaseWitnesses, ask_service
@@ -126,7 +126,7 @@ class RollbackLoop:
         if earlier_change:
             rollback = rollback.after_write(earlier_change, now)
         elif rollback.closed_at:
-            self._reports.show(IncidentUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
+            self._reports.show(RollbackUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
         self.followed = [*(other for other in self.followed if other is not known), rollback]
 
     def _take_stops(self, now: int) -> None:
@@ -231,7 +231,7 @@ class RollbackLoop:
 
         changes.append((began, clock()))
         self.failed_at.pop(rollback.flag_key, None)
-        self._reports.show(IncidentUpdate(request.signal, "changed", f"{change}."))
+        self._reports.show(RollbackUpdate(request.signal, "changed", f"{change}."))
         return rollback.after_write(change, clock())
 
     def _after_error(self, rollback: Rollback, signal: Signal, error: EvidenceError, now: int) -> Rollback:

@@ -15,8 +15,8 @@ from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
 from responder.notifications.updates import (
     STATUS_TITLES,
-    IncidentStatus,
-    IncidentUpdate,
+    ReportedStatus,
+    RollbackUpdate,
     Update,
     flag_link,
     response_name,
@@ -77,7 +77,7 @@ class RollbackReports:
         untold = [order for order in new_ids if not self.recall(order, entry)]
         if untold and new_ids == rollback.order_ids:
             # The outbox writes the first entry once the notification is delivered.
-            self.show(IncidentUpdate(_first_order(rollback, now), status, _describe(rollback)))
+            self.show(RollbackUpdate(_first_order(rollback, now), status, _describe(rollback)))
             self._outbox.send(self._file_name(untold.pop(0), entry), self._notification(rollback, status, now), now)
         for order in untold:
             self._unsaved[self._file_name(order, entry)] = status
@@ -109,7 +109,7 @@ class RollbackReports:
         self._unsaved[self._file_name(signal.id, "changed")] = rollback.change
         self._unsaved[record.file_name] = msgspec.json.encode(record).decode()
 
-    def _notification(self, rollback: Rollback, status: IncidentStatus, now: int) -> Notification:
+    def _notification(self, rollback: Rollback, status: ReportedStatus, now: int) -> Notification:
         """Return the message about a rollback: its cause, what was done, the flag file's advice, and a link."""
         subject = " of ".join(filter(None, (rollback.variation, rollback.flag_key)))
         title = f"{STATUS_TITLES[status]}: {subject}"

@@ -13,7 +13,7 @@ from typing import Final, Literal, Self
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.formatting import duration
 from contracts.release_steps import WRITE_TIME, Step
-from responder.notifications.updates import IncidentStatus
+from responder.notifications.updates import ReportedStatus
 from responder.policy import ResponsePolicy
 from responder.traffic.rollbacks import RollbackEvidence
 from signals.signal import Evidence, Signal
@@ -41,7 +41,7 @@ class Rollback:
     stop: Step | None = None
     """Its step in a release's log, until a later step follows."""
 
-    status: IncidentStatus | Literal["due"] = "due"
+    status: ReportedStatus | Literal["due"] = "due"
     finding: str = ""
     """What the traffic shows."""
     problem: str = ""

@@ -36,8 +36,8 @@ from signals.rules.own_past import OwnPastDetector, watch_own_pasts
 from signals.rules.queries import by_variation_sql
 from signals.signal import TARGET_IS_HEALTHIER, HarmKind, Signal, SignalScope
 from signals.statistics.gross_harm import BASELINE, LONG_SPANS, Comparison, HarmTest
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK, is_rolled_back, last_pause
+from signals.statistics.surges import RECENT_SPANS, RequestLog, Surge
 from signals.statistics.target import target_of
 from signals.statistics.windows import SLOW_STEP
 from signals.unit_values.observations import EventArrays
@@ -131,7 +131,7 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         return by_variation_sql(self.harm_sql(signal)[0], "count(*) AS requests, sum(value)::INTEGER AS harmed")
 
     def harm_sql(self, signal: Signal) -> tuple[str, str]:
-        """Select the requests of the incident, which may end before the signal's window does."""
+        """Select the requests of the surge, which may end before the signal's window does."""
         is_harmed, conditions = harmed_requests_sql(signal)
         if minutes := signal.evidence.numbers.get("incident_minutes"):
             end = signal.evidence.since + int(minutes * MINUTE) + SECOND  # the stored number is rounded
@@ -213,12 +213,12 @@ class _Watch:
         return bool(in_target.mean() < is_bad[self._began_in(self.name, span)].mean())
 
     def _describe(self, window: int) -> SignalNumbers:
-        harm, (incident, span, candidate, control) = self._confirmed_harm(window)
+        harm, (surge, span, candidate, control) = self._confirmed_harm(window)
         numbers: SignalNumbers = {
             "incident_minutes": (span.until - span.since) / MINUTE,
             "incident_share": candidate.harm.mean(),
             "incident_control": control.harm.mean(),
-            "allowed": incident.limit,
+            "allowed": surge.limit,
             "units": len(np.unique(candidate.unit)),
             "requests": len(candidate.harm),
             "harmed": candidate.harm.sum(),
@@ -252,14 +252,14 @@ class _Watch:
 
     def _last_pause(self, window: int) -> int:
         _, comparison = self._confirmed_harm(window)
-        settled = int(self._windows[window]) - comparison.incident.wait
+        settled = int(self._windows[window]) - comparison.surge.wait
         return last_pause(self._traffic, self._variation, comparison.span.since, settled)
 
     @staticmethod
     def _wait(requests: RequestLog, now: int, limit: float) -> int:
         """Return how long the harmed requests have lately taken. A variation that hangs looks unused for that long."""
-        incident = Incident.find(requests.ended_in(TimeSpan(now - int(RECENT_SPANS[-1]), now)), limit)
-        return incident.wait if incident else 0
+        surge = Surge.find(requests.ended_in(TimeSpan(now - int(RECENT_SPANS[-1]), now)), limit)
+        return surge.wait if surge else 0
 
     @cached_property
     def _tests(self) -> dict[Harm, HarmTest]:

@@ -20,8 +20,8 @@ from signals.rules.harms import LIMIT_KEYS, RULE_FIELDS, count_endings, describe
 from signals.rules.queries import by_variation_sql
 from signals.rules.route_traffic import RouteTraffic
 from signals.signal import TARGET_IS_HEALTHIER, Action, HarmKind, Signal, SignalScope
-from signals.statistics.incidents import RequestLog
 from signals.statistics.rollbacks import is_rolled_back
+from signals.statistics.surges import RequestLog
 from signals.statistics.target import target_of
 from signals.statistics.unusual import SPANS, HarmLimit, ValueLog, lasting_means
 from signals.statistics.usual import MIN_HOURS, RouteHistory, UsualRange

@@ -14,7 +14,7 @@ from signals.rules.queries import by_variation_sql
 from signals.rules.threshold_watch import watch_variations
 from signals.rules.thresholds import ThresholdDetector, round_numbers
 from signals.signal import Signal, SignalScope
-from signals.statistics.incidents import RequestLog
+from signals.statistics.surges import RequestLog
 from signals.unit_values.requests import RequestReadings
 from signals.unit_values.sliding import SlidingUnits
 from sinks.formats.arrays import Booleans

@@ -45,7 +45,7 @@ WHERE flag_key = {flag} AND variation = {variation} AND guardrail IN ({guardrail
   AND event_time >= '{since}'{until}
 ORDER BY event_time"""
 
-_INCIDENTS: Final = """\
+_FIRST_REPORTS: Final = """\
 WITH reports AS ({reports}), traces AS (
   SELECT unit_id, event_time, trace_id FROM all_events
   WHERE flag_key = {flag} AND trace_id IS NOT NULL AND unit_id IN (SELECT unit_id FROM reports)
@@ -132,9 +132,9 @@ class SevereIssueDetector(Detector[GuardrailRule]):
             until="" if signal.ended is None else f" AND event_time < '{format_time(signal.ended)}'",
         )
 
-    def incidents_query(self, signal: Signal) -> str:
+    def reports_query(self, signal: Signal) -> str:
         """Return a query for the first reports and their traces. Each row also has the total reports and units."""
-        return _INCIDENTS.format(reports=self.query(signal), flag=literal(signal.flag_key))
+        return _FIRST_REPORTS.format(reports=self.query(signal), flag=literal(signal.flag_key))
 
     def signal_reports(self, events: pa.Table, flag_keys: DictionaryColumn, partition: int) -> Iterator[Signal]:
         """Yield a signal for the first and the last report of each variation, among the events of any flags."""

@@ -18,8 +18,8 @@ from signals.rules.detector import (
 from signals.rules.threshold_windows import ThresholdWindows
 from signals.rules.thresholds import ThresholdDetector
 from signals.signal import TARGET_IS_HEALTHIER, Signal, SignalScope
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.rollbacks import is_rolled_back, last_pause
+from signals.statistics.surges import RECENT_SPANS, RequestLog, Surge
 from signals.statistics.target import LONGEST_HANG, TargetComparison
 from signals.statistics.threshold_significance import is_outage
 from signals.unit_values.observations import Observations
@@ -34,7 +34,7 @@ class ThresholdWatch:
     """Follows one variation through the sliding windows. Methods take a window by its index.
 
     The rule fires when its whole window is clearly beyond the threshold. A rule on requests also fires for an *outage*:
-    an incident far above the threshold that has lasted and goes on. Either way, it waits while the rollback target
+    a surge far above the threshold that has lasted and goes on. Either way, it waits while the rollback target
     looks better on too few units.
     """
 
@@ -74,40 +74,40 @@ class ThresholdWatch:
 
     def _has_outage(self, window: int) -> bool:
         now = self._end(window)
-        incident = self._recent_incident(now)
-        if incident is None or not (incident.has_lasted and incident.goes_on):
+        surge = self._recent_surge(now)
+        if surge is None or not (surge.has_lasted and surge.goes_on):
             return False
 
-        shares = self.windows.measure(now, incident.span)
+        shares = self.windows.measure(now, surge.span)
         units = max(shares.units[0, self.variation, 0], self.windows.test.units[self.variation, window])
         has_enough_units = units * self.windows.time_range.factor(self.variation) >= self._detector.rule.minimum_units
         if not has_enough_units or not is_outage(shares, self.windows.threshold)[0, self.variation, 0]:
             return False
-        return not self._waits_for_target(now, incident)
+        return not self._waits_for_target(now, surge)
 
     def _is_decided(self, window: int) -> bool:
         """Return whether it is known if a rollback helps, in a sliding window that is beyond the threshold."""
-        incident = self._incident_in(window)
-        return incident is None or not self._waits_for_target(self._end(window), incident)
+        surge = self._surge_in(window)
+        return surge is None or not self._waits_for_target(self._end(window), surge)
 
-    def _waits_for_target(self, now: int, incident: Incident) -> bool:
+    def _waits_for_target(self, now: int, surge: Surge) -> bool:
         target = self._target_comparison(now)
-        return target is not None and target.is_undecided(incident.spans_to_compare[0])
+        return target is not None and target.is_undecided(surge.spans_to_compare[0])
 
     def _successor(self, signal: Signal) -> Signal | None:
-        """Return the signal that causes the rollback, if the variation's incident goes on and the target recovers."""
+        """Return the signal that causes the rollback, if the variation's surge goes on and the target recovers."""
         for window in np.flatnonzero(self._stands_out_from_target(signal) & (self.windows.ends > signal.time)).tolist():
             now = self._end(window)
-            incident = self._recent_incident(now)
-            if incident and not incident.goes_on:
+            surge = self._recent_surge(now)
+            if surge and not surge.goes_on:
                 continue
-            spans = incident.spans_to_compare if incident else [TimeSpan(max(self._since[window], signal.time), now)]
+            spans = surge.spans_to_compare if surge else [TimeSpan(max(self._since[window], signal.time), now)]
             last_rate = self._shared_rate(signal)
             target = self._compare_with_target(now, spans, is_repeated=True, last_rate=last_rate)
             if target.get(TARGET_IS_HEALTHIER) == 0:
                 continue
-            if incident is None or self._has_lasted(now, target.get("target", last_rate)):
-                numbers = self._describe_harm(window, incident) | target
+            if surge is None or self._has_lasted(now, target.get("target", last_rate)):
+                numbers = self._describe_harm(window, surge) | target
                 return self._detector.signal(self._name, int(self._since[window]), now, numbers)
         return None
 
@@ -121,8 +121,8 @@ class ThresholdWatch:
 
     def _has_lasted(self, now: int, target_rate: float | None) -> bool:
         """Return whether the harm beyond the target's rate is more than a blip."""
-        incident = self._recent_incident(now, self._limit(target_rate))
-        return incident is not None and incident.has_lasted
+        surge = self._recent_surge(now, self._limit(target_rate))
+        return surge is not None and surge.has_lasted
 
     def _limit(self, target_rate: float | None) -> float:
         """Return the share of requests that may be harmed: as many as the rule allows, or as the target has."""
@@ -132,24 +132,22 @@ class ThresholdWatch:
     def _describe(self, window: int) -> SignalNumbers:
         now = self._end(window)
         span = self._counted_span(window)
-        incident = (
-            self._incident_in(window) if self.windows.test.fires[self.variation, window] else self._recent_incident(now)
-        )
-        spans = incident.spans_to_compare if incident else [span]
-        return self._describe_harm(window, incident) | self._compare_with_target(now, spans, is_repeated=False)
+        surge = self._surge_in(window) if self.windows.test.fires[self.variation, window] else self._recent_surge(now)
+        spans = surge.spans_to_compare if surge else [span]
+        return self._describe_harm(window, surge) | self._compare_with_target(now, spans, is_repeated=False)
 
-    def _describe_harm(self, window: int, incident: Incident | None) -> SignalNumbers:
-        """Return the numbers of a signal: the test of the rule's window, the causes, and the incident's shares."""
+    def _describe_harm(self, window: int, surge: Surge | None) -> SignalNumbers:
+        """Return the numbers of a signal: the test of the rule's window, the causes, and the surge's shares."""
         windows = self.windows
         now = self._end(window)
         numbers = windows.test.describe(self.variation, window)
         numbers |= wait_as_numbers(windows.units.delay)
         numbers |= self._detector.count_causes(windows.observations, self.variation, self._since[window], now)
         if not windows.is_mean:
-            numbers |= self._describe_incident(now, incident.span if incident else self._counted_span(window))
+            numbers |= self._describe_surge(now, surge.span if surge else self._counted_span(window))
         return windows.time_range.scale_up(numbers, self.variation, self._control or 0)
 
-    def _describe_incident(self, now: int, span: TimeSpan) -> SignalNumbers:
+    def _describe_surge(self, now: int, span: TimeSpan) -> SignalNumbers:
         """Return the harmed shares of the variation and of control while the harm lasted.
 
         A total outage of one minute is only 7% of a 15-minute window, but people need to read 100%.
@@ -192,8 +190,8 @@ class ThresholdWatch:
         """
         detector = self._detector
         ends = self.windows.ends
-        incident = self._incident_until(max(signal.time, int(ends[0])))
-        wait = incident.wait if incident else 0
+        surge = self._surge_until(max(signal.time, int(ends[0])))
+        wait = surge.wait if surge else 0
         windows = self.windows
         if wait:
             windows = ThresholdWindows(detector, windows.observations, windows.time_range.earlier(wait))
@@ -202,30 +200,30 @@ class ThresholdWatch:
         shortest = signal.time - signal.evidence.since if windows.is_provisional else 0
         is_over = windows.test.has_recovered(self.variation, signal, shortest) | windows.test.is_unused(self.variation)
         is_over |= is_rolled_back(windows.units.arrivals, self.variation, windows.ends)
-        if incident and not windows.is_mean and not windows.is_provisional:
-            share = min(incident.share, signal.evidence.numbers.get("incident_share", 0))
-            is_over |= self._recent.has_recovered(ends, signal.time + wait, incident.limit, share)
+        if surge and not windows.is_mean and not windows.is_provisional:
+            share = min(surge.share, signal.evidence.numbers.get("incident_share", 0))
+            is_over |= self._recent.has_recovered(ends, signal.time + wait, surge.limit, share)
         return is_over & (windows.ends > signal.time)
 
     def _last_pause(self, window: int) -> int:
         now = self._end(window)
-        incident = self._incident_until(now)
+        surge = self._surge_until(now)
         traffic = self._detector.traffic(self.windows.observations, self.windows.units)
-        return last_pause(traffic, self.variation, int(self._since[window]), now - (incident.wait if incident else 0))
+        return last_pause(traffic, self.variation, int(self._since[window]), now - (surge.wait if surge else 0))
 
-    def _recent_incident(self, now: int, limit: float | None = None) -> Incident | None:
-        """Return the incident among the requests that have just ended."""
+    def _recent_surge(self, now: int, limit: float | None = None) -> Surge | None:
+        """Return the surge among the requests that have just ended."""
         requests = self._recent.ended_in(TimeSpan(now - _LONGEST_RECENT_SPAN, now))
-        return Incident.find(requests, limit or self._detector.allowed_share)
+        return Surge.find(requests, limit or self._detector.allowed_share)
 
-    def _incident_in(self, window: int) -> Incident | None:
-        """Return the incident in the span that a signal in this sliding window reports."""
-        return Incident.find(self._log(self.variation, self._counted_span(window)), self._detector.allowed_share)
+    def _surge_in(self, window: int) -> Surge | None:
+        """Return the surge in the span that a signal in this sliding window reports."""
+        return Surge.find(self._log(self.variation, self._counted_span(window)), self._detector.allowed_share)
 
-    def _incident_until(self, time: int) -> Incident | None:
-        """Return the incident among the requests that were under way shortly before `time`, however late they ended."""
+    def _surge_until(self, time: int) -> Surge | None:
+        """Return the surge among the requests that were under way shortly before `time`, however late they ended."""
         span = TimeSpan(time - max(self._detector.rule.window, _LONGEST_RECENT_SPAN), time)
-        return Incident.find(self._log(self.variation, span), self._detector.allowed_share)
+        return Surge.find(self._log(self.variation, span), self._detector.allowed_share)
 
     @cached_property
     def _stands_out(self) -> Booleans:

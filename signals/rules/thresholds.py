@@ -18,7 +18,7 @@ from contracts.flags import Metric
 from contracts.formatting import amount, duration, percent
 from signals.rules.detector import Detector, SignalNumbers
 from signals.signal import Signal
-from signals.statistics.incidents import RequestLog
+from signals.statistics.surges import RequestLog
 from signals.statistics.target import target_of
 from signals.statistics.threshold_significance import span_lengths
 from signals.statistics.windows import STEP
@@ -81,7 +81,7 @@ class ThresholdDetector(Detector[_Rule]):
     def allowed_share(self) -> float:
         """The share of units that may be affected: 0.05 for `above: 0.05`, for `below: 0.95`, or for a limit on p95.
 
-        A mean is tested as such. To date its incident, half of the values may be beyond the threshold.
+        A mean is tested as such. To date its surge, half of the values may be beyond the threshold.
         """
         if self.metric.kind == "mean":
             return 0.5
@@ -131,7 +131,7 @@ class ThresholdDetector(Detector[_Rule]):
         return percent(1 - rate if self.metric.kind == "proportion" and not self.is_upper else rate)
 
     def describe_units(self, signal: Signal) -> str:
-        """Return a phrase such as "200 units of candidate in 5 minutes", for the incident or else the window."""
+        """Return a phrase such as "200 units of candidate in 5 minutes", for the surge or else the window."""
         numbers = signal.evidence.numbers
         units = numbers.get("incident_units", numbers["units"])
         minutes = numbers.get("incident_minutes", (signal.time - signal.evidence.since) / MINUTE)
@@ -139,11 +139,11 @@ class ThresholdDetector(Detector[_Rule]):
         return f"{'about ' * ('one_in' in numbers)}{units:,.0f} units of {signal.variation} in {span}"
 
     def describe_share(self, signal: Signal) -> str:
-        """Return the share since the incident began."""
+        """Return the share since the surge began."""
         return self.format_rate(signal.evidence.numbers["incident_share"])
 
     def describe_control(self, signal: Signal) -> str:
-        """Return a clause with control's share during the incident; empty if it had no units."""
+        """Return a clause with control's share during the surge; empty if it had no units."""
         share = signal.evidence.numbers.get("incident_control")
         return "" if share is None else f", against {self.format_rate(share)} in {self.contract.control}"
 

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from contracts.durations import MINUTE
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
 from signals.statistics.spans import SpanShares
+from signals.statistics.surges import RECENT_SPANS, RequestLog, Surge
 from signals.statistics.windows import SLOW_STEP
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats
@@ -85,7 +85,7 @@ class Tolerance:
 class Comparison(NamedTuple):
     """The requests that show gross harm."""
 
-    incident: Incident
+    surge: Surge
     span: TimeSpan
     """When the candidate's requests began."""
     candidate: RequestLog
@@ -121,18 +121,18 @@ class HarmTest:
         now = int(self.windows[window])
         known = TimeSpan(now - int(self._lengths[self._is_tested[:, window]][-1]), now)
         requests = self.candidate_sizes.ended_in(known)
-        incident = Incident.find(_above(requests, self.tolerance.tested_size), self._allowed_share[window])
-        if incident is None or not (incident.has_lasted and incident.goes_on):
+        surge = Surge.find(_above(requests, self.tolerance.tested_size), self._allowed_share[window])
+        if surge is None or not (surge.has_lasted and surge.goes_on):
             return None
 
-        middle, *newer_parts = incident.spans_to_compare
-        for since, compared in [(incident.span.since, middle), *((part.since, part) for part in newer_parts)]:
-            span = TimeSpan(since, incident.span.until)
+        middle, *newer_parts = surge.spans_to_compare
+        for since, compared in [(surge.span.since, middle), *((part.since, part) for part in newer_parts)]:
+            span = TimeSpan(since, surge.span.until)
             candidate = requests.began_in(span)
             control = self.control_sizes.ended_in(known).began_in(compared)
             if self._is_gross(window, candidate, control, control.began_in(compared.newer_half)):
                 harmful_size = self.tolerance.harmful_size
-                return Comparison(incident, span, _above(candidate, harmful_size), _above(control, harmful_size))
+                return Comparison(surge, span, _above(candidate, harmful_size), _above(control, harmful_size))
         return None
 
     def excess(self, min_requests: int) -> Floats:

@@ -1,7 +1,7 @@
 """Compares a harmful variation with the *target*, the variation that a rollback would serve. Pure.
 
 If a provider fails for both, a rollback helps nobody and ends the test. So the target must be healthier, judged by its
-requests that began during the incident. Its earlier answers say nothing, and a target that hangs has no answers at all.
+requests that began during the surge. Its earlier answers say nothing, and a target that hangs has no answers at all.
 
 Only a target that is shown to have no traffic, as in a full rollout, is taken to be healthy without such evidence.
 """
@@ -15,9 +15,9 @@ import numpy as np
 from contracts.durations import MINUTE
 from contracts.flags import Contract
 from signals.signal import TARGET_IS_HEALTHIER
-from signals.statistics.incidents import BLIP
 from signals.statistics.rollbacks import PRIOR_UNITS
 from signals.statistics.spans import SpanMeans, SpanShares
+from signals.statistics.surges import BLIP
 from unit_metrics.history.silences import has_stopped, is_negligible
 from unit_metrics.kernel.spans import TimeSpan
 
@@ -72,30 +72,30 @@ class TargetComparison:
     def describe(self, spans: list[TimeSpan], *, is_repeated: bool, last_rate: float | None = None) -> dict[str, float]:
         """Return a signal's numbers about the target; empty if it has no traffic, as in a full rollout.
 
-        `spans` has the incident, and then its newer parts, in which the target may have recovered alone.
+        `spans` has the surge, and then its newer parts, in which the target may have recovered alone.
 
         `last_rate` is the rate at which both were found equally harmful. It stands in for a target without traffic: if
         users cancelled 10% with both, the winner is not rolled back for 10%, but it is for 50%.
         """
-        incident = spans[0]
+        surge = spans[0]
         for span in spans:
-            if self._is_healthier(span, is_repeated=is_repeated or span != incident):
+            if self._is_healthier(span, is_repeated=is_repeated or span != surge):
                 return self._numbers(span, is_healthier=True)
 
-        has_answered = self._units(incident)[1] > 0
+        has_answered = self._units(surge)[1] > 0
         is_as_before = last_rate is not None and not any(self._is_worse_than(last_rate, span) for span in spans)
         if has_answered or is_as_before or self._has_traffic():
-            return self._numbers(incident, is_healthier=False)
+            return self._numbers(surge, is_healthier=False)
         return {}
 
-    def is_undecided(self, incident: TimeSpan) -> bool:
+    def is_undecided(self, surge: TimeSpan) -> bool:
         """Return whether the target looks better, but on too few units. A rule on requests then waits for more.
 
         For example, 10 of 20 requests have failed, and none of the target's 8. A shared burst often looks like that.
         Waiting ends after ten minutes of harm, and is pointless if the target has no traffic.
         """
-        can_wait = incident.until - incident.since < _LONGEST_WAIT and self._has_traffic()
-        return can_wait and self._looks_better(incident) and self._advantage(incident) < _HEALTHIER_Z
+        can_wait = surge.until - surge.since < _LONGEST_WAIT and self._has_traffic()
+        return can_wait and self._looks_better(surge) and self._advantage(surge) < _HEALTHIER_Z
 
     def _is_healthier(self, span: TimeSpan, *, is_repeated: bool) -> bool:
         """Return whether the target is within the threshold, or clearly better.

@@ -1,10 +1,10 @@
-r"""An *incident* is a stretch of time in which too many requests of a variation were harmed. Pure.
+r"""A *surge* is a stretch of time in which too many requests of a variation were harmed. Pure.
 
-All window rules ask an incident the same questions: when it began, whether it has lasted, whether it goes on, and when
+All window rules ask a surge the same questions: when it began, whether it has lasted, whether it goes on, and when
 it is over. `target` asks whether a rollback would help.
 
 The answers come from one curve, a CUSUM of log-likelihood ratios. It rises with each harmed request, and falls with
-each healthy request. The incident is the curve's greatest rise:
+each healthy request. The surge is the curve's greatest rise:
 
                      peak
                     /    \        has lasted: the rise is clear even without its worst 25 seconds
@@ -35,23 +35,23 @@ BLIP: Final = 25 * SECOND
 """Harm that fits into this time is a *blip*: 20 seconds of trouble, plus the requests that were under way."""
 
 RECENT_SPANS: Final = 40 * SECOND * 2 ** np.arange(5)
-"""The time spans in which rules look for an incident: 40 seconds to 11 minutes."""
+"""The time spans in which rules look for a surge: 40 seconds to 11 minutes."""
 
 _SUSPICIOUS_SURPRISE: Final = 3.0
 """A p-value of 0.001: with a limit of 5%, three failures among four requests."""
 
 _CLEAR_RISE: Final = math.log(1_000)
-"""The rise that makes an incident. In a total outage with a limit of 5%, that is three or four failures."""
+"""The rise that makes a surge. In a total outage with a limit of 5%, that is three or four failures."""
 
 _HAS_STOPPED: Final = math.log(100)
-"""The fall at which an incident no longer goes on. After a total outage, that is seven healthy requests."""
+"""The fall at which a surge no longer goes on. After a total outage, that is seven healthy requests."""
 
 _HAS_RECOVERED: Final = math.log(1_000_000)
 _MIN_RECOVERY: Final = MINUTE
 """The evidence and the time that a recovery needs. After a total outage, the evidence is 26 healthy requests."""
 
 _EDGE_REQUESTS: Final = 2
-"""How many harmed requests at the end of an incident may be usual failures that happened to follow it."""
+"""How many harmed requests at the end of a surge may be usual failures that happened to follow it."""
 
 _ALMOST_ALL: Final = 7 / 8
 _MIN_SHARE: Final = 1e-6
@@ -69,7 +69,7 @@ class SpanCounts(NamedTuple):
         return self.harmed / np.maximum(self.total, _MIN_SHARE)
 
     def stand_out(self, limit: Floats | float) -> Booleans:
-        """Return where the share is so far above `limit` that it is worth looking for an incident."""
+        """Return where the share is so far above `limit` that it is worth looking for a surge."""
         return binomial_surprise(self.total, self.harmed, _clip(limit)) >= _SUSPICIOUS_SURPRISE
 
 
@@ -117,7 +117,7 @@ class RequestLog:
         return np.array([term.sum() for term in SpanShares.terms(harmed, requests)])
 
     def has_recovered(self, windows: Integers, since: int, limit: float, share: float) -> Booleans:
-        """Return in which sliding windows the newest requests show that an incident with this `share` is over.
+        """Return in which sliding windows the newest requests show that a surge with this `share` is over.
 
         They must have ended after `since`, cover a minute, be within the limit, and be too many for chance.
         """
@@ -144,26 +144,26 @@ class RequestLog:
 
 
 @dataclass(frozen=True)
-class Incident:
-    """The clearest incident among some requests."""
+class Surge:
+    """The clearest surge among some requests."""
 
     requests: RequestLog
     limit: float
     """The share of requests that may be harmed."""
     share: float
-    """The share of requests that are harmed since the incident began."""
+    """The share of requests that are harmed since the surge began."""
 
     @classmethod
     def find(cls, requests: RequestLog, limit: float) -> Self | None:
-        """Return the incident; None if the harmed share was never clearly above the limit."""
+        """Return the surge; None if the harmed share was never clearly above the limit."""
         limit = float(_clip(limit))
         if not requests.harm.any():
             return None
         weight = requests.weight
         onset = find_onset(weight, weight * requests.harm, limit)
         share = (weight[onset:] @ requests.harm[onset:] + limit) / (weight[onset:].sum() + 1)
-        incident = cls(requests, limit, float(share))
-        return incident if share > limit and incident._by_start.rise() >= _CLEAR_RISE else None
+        surge = cls(requests, limit, float(share))
+        return surge if share > limit and surge._by_start.rise() >= _CLEAR_RISE else None
 
     @property
     def span(self) -> TimeSpan:
@@ -189,7 +189,7 @@ class Incident:
 
     @property
     def spans_to_compare(self) -> list[TimeSpan]:
-        """The spans in which to compare with another variation: the middle of the incident, then its newer parts.
+        """The spans in which to compare with another variation: the middle of the surge, then its newer parts.
 
         The edges are left out, because another variation may have been healthy just before or after a shared outage.
         """
@@ -202,7 +202,7 @@ class Incident:
 
     @cached_property
     def _harmed(self) -> RequestLog:
-        """The harmed requests of the incident, in order of their start."""
+        """The harmed requests of the surge, in order of their start."""
         rows = self._start_order[self._by_start.greatest_rise]
         return self.requests.at(rows[self.requests.harm[rows] > 0])
 

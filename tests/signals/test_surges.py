@@ -1,10 +1,10 @@
-"""When an incident began, whether it has lasted, whether it goes on, and when it is over. The limit is 5%."""
+"""When a surge began, whether it has lasted, whether it goes on, and when it is over. The limit is 5%."""
 
 import numpy as np
 import pytest
 
 from contracts.durations import SECOND
-from signals.statistics.incidents import RECENT_SPANS, Incident, RequestLog
+from signals.statistics.surges import RECENT_SPANS, RequestLog, Surge
 from unit_metrics.kernel.spans import TimeSpan
 
 LIMIT = 0.05
@@ -18,17 +18,17 @@ def log(pattern, *, apart=1.0, takes=0.0, unit=None):
     return RequestLog.of(start, start + (harm * takes * SECOND).astype(np.int64), units, harm)
 
 
-def incident(pattern, **timing):
-    return Incident.find(log(pattern, **timing), LIMIT)
+def surge(pattern, **timing):
+    return Surge.find(log(pattern, **timing), LIMIT)
 
 
 def in_seconds(span):
     return tuple(time // SECOND for time in span)
 
 
-@pytest.mark.parametrize(("failures", "is_incident"), [(0, False), (3, False), (4, True)])
-def test_four_failures_in_a_row_are_an_incident(failures, is_incident):
-    assert (incident("." * 50 + "x" * failures) is not None) == is_incident
+@pytest.mark.parametrize(("failures", "is_surge"), [(0, False), (3, False), (4, True)])
+def test_four_failures_in_a_row_are_an_surge(failures, is_surge):
+    assert (surge("." * 50 + "x" * failures) is not None) == is_surge
 
 
 @pytest.mark.parametrize(("pattern", "stands_out"), [("xx", False), ("x.xx", True)])
@@ -36,45 +36,45 @@ def test_three_failures_among_four_requests_are_worth_a_closer_look(pattern, sta
     assert log(pattern).count(np.array([10 * SECOND]), RECENT_SPANS).stand_out(LIMIT).any() == stands_out
 
 
-def test_an_incident_begins_after_the_usual_failures_before_it():
-    assert in_seconds(incident("x" + "." * 40 + "x" + "." * 58 + "x" * 30).span) == (100, 129)
+def test_an_surge_begins_after_the_usual_failures_before_it():
+    assert in_seconds(surge("x" + "." * 40 + "x" + "." * 58 + "x" * 30).span) == (100, 129)
 
 
 @pytest.mark.parametrize(("seconds", "has_lasted"), [(20, False), (25, False), (26, True)])
 def test_a_blip_has_not_lasted_however_many_requests_it_hits(seconds, has_lasted):
-    assert incident("." * 1_000 + "x" * 100 * seconds, apart=0.01).has_lasted == has_lasted
+    assert surge("." * 1_000 + "x" * 100 * seconds, apart=0.01).has_lasted == has_lasted
 
 
 @pytest.mark.parametrize(("later_failures", "has_lasted"), [(2, False), (4, True)])
-def test_an_incident_has_lasted_if_it_is_clear_without_its_worst_blip(later_failures, has_lasted):
-    assert incident("x" * (26 + later_failures)).has_lasted == has_lasted
+def test_an_surge_has_lasted_if_it_is_clear_without_its_worst_blip(later_failures, has_lasted):
+    assert surge("x" * (26 + later_failures)).has_lasted == has_lasted
 
 
 def test_the_usual_failures_do_not_prolong_a_blip():
     usual = ("." * 24 + "x") * 400
-    assert not incident(usual + "x" * 2_000 + usual, apart=0.01).has_lasted
+    assert not surge(usual + "x" * 2_000 + usual, apart=0.01).has_lasted
 
 
 def test_long_requests_that_fail_together_are_a_blip():
     requests = log("x" * 180)
     stalled = RequestLog.of(requests.start, np.full(180, 200 * SECOND), requests.unit, requests.harm)
-    assert not Incident.find(stalled, LIMIT).has_lasted
+    assert not Surge.find(stalled, LIMIT).has_lasted
 
 
 def test_a_short_hang_is_a_blip_although_its_users_leave_over_minutes():
     requests = log("x" * 200, apart=0.1)
     hung = RequestLog.of(requests.start, requests.start * 10, requests.unit, requests.harm)
-    assert not Incident.find(hung, LIMIT).has_lasted
+    assert not Surge.find(hung, LIMIT).has_lasted
 
 
 def test_one_script_counts_once_per_blip():
-    assert incident("x" * 700, apart=0.1, unit=1) is None
-    assert incident("x" * 800, apart=0.1, unit=1) is not None
+    assert surge("x" * 700, apart=0.1, unit=1) is None
+    assert surge("x" * 800, apart=0.1, unit=1) is not None
 
 
 @pytest.mark.parametrize(("healthy", "goes_on"), [(0, True), (7, True), (8, False)])
-def test_an_incident_goes_on_until_several_requests_are_healthy(healthy, goes_on):
-    assert incident("x" * 100 + "." * healthy).goes_on == goes_on
+def test_an_surge_goes_on_until_several_requests_are_healthy(healthy, goes_on):
+    assert surge("x" * 100 + "." * healthy).goes_on == goes_on
 
 
 def has_recovered(pattern, apart, since=0):
@@ -103,12 +103,12 @@ def test_healthy_requests_from_before_the_signal_are_no_recovery():
 def test_the_wait_is_the_duration_of_almost_all_harmed_requests(slow, wait):
     requests = log("x" * 100)
     ends = requests.start + (np.arange(100) < slow) * 305 * SECOND
-    assert Incident.find(RequestLog.of(requests.start, ends, requests.unit, requests.harm), LIMIT).wait == wait * SECOND
+    assert Surge.find(RequestLog.of(requests.start, ends, requests.unit, requests.harm), LIMIT).wait == wait * SECOND
 
 
 @pytest.mark.parametrize(("seconds", "spans"), [(28, [(7, 25)]), (200, [(25, 197), (37, 197), (117, 197), (157, 197)])])
-def test_other_variations_are_compared_without_the_edges_of_an_incident(seconds, spans):
-    assert [*map(in_seconds, incident("x" * seconds).spans_to_compare)] == spans
+def test_other_variations_are_compared_without_the_edges_of_an_surge(seconds, spans):
+    assert [*map(in_seconds, surge("x" * seconds).spans_to_compare)] == spans
 
 
 def test_requests_are_selected_by_their_start_or_by_their_end():
