@@ -29,7 +29,6 @@ from pipeline.runtime.settings import Settings
 from pipeline.telemetry.health import overdue_after
 from signals.responses import RollbackReader, RollbackRecord
 from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
-from signals.signal import Signal
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
@@ -291,17 +290,12 @@ def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterat
         rollback = rollbacks.get((signal.flag_key, signal.variation))
         if (
             rollback
-            and _has_stopped(rollback, signal)
+            and rollback.has_stopped(signal)
             and not _is_restarted(storage, contracts.flags.get(signal.flag_key), rollback, now)
         ):
             yield StoppedHarm(*fields, to_microseconds(rollback.changed_at))
         else:
             yield OngoingHarm(*fields)
-
-
-def _has_stopped(rollback: RollbackRecord, signal: Signal) -> bool:
-    """Return whether the rollback was verified after the signal was raised."""
-    return rollback.status == "rolled_back" and signal.time <= to_microseconds(rollback.status_at)
 
 
 def _is_restarted(storage: Storage, contract: Contract | None, rollback: RollbackRecord, now: int) -> bool:

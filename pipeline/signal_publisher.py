@@ -222,7 +222,7 @@ class SignalPublisher:
         with self._lock:
             if self._is_published(signal):
                 return False
-            self._queue[_message_key(signal)] = signal
+            self._queue[_message_key(signal)] = self.store.with_incident_id(signal)
             return True
 
     def _send(self) -> None:

@@ -315,6 +315,7 @@ class ObservedSignal:
     rule: str | None = None
     subject: str | None = None
     unusual: HarmKind | None = None
+    incident_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

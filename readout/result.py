@@ -114,6 +114,7 @@ class SignalRow(Struct, frozen=True):
     """What the rule watches: a metric, `the fallback rate` or `the failure rate`; null for other rules."""
     unusual: HarmKind | None = None
     """The kind of harm, if a route was compared with its own past."""
+    incident_id: str | None = None
 
 
 class StateRow(Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 import math
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -18,6 +18,7 @@ from contracts.durations import MINUTE
 from contracts.flags import Contract
 from contracts.times import format_time
 from signals.evaluation.recent import MAX_EVENTS, sample_units
+from signals.incidents import incidents_of, signals_by_id
 from signals.route_histories import RouteHistories, read_histories, with_accepted_changes
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
@@ -26,6 +27,7 @@ from signals.rules.episodes import find_signal_changes
 from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.route_traffic import RouteTraffic
+from signals.signal import Signal
 from signals.statistics.usual import LONGEST_PATTERN, RECENT, RouteHistory
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
@@ -39,8 +41,9 @@ from sinks.snapshot import take_snapshot
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage import open_storage
 from unit_metrics.kernel.arrays import NEVER, Floats
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.failures import translate_query_error
-from unit_metrics.views import connect
+from unit_metrics.views import connect, read_with_retries
 
 Json = dict[str, Any]
 
@@ -49,6 +52,8 @@ _BATCH_ROWS: Final = 250_000  # events that are in memory with all their columns
 # tests all cohorts whose values may still change.
 _SEARCH_LOOKS: Final = 100
 _MAX_CHART_POINTS: Final = 240
+
+_SPAN_SQL: Final = "event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)"
 
 _FLAG_EVENTS_SQL: Final = """
     SELECT {columns}, NULL::TIMESTAMPTZ AS record_time  -- all have arrived by now
@@ -186,26 +191,47 @@ def with_route_histories(
     return replace(events, histories=histories)
 
 
+def read_events(lake: str | Path, signal: Signal, columns: Collection[str], span: TimeSpan, limit: int) -> pa.Table:
+    """Read the events of a signal's variation in a span of time. Above `limit` events, read a sample of the units."""
+    names = ", ".join(map(quote_identifier, {*columns} - {"record_time"}))
+    of_flag = _FLAG_EVENTS_SQL.format(columns=names, flag=literal(signal.flag_key))
+    query = f"FROM ({of_flag}) WHERE variation = {literal(signal.variation or '')} AND {_SPAN_SQL}"
+
+    def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
+        [(count,)] = connection.sql(f"SELECT count(*) FROM ({query})", params=[*span]).fetchall()  # noqa: S608 - quoted
+        one_in = max(math.ceil(count / limit), 1)
+        return connection.sql(f"{query} AND hash(unit_id) % {one_in} = 0", params=[*span]).to_arrow_table()
+
+    with read_with_retries(lake, read, flag=signal.flag_key, flag_views=False) as events:
+        return events
+
+
 def _read(connection: duckdb.DuckDBPyConnection, query: str, since: int, until: int) -> Iterator[pa.Table]:
     """Yield the events of a span of time."""
-    span = "event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)"
-    events = connection.sql(f"FROM ({query}) WHERE {span}", params=[since, until])
+    events = connection.sql(f"FROM ({query}) WHERE {_SPAN_SQL}", params=[since, until])
     return map(pa.table, stream_batches(events, _BATCH_ROWS))
 
 
 def backtest(detectors: Sequence[Detector[Any]], history: BacktestEvents) -> Json:
-    """Return for each rule when it would have fired, how close it came, and which threshold would not have fired."""
+    """Return what each rule would have done, and the incidents that their signals would have formed."""
+    rules = [backtest_rule(detector, history) for detector in detectors]
+    incidents = incidents_of(Signal.model_validate(signal) for rule in rules for signal in rule["fired"])
+    signals = signals_by_id(incidents)
+    for rule in rules:
+        rule["fired"] = [signals[signal["id"]].model_dump(mode="json", by_alias=True) for signal in rule["fired"]]
     return {
         "flag_key": detectors[0].contract.flag_key,
         "file": detectors[0].contract.file,
         "from": format_time(history.since),
         "until": format_time(history.until),
         "events": history.event_count,
-        "rules": [_backtest_rule(detector, history) for detector in detectors],
+        "rules": rules,
+        "incidents": [incident.to_json() for incident in incidents],
     }
 
 
-def _backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
+def backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
+    """Return when a rule would have fired, how close it came, and which threshold would not have fired."""
     scale = detector.scale()
     all_series = history.series_of(detector)
     has_fired = any(series.fires.any() for series in all_series)

@@ -6,7 +6,9 @@ from typing import Any, Final
 
 from contracts.durations import DAY
 from contracts.times import format_time
-from signals.backtest import backtest, latest_contract, read_history
+from signals.backtest import backtest_rule, latest_contract, read_history
+from signals.concentration import locate_incident
+from signals.incidents import Incident
 from signals.rules.detector import Detector, wait_of
 from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.kinds import detectors_of
@@ -41,10 +43,16 @@ ORDER BY harm DESC, event_time DESC
 LIMIT {limit}"""
 
 
+def explain_incident(lake: str | Path, incident: Incident, signal: Signal) -> dict[str, Any]:
+    """Return the explanation of one of an incident's signals, with the incident and where it is."""
+    where = locate_incident(lake, latest_contract(lake, incident.flag_key), incident)
+    return explain_signal(lake, signal) | {"incident": incident.to_json(), "where": where}
+
+
 def explain_signal(lake: str | Path, signal: Signal) -> dict[str, Any]:
     """Return the signal, its rule with curves, a query, and traces of the units that are affected most.
 
-    Rule and query are None if the rule or its exclusion no longer exists. A severe issue has `incidents` too.
+    Rule and query are None if the rule or its exclusion no longer exists. `incidents` has a severe issue's reports.
     """
     contract = latest_contract(lake, signal.flag_key)
     details: dict[str, Any] = {"rule": None, "query": None, "traces": [], "incidents": None}
@@ -76,13 +84,13 @@ def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> 
         with read_with_retries(lake, lambda connection: connection.sql(query).fetchall(), flag=signal.flag_key) as rows:
             traces = rows
 
-    incidents = _read_reports(lake, signal, detector) if isinstance(detector, SevereIssueDetector) else None
-    if incidents:
-        traced = {report["unit_id"]: report["trace_id"] for report in incidents["first"] if report["trace_id"]}
+    reports = _read_reports(lake, signal, detector) if isinstance(detector, SevereIssueDetector) else None
+    if reports:
+        traced = {report["unit_id"]: report["trace_id"] for report in reports["first"] if report["trace_id"]}
         traces = [*traced.items()][:_MAX_TRACES]
     return {
-        "incidents": incidents,
-        "rule": backtest([detector], history)["rules"][0] if history.event_count else None,
+        "incidents": reports,
+        "rule": backtest_rule(detector, history) if history.event_count else None,
         "query": detector.query(signal),
         "traces": [{"unit_id": unit, "trace_id": trace} for unit, trace in traces],
     }

@@ -6,6 +6,8 @@ from typing import Literal
 
 import msgspec
 
+from contracts.times import to_microseconds
+from signals.signal import Signal
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -21,6 +23,10 @@ class RollbackRecord(msgspec.Struct, frozen=True, kw_only=True):
     status: RollbackStatus
     status_at: datetime
     detail: str
+
+    def has_stopped(self, signal: Signal) -> bool:
+        """Return whether the rollback was verified after a signal about its variation was raised."""
+        return self.status == "rolled_back" and signal.time <= to_microseconds(self.status_at)
 
     @property
     def file_name(self) -> str:

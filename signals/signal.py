@@ -27,7 +27,7 @@ Severity = Literal["warning", "severe"]
 TARGET_IS_HEALTHIER: Final = "target_is_healthier"
 """A key of a threshold signal's numbers, with the value 1 or 0. Absent if the rollback target had no traffic."""
 
-_ID_LENGTH: Final = 16  # hexadecimal digits
+ID_LENGTH: Final = 16  # hexadecimal digits
 
 Time = Annotated[
     int,
@@ -88,6 +88,11 @@ class Signal(_Part):
     """A rule of a flag file that has fired, for as long as the harm lasts."""
 
     id: str = Field(description="The signal's ID. It stays the same when the signal is resent or ends.")
+    incident_id: str | None = Field(
+        None,
+        alias="incident_id",  # the same name as in readouts and backtests
+        description="Shared by a variation's signals that are less than an hour apart. Absent up to version 0.8.0.",
+    )
     flag_key: str
     experiment_key: str | None = None
     rule: str = Field(description="The name of the rule in the flag file.")
@@ -140,4 +145,4 @@ class Signal(_Part):
 
 def signal_id(scope: SignalScope, time: int) -> str:
     """Return the ID of the signal that is raised at `time`, in µs."""
-    return hashlib.sha256(json.dumps([*scope.key, format_time(time)]).encode()).hexdigest()[:_ID_LENGTH]
+    return hashlib.sha256(json.dumps([*scope.key, format_time(time)]).encode()).hexdigest()[:ID_LENGTH]

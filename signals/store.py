@@ -23,6 +23,7 @@ from pydantic import BaseModel, ValidationError
 
 from contracts.durations import DAY, MINUTE
 from contracts.errors import DamagedFile, EvidenceError
+from signals.incidents import Incident, incidents_of, signals_by_id, with_incident_id
 from signals.signal import Signal, SignalScope, Time
 from sinks.folders import Folder
 from sinks.formats.file_index import flag_tag
@@ -75,9 +76,17 @@ class SignalStore:
 
     def all(self, flag_key: str | None = None) -> list[Signal]:
         """Return the signals of a flag, or of all flags, as they are now, oldest first. Raises DamagedFile."""
-        self._read(self._list(flag_key))
-        signals = [signal for signal in self.known() if flag_key in {None, signal.flag_key}]
+        signals = signals_by_id(self.incidents(flag_key)).values()
         return sorted(signals, key=lambda signal: (signal.time, signal.id))
+
+    def incidents(self, flag_key: str | None = None) -> list[Incident]:
+        """Return the incidents of a flag, or of all flags, oldest first. Raises DamagedFile."""
+        self._read(self._list(flag_key))
+        return incidents_of(signal for signal in self.known() if flag_key in {None, signal.flag_key})
+
+    def with_incident_id(self, signal: Signal) -> Signal:
+        """Return a signal with the ID of its incident among the known signals, without a request."""
+        return with_incident_id(signal, self.known())
 
     def reviews(self, flag_key: str | None = None) -> dict[str, IssueReview]:
         """Return the severe issues and unusual routes that await an acknowledgement or have one, by ID, oldest first.
@@ -125,6 +134,7 @@ class SignalStore:
             name = self._next_name(signal.scope)
             if _covers(self._saved(), signal):
                 return False
+            signal = self.with_incident_id(signal)
             if self._storage.create_once(name + _SUFFIX, signal.to_bytes()):
                 self._files[name] = signal
                 if signal.kind == "severe_issue" and signal.ended is not None:
@@ -136,6 +146,7 @@ class SignalStore:
         """Store the end of a signal. Return False if the signal is unknown, or its end was already stored."""
         if not self._is_saved(signal):
             return False
+        signal = self.with_incident_id(signal)
         name = self._name(signal) + _ENDED
         if signal.kind == "severe_issue" and name not in self._files:
             self._storage.create_once(self._name(signal) + _HELD, b"")
@@ -165,7 +176,7 @@ class SignalStore:
             is_end = signal.ended is not None and signal.id in open_ids
             is_new = is_end or not _covers(known, signal)
             if is_new:
-                self._unsaved[signal.id] = signal
+                self._unsaved[signal.id] = with_incident_id(signal, known)
             return is_new
 
     def unsaved(self) -> list[Signal]:
@@ -179,7 +190,8 @@ class SignalStore:
         """
         for signal in self.unsaved():
             self._save(signal)
-            if signal.ended is not None and signal not in self._saved():
+            saved_ends = {saved.id: saved.ended for saved in self._saved()}
+            if signal.ended is not None and saved_ends.get(signal.id) != signal.ended:
                 self.end(signal)  # `_save` may only now have found its start, which another worker has saved
             with self._lock:
                 if self._unsaved.get(signal.id) is signal:  # else it has ended meanwhile

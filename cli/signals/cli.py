@@ -4,6 +4,7 @@ import json
 import os
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -14,6 +15,7 @@ from cli.console import JsonOption, print_result, print_table, write_output_file
 from cli.signals import terminal
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
+from contracts.formatting import count_of
 from contracts.text import safe_text
 from operations.dead_letters.reading import parse_time_or_age
 from pipeline.flag_directory import read_flag_files
@@ -21,7 +23,9 @@ from pipeline.flags_in_use import with_steps
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history, with_route_histories
-from signals.explanation import explain_signal
+from signals.explanation import explain_incident
+from signals.incident_status import IncidentStatus
+from signals.incidents import Incident, find_by_prefix
 from signals.responses import RollbackReader
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
@@ -32,11 +36,13 @@ from sinks.storage import open_storage
 
 def signals(
     signal: Annotated[
-        str | None, typer.Argument(metavar="ID", help="The signal to explain: its ID, or its first digits.")
+        str | None, typer.Argument(metavar="ID", help="The incident or signal to explain: its ID, or its first digits.")
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List the rollback signals of all flags, open ones first, or explain one.
+    """List the incidents of all flags, or explain an incident or one of its rollback signals.
+
+    With --json, the list has a line for each signal, with its incident_id.
 
     To acknowledge a severe issue or an intended change: evidence signals ack ID --why TEXT
     """
@@ -44,30 +50,39 @@ def signals(
     lake = settings.lake
     storage = open_storage(lake)
     read_lake_id(storage)
-    newest_first = SignalStore(storage).all()[::-1]
-    if signal is None:
-        if as_json:
-            for stored_signal in newest_first:
-                print_result(stored_signal.to_bytes().decode())
-        else:
-            print_table(terminal.render_signals(newest_first, _now()))
+    store = SignalStore(storage)
+    if signal is None and as_json:
+        for stored_signal in reversed(store.all()):
+            print_result(stored_signal.to_bytes().decode())
         return
-    selected = _find_by_prefix(newest_first, signal)
-    details = explain_signal(lake, selected)
-    rollback = RollbackReader(storage).read().get(selected.id)
+
+    incidents = store.incidents()
+    status_of = partial(IncidentStatus, reviews=store.reviews(), rollbacks=RollbackReader(storage).read())
+    if signal is None:
+        print_table(terminal.render_incidents([*map(status_of, incidents)], _now()))
+        return
+
+    incident, named_signal = _find_by_prefix(incidents, signal)
+    status = status_of(incident)
+    details = explain_incident(lake, incident, named_signal or incident.main_signal)
+    rollback = status.rollbacks.get(named_signal.id) if named_signal else status.rollback
     if as_json:
         print_result(json.dumps(details | {"rollback": msgspec.to_builtins(rollback)}, ensure_ascii=False))
     else:
+        print_table(terminal.render_incident(status, details["where"], _now()))
         print_table(terminal.render_explanation(details, _now(), settings.trace_url, rollback))
 
 
 def acknowledge(
-    signal: Annotated[str, typer.Argument(metavar="ID", help="The signal's ID, or its first digits.")],
+    signal: Annotated[
+        str, typer.Argument(metavar="ID", help="The ID of an incident or a signal, or its first digits.")
+    ],
     why: Annotated[str, typer.Option(metavar="TEXT", help="Why the release may continue. Readouts show it.")],
 ) -> None:
     """Acknowledge a severe issue or an intended change of a model, so that it no longer blocks the release.
 
-    A severe issue still blocks the release until its signal has ended.
+    An incident's ID acknowledges all its signals so far. A severe issue still blocks the release until its signal has
+    ended.
 
     The lake keeps the reason, the time and your user name. Do not put personal data into the reason.
     """
@@ -76,22 +91,35 @@ def acknowledge(
     storage = open_storage(load().lake)
     read_lake_id(storage)
     store = SignalStore(storage)
-    selected = _find_by_prefix(store.all(), signal)
-    if selected.id not in store.reviews(selected.flag_key):
-        reason = (
-            "it ended before the upgrade to 0.2.0" if selected.kind == "severe_issue" else "it ends when the harm stops"
-        )
-        print_result(f"Signal {selected.id} needs no acknowledgement: {reason}.")
+    incident, named_signal = _find_by_prefix(store.incidents(), signal)
+    status = IncidentStatus(incident, store.reviews(incident.flag_key))
+    selected = status.unacknowledged
+    if named_signal:
+        selected = [named_signal] if named_signal.id in status.reviews else []
+    if not selected:
+        print_result(_why_no_acknowledgement(status, named_signal))
         return
 
     user = os.environ.get("USER") or os.environ.get("USERNAME") or "unknown"
-    store.acknowledge(selected, Acknowledgement(time=_now(), why=safe_text(why.strip()), by=user))
-    print_result(f"Acknowledged {selected.id}: {safe_text(selected.summary)}.")
-    if selected.unusual:
+    acknowledgement = Acknowledgement(time=_now(), why=safe_text(why.strip()), by=user)
+    for issue in selected:
+        store.acknowledge(issue, acknowledgement)
+        print_result(f"Acknowledged {issue.id}: {safe_text(issue.summary)}.")
+    if any(issue.unusual for issue in selected):
         print_result("The signal ends within minutes. The rule then needs about five hours to learn what is usual now.")
-    elif selected.ended is None:
+    if any(issue.ended is None and not issue.unusual for issue in selected):
         print_result("The signal stays open, and blocks the release, until 30 minutes after the last report.")
         print_result("A later report needs a new acknowledgement.")
+    if others := [issue for issue in status.unacknowledged if issue not in selected]:
+        print_result(f"Its incident {incident.id[:8]} still has {count_of(len(others), 'signal')} to acknowledge.")
+
+
+def _why_no_acknowledgement(status: IncidentStatus, signal: Signal | None) -> str:
+    if signal is None:
+        reason = "it already has one" if status.own_reviews else "it ends an hour after the harm stops"
+        return f"Incident {status.incident.id} needs no acknowledgement: {reason}."
+    reason = "it ended before the upgrade to 0.2.0" if signal.kind == "severe_issue" else "it ends when the harm stops"
+    return f"Signal {signal.id} needs no acknowledgement: {reason}."
 
 
 def backtest(
@@ -130,10 +158,10 @@ def _now() -> int:
     return time.time_ns() // 1_000
 
 
-def _find_by_prefix(signals: Sequence[Signal], id_prefix: str) -> Signal:
-    matches = [signal for signal in signals if signal.id.startswith(id_prefix)]
+def _find_by_prefix(incidents: Sequence[Incident], id_prefix: str) -> tuple[Incident, Signal | None]:
+    matches = find_by_prefix(incidents, id_prefix)
     if len(matches) != 1:
-        problem = "there is no signal" if not matches else f"{len(matches)} signals begin with"
+        problem = "there is no incident or signal" if not matches else f"{len(matches)} IDs begin with"
         raise EvidenceError(f"{problem} {id_prefix}; see: evidence signals")
     return matches[0]
 

@@ -1,4 +1,4 @@
-"""Rollback signals and backtests on a terminal."""
+"""Incidents, rollback signals and backtests on a terminal."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -11,15 +11,16 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from contracts.formatting import amount
+from contracts.formatting import amount, count_of
 from contracts.text import safe_text
 from contracts.times import format_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.format import trace_address
+from readout.show import incident_words
 from readout.show import signal_words as words
 from signals.backtest import Json
+from signals.incident_status import IncidentStatus, by_attention
 from signals.responses import RollbackRecord
-from signals.signal import Signal
 
 _WIDTH: Final = 80  # columns of a chart
 _NAME_WIDTH: Final = 40  # columns for the names of rules
@@ -30,29 +31,53 @@ _BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 _EIGHTHS: Final = 8
 
 
-def render_signals(signals: Sequence[Signal], now: int) -> RenderableType:
-    """Return a table of signals, open signals first. `now` is in µs."""
-    if not signals:
+def render_incidents(statuses: Sequence[IncidentStatus], now: int) -> RenderableType:
+    """Return a table of incidents, first those that need attention. `now` is in µs."""
+    if not statuses:
         return Text("No signals. To see how close a flag's rules came to firing: evidence backtest FLAG")
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
-    for name in ("id", "since (UTC)", "until", "flag", "what happened"):
-        table.add_column(name, no_wrap=name != "what happened")
-    for signal in sorted(signals, key=lambda signal: signal.is_open(now), reverse=True)[:_MAX_LISTED]:
-        style = "dim" if not signal.is_open(now) else "bold red" if signal.severity == "severe" else "yellow"
-        table.add_row(
-            Text(signal.id[:8], style),
-            words.moment(format_time(signal.time)),
-            Text(words.describe_end(signal.model_dump(mode="json", by_alias=True), now), style),
-            Text(safe_text(signal.flag_key)),
-            Text(safe_text(signal.summary)),
+    for name in ("incident", "since (UTC)", "status", "what happened"):
+        table.add_column(name, no_wrap=name in {"incident", "since (UTC)"})
+    for status in by_attention(statuses, now)[:_MAX_LISTED]:
+        incident = status.incident
+        style = "bold red" if incident.main_signal.severity == "severe" else "yellow"
+        style = style if status.needs_attention(now) else "dim"
+        signals = f"{incident_words.describe_extent(incident, now)}: {incident_words.describe_rules(incident)}"
+        what_happened = Text.assemble(
+            (safe_text(incident.subject), "bold"),
+            f": {safe_text(incident.main_signal.summary)}\n",
+            (safe_text(signals), "dim"),
         )
-    more = len(signals) - _MAX_LISTED
-    note = (
-        f"\n{more:,} older signals: evidence signals --json"
-        if more > 0
-        else "\nTo explain a signal: evidence signals ID"
+        since = words.moment(format_time(incident.time))
+        table.add_row(
+            Text(incident.id[:8], style), since, Text(incident_words.describe_status(status, now), style), what_happened
+        )
+
+    more = len(statuses) - _MAX_LISTED
+    older = f"\n{count_of(more, 'older incident')}: evidence signals --json" if more > 0 else ""
+    return Group(table, Text(f"{older}\nTo explain an incident or a signal: evidence signals ID", "dim"))
+
+
+def render_incident(status: IncidentStatus, where: Json | None, now: int) -> RenderableType:
+    """Return an incident's extent, where it is, and its newest signals."""
+    incident = status.incident
+    extent = incident_words.describe_extent(incident, now)
+    text = Text.assemble(
+        (f"Incident {incident.id[:8]}", "bold"), f"  {extent}, {incident_words.describe_status(status, now)}\n"
     )
-    return Group(table, Text(note, "dim"))
+    if where:
+        text.append(f"{safe_text(''.join(incident_words.describe_place(where)))}\n", "bold")
+    if len(incident.signals) == 1:
+        return text
+
+    if earlier := incident.signals[:-_MAX_LISTED]:
+        text.append(f"  {count_of(len(earlier), 'earlier signal')}: evidence signals --json\n", "dim")
+    for signal in incident.signals[-_MAX_LISTED:]:
+        end = words.describe_end(signal.model_dump(mode="json", include={"time", "ended"}), now)
+        text.append(
+            f"  {signal.id[:8]}  {words.moment(format_time(signal.time))}, {end}  {safe_text(signal.rule)}\n", "dim"
+        )
+    return text
 
 
 def render_explanation(
@@ -96,7 +121,7 @@ def render_explanation(
         parts.append(_chart(rule, signal))
     parts.append(table)
     if explanation["incidents"]:
-        parts += _incidents(explanation["incidents"], trace_url)
+        parts += _severe_issues(explanation["incidents"], trace_url)
     for number, trace in enumerate(() if explanation["incidents"] else explanation["traces"]):
         head = "" if number else "\nTraces of affected units\n"
         address = safe_text(trace_address(trace["trace_id"], trace_url))
@@ -107,9 +132,9 @@ def render_explanation(
     return Group(*parts)
 
 
-def _incidents(incidents: Json, trace_url: str | None) -> Iterator[RenderableType]:
-    yield Text(f"\n{words.incidents(incidents)}", "bold red")
-    shown = incidents["first"][:_MAX_LISTED]
+def _severe_issues(issues: Json, trace_url: str | None) -> Iterator[RenderableType]:
+    yield Text(f"\n{words.count_severe_issues(issues)}", "bold red")
+    shown = issues["first"][:_MAX_LISTED]
     width = max(len(safe_text(report["unit_id"])) for report in shown)
     for report in shown:
         trace = trace_address(report["trace_id"], trace_url) if report["trace_id"] else ""
@@ -117,7 +142,7 @@ def _incidents(incidents: Json, trace_url: str | None) -> Iterator[RenderableTyp
             f"  {safe_text(report['unit_id']):<{width}}  {safe_text(report['guardrail'])}  {safe_text(trace)}".rstrip()
         )
         yield Text.assemble((words.moment(report["time"]), "dim"), line, no_wrap=True)
-    if more := incidents["reports"] - len(shown):
+    if more := issues["reports"] - len(shown):
         yield Text(f"{more:,} more: see the query", "dim")
 
 
@@ -129,6 +154,9 @@ def render_backtest(backtest: Json) -> RenderableType:
         f"  {backtest['events']:,} events, {span}\n\n",
         (words.headline(backtest), "bold underline"),
     )
+    if backtest["incidents"]:
+        head.append(f"\n\n{words.count_incidents(backtest)}", "bold")
+        head.append("".join(f"\n  {line}" for line in words.list_incidents(backtest)))
     return Group(head, *_body(backtest["rules"]))
 
 

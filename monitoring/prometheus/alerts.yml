@@ -330,42 +330,60 @@ groups:
 
   - name: a release does harm
     rules:
-      # These alerts fire from the beginning of the harm to its end. They keep their state for a day while no worker runs.
+      # Each alert follows an incident: it fires from a variation's first signal until an hour after its last signal has ended.
+      # They keep their state for a day while no worker runs. A verified rollback resolves the first alert at once.
       - alert: EvidenceRollbackSignal
         expr: >-
-          max by (flag_key, rule, variation, segment) (
+          (
+            max by (flag_key, variation) (
+              max by (flag_key, rule, variation, segment) (
+                last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
+              ) > max by (flag_key, rule, variation, segment) (
+                last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d])
+              )
+            ) or (
+              time() - max by (flag_key, variation) (
+                last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d])
+              ) < 3600
+              and on (flag_key, variation) ALERTS{alertname="EvidenceRollbackSignal"}
+            )
+          ) unless max by (flag_key, variation) (
             last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
-          ) > max by (flag_key, rule, variation, segment) (
-            last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d])
-          )
+          ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.flag_key }}: {{ $labels.rule }} fires{{ with $labels.variation }} for {{ . }}{{ end }}{{ with $labels.segment }} in {{ . }}{{ end }}."
+          summary: "{{ $labels.flag_key }}: rollback rules report an incident{{ with $labels.variation }} of {{ . }}{{ end }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbacksignal'
           dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
 
       - alert: EvidenceTelemetryMissing
         expr: >-
-          max by (flag_key, rule, variation, segment) (
-            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule!~"field:.*|.*:(slow|expensive)"}[1d])
-          ) > max by (flag_key, rule, variation, segment) (
-            last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
+          max by (flag_key, variation) (
+            max by (flag_key, rule, variation, segment) (
+              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule!~"field:.*|.*:(slow|expensive)"}[1d])
+            ) > max by (flag_key, rule, variation, segment) (
+              last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
+            )
           )
+        keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.flag_key }}{{ with $labels.variation }} has no telemetry for {{ . }}{{ else }} has no telemetry{{ end }}, by the rule {{ $labels.rule }}."
+          summary: "{{ $labels.flag_key }}{{ with $labels.variation }} has no telemetry for {{ . }}{{ else }} has no telemetry{{ end }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetelemetrymissing'
           dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
 
       - alert: EvidenceModelUnusual
         expr: >-
-          max by (flag_key, rule, variation, segment) (
-            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule=~".*:(slow|expensive)"}[1d])
-          ) > max by (flag_key, rule, variation, segment) (
-            last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
+          max by (flag_key, variation) (
+            max by (flag_key, rule, variation, segment) (
+              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule=~".*:(slow|expensive)"}[1d])
+            ) > max by (flag_key, rule, variation, segment) (
+              last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
+            )
           )
+        keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.flag_key }}: {{ $labels.variation }} is far slower or costlier than usual, by the rule {{ $labels.rule }}."
+          summary: "{{ $labels.flag_key }}: {{ $labels.variation }} is far slower or costlier than usual."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemodelunusual'
           dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'

@@ -21,8 +21,9 @@ from readout.result import BaseReadout, FullReadout
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
 from readout.show.web.unit import unit_page
+from signals.incident_status import IncidentStatus
+from signals.incidents import Incident
 from signals.responses import RollbackReader, RollbackRecord
-from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
@@ -36,12 +37,11 @@ from unit_metrics.tasks.choice import engine_for
 
 @dataclass(frozen=True, slots=True)
 class SiteCatalog:
-    """The flags and signals that have a page. Requests for anything else are answered without reading the lake."""
+    """The flags and incidents that have a page. Requests for anything else are answered without reading the lake."""
 
     experiments: Mapping[str, set[str | None]]
     """The experiment keys of each flag."""
-    signals: Mapping[str, Signal]
-    """All signals by ID, oldest first."""
+    incidents: Sequence[Incident]
     reviews: Mapping[str, IssueReview]
     inputs: Mapping[str, ReadoutInputs]
     """The inputs of each flag's readout; empty while the manifests cannot be read."""
@@ -54,10 +54,12 @@ class SiteCatalog:
     reads: SharedReads
     """The listings behind the catalog, for the readouts that it shows to be due."""
 
-    def urgent_signals(self, now: int) -> list[Signal]:
-        """Return the signals that are open or await an acknowledgement, newest first."""
-        waiting = {key for key, review in self.reviews.items() if review.acknowledgement is None}
-        return [signal for signal in [*self.signals.values()][::-1] if signal.is_open(now) or signal.id in waiting]
+    def status_of(self, incident: Incident) -> IncidentStatus:
+        return IncidentStatus(incident, self.reviews, self.rollbacks)
+
+    @property
+    def statuses(self) -> list[IncidentStatus]:
+        return [*map(self.status_of, self.incidents)]
 
 
 class CatalogReader:
@@ -93,11 +95,11 @@ class CatalogReader:
             inputs = self._inputs.read(current.values(), Clock().now())
             manifests = self._inputs.manifests
 
-        signals = {signal.id: signal for signal in self._signals.all()}
-        rollbacks = self._rollbacks.read() if signals else {}
+        incidents = self._signals.incidents()
+        rollbacks = self._rollbacks.read() if incidents else {}
         return SiteCatalog(
             experiments=experiments,
-            signals=signals,
+            incidents=incidents,
             reviews=self._signals.reviews(),
             inputs=inputs,
             contracts=current,

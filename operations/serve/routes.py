@@ -25,16 +25,17 @@ from readout.show.web.model_health import health_section
 from readout.show.web.overview import FlagRow, by_urgency, overview_page, summarize, with_dead_letters
 from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import replace_right_now, right_now_section
-from readout.show.web.signals import signal_page, signals_page
+from readout.show.web.signals import incident_page, incidents_page
 from readout.show.web.site import PageAge, path_segment, render, with_age, with_pipeline_problem, with_refresh
-from signals.explanation import explain_signal
+from signals.explanation import explain_incident
+from signals.incidents import find_by_prefix
 from sinks.pipeline_health import FlagGuard
 
 _FIRST_READOUT_S: Final = 3.0
 """How long a page waits for a readout's first result, before it shows the readout as pending."""
 
 _CHART_S: Final = 3.0
-"""How long a signal's page waits for its chart. The page's advice is more urgent, and needs no query."""
+"""How long an incident's page waits for its chart. The page's advice is more urgent, and needs no query."""
 
 _OUTDATED_S: Final = 2 * FRESH_S
 _PENDING_RELOAD: Final = "5"  # seconds
@@ -56,8 +57,8 @@ class SiteRoutes:
             "/api/readouts/{flag:.+}": self._readout_json,
             "/api/pipeline": self._pipeline_json,
             "/pipeline/": self._pipeline,
-            "/signals/": self._signals,
-            "/signals/{id}": self._signal,
+            "/signals/": self._incidents,
+            "/signals/{id}": self._incident,
             "/dead-letters/": self._dead_letters,
             "/dead-letters/{flag:[^/]+}": self._dead_letters,
             "/docs/{page}": self._manual,
@@ -97,7 +98,7 @@ class SiteRoutes:
         catalog = await self._site.current_catalog()
         health = self._site.health()
         rows = [_overview_row(entry, health.guard_of(entry.flag_key)) for entry in entries]
-        rows = by_urgency(rows, catalog.urgent_signals(Clock().now()))
+        rows = by_urgency(rows, catalog.statuses, Clock().now())
 
         letters = await if_ready(self._site.dead_letters())
         if letters is None:
@@ -154,34 +155,28 @@ class SiteRoutes:
         rendered = await self._site.as_guarded_now(entry)
         return _json_response(rendered.json, entry)
 
-    async def _signals(self, _: web.Request) -> web.Response:
-        """Serve the list of all signals, with the urgent signals first."""
+    async def _incidents(self, _: web.Request) -> web.Response:
+        """Serve the list of all incidents, first those that need attention."""
         catalog = await self._site.current_catalog()
-        now = Clock().now()
-        page = signals_page(catalog.urgent_signals(now), [*catalog.signals.values()], catalog.reviews, now)
-        return _cached_html(page, self._site.catalog)
+        return _cached_html(incidents_page(catalog.statuses, Clock().now()), self._site.catalog)
 
-    async def _signal(self, request: web.Request) -> web.Response:
-        """Serve the page of the signal whose ID begins with the given text. A slow or failed chart is left out."""
+    async def _incident(self, request: web.Request) -> web.Response:
+        """Serve the page of an incident, by the start of its ID or a signal's. A slow or failed chart is left out."""
         id_prefix = request.match_info["id"]
         catalog = await self._site.current_catalog()
-        if _SIGNAL_ID.fullmatch(id_prefix) and not any(key.startswith(id_prefix) for key in catalog.signals):
+        if _SIGNAL_ID.fullmatch(id_prefix) and not find_by_prefix(catalog.incidents, id_prefix):
             catalog = await self._site.newest_catalog()  # the signal may have been raised just now
-        matches = [signal for key, signal in catalog.signals.items() if key.startswith(id_prefix)]
+        matches = find_by_prefix(catalog.incidents, id_prefix)
         if len(matches) != 1:
-            return self._error_response(request, HTTPStatus.NOT_FOUND, "No signal has this ID.")
-        (signal,) = matches
+            return self._error_response(request, HTTPStatus.NOT_FOUND, "No incident or signal has this ID.")
+        [(incident, named_signal)] = matches
+        signal = named_signal or incident.main_signal
 
-        render_page = partial(
-            signal_page,
-            signal,
-            catalog.reviews.get(signal.id),
-            Clock().now(),
-            rollback=catalog.rollbacks.get(signal.id),
-        )
-        explain = partial(explain_signal, self._site.settings.lake, signal)
+        render_page = partial(incident_page, catalog.status_of(incident), signal, Clock().now())
+        explain = partial(explain_incident, self._site.settings.lake, incident, signal)
+        key = ("signal", signal.id, len(incident.signals), incident.ended)  # a cache entry keeps its arguments
         try:
-            details, entry = await asyncio.wait_for(self._site.detail(("signal", signal.id), explain), _CHART_S)
+            details, entry = await asyncio.wait_for(self._site.detail(key, explain), _CHART_S)
         except TimeoutError:
             response = _cached_html(render_page("The chart is being computed."), self._site.catalog)
             response.headers["Refresh"] = _PENDING_RELOAD

@@ -51,6 +51,7 @@ def observe_signals(
         if holds or signal.time >= history.span.since:
             yield ObservedSignal(
                 id=signal.id,
+                incident_id=signal.incident_id,
                 time=to_second(to_datetime(signal.time)),
                 variation=signal.variation,
                 severity=signal.severity,

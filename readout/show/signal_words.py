@@ -1,18 +1,21 @@
 """The words and figures of signals and backtests, the same on the terminal and on the page."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime
 from pathlib import PurePath
-from typing import Any
+from typing import Any, Final
 
 from contracts.durations import MINUTE, format_duration
 from contracts.formatting import amount, count_of, duration
+from contracts.times import parse_time
 from readout import format as figures
 from readout.decide.explain.release_steps import command
 from readout.show.live_words import RESTART
 
 Json = Mapping[str, Any]
+
+_MAX_INCIDENTS: Final = 20
 
 
 def moment(text: str) -> str:
@@ -58,6 +61,23 @@ def lead(backtest: Json) -> str:
     return f"{quiet_rules} of {file} stayed quiet{unable_note}."
 
 
+def count_incidents(backtest: Json) -> str:
+    """Say how many incidents a backtest's signals would have formed: "18 signals in 1 incident"."""
+    signals = sum(len(incident["signal_ids"]) for incident in backtest["incidents"])
+    return f"{count_of(signals, 'signal')} in {count_of(len(backtest['incidents']), 'incident')}"
+
+
+def list_incidents(backtest: Json) -> list[str]:
+    """Say when each incident of a backtest began and ended, and how many signals it had. Only the newest are listed."""
+    lines = []
+    for incident in backtest["incidents"][-_MAX_INCIDENTS:]:
+        end = describe_end(incident, parse_time(backtest["until"]))
+        signals = count_of(len(incident["signal_ids"]), "signal")
+        lines.append(f"{moment(incident['time'])}, {end}: {signals} for {incident['variation'] or 'the whole flag'}")
+    omitted = len(backtest["incidents"]) - len(lines)
+    return [f"{count_of(omitted, 'earlier incident')}: see --json", *lines] if omitted else lines
+
+
 def could_fire(rule: Json) -> bool:
     """Return whether a rule ever had enough units."""
     return bool(rule["most_units"] >= rule["minimum_units"])
@@ -65,9 +85,9 @@ def could_fire(rule: Json) -> bool:
 
 def describe_firings(rule: Json) -> str:
     """Say when a rule would have fired."""
-    times: Sequence[str] = [signal["time"] for signal in rule["fired"]]
-    if times:
-        return moment(times[0]) + (f", and {len(times) - 1} more" if len(times) > 1 else "")
+    if fired := rule["fired"]:
+        incidents = count_of(len({signal["incident_id"] for signal in fired}), "incident")
+        return moment(fired[0]["time"]) + (f", {len(fired)} times in {incidents}" if len(fired) > 1 else "")
     return "never" if could_fire(rule) else "could not"
 
 
@@ -130,7 +150,7 @@ def describe_other_variations(rule: Json, signal: Json) -> str:
     return ", ".join(f"{variation} {amount(value, rule['measure'])}" for variation, value in latest_values.items())
 
 
-def incidents(counts: Json) -> str:
+def count_severe_issues(counts: Json) -> str:
     """Say how often a severe issue was reported, as in "3 severe issues in 2 units"."""
     return f"{count_of(counts['reports'], 'severe issue')} in {count_of(counts['units'], 'unit')}"
 

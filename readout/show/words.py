@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from readout.decide.explain.explanation import (
     closing_remarks,
     is_guessed,
@@ -18,6 +20,7 @@ from readout.format import (
     moment,
     unit_name,
 )
+from readout.incidents import ongoing_incidents
 from readout.result import BaseReadout, FullReadout, SignalRow
 from readout.show.live_words import has_counted_values
 
@@ -64,16 +67,14 @@ def _describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
 
 
 def recent_signals(readout: BaseReadout) -> list[tuple[str, SignalRow]]:
-    """Return the description and row of each open or unacknowledged signal, without repeating a description.
+    """Return the description and row of one open or unacknowledged signal for each incident.
 
     The signal whose rollback is in the headline is left out.
     """
-    signals: dict[str, SignalRow] = {}
     rollback = leading_rollback(readout)
-    for signal in readout.signals:
-        if signal.holds_release and not (rollback and signal.id == rollback.signal_id):
-            signals.setdefault(_describe_signal(readout, signal), signal)
-    return [*signals.items()]
+    others = [signal for signal in readout.signals if not (rollback and signal.id == rollback.signal_id)]
+    main_signals = [incident.main_signal for incident in ongoing_incidents(replace(readout, signals=others))]
+    return [(_describe_signal(readout, signal), signal) for signal in main_signals if signal.holds_release]
 
 
 def how_to_stop(readout: BaseReadout) -> str | None:

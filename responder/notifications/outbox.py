@@ -52,6 +52,10 @@ class Outbox:
             self._waiting.setdefault(name, _Waiting(notification, on_sending))
         self.flush(now)
 
+    def is_pending(self, name: str) -> bool:
+        """Return whether a notification was given to `send`, and the lake does not list it as delivered yet."""
+        return name in self._waiting or name in self._unrecorded
+
     def flush(self, now: int) -> None:
         """Send what no other responder has delivered in time, and record deliveries. Call it every few seconds."""
         for name, waiting in [*self._waiting.items()]:

@@ -8,7 +8,7 @@ from contracts.release_steps import Step
 from readout.show.release_words import describe_record
 from signals.signal import Signal
 
-ReportedStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
+ReportedStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed", "over"]
 
 STATUS_TITLES: Final[dict[ReportedStatus, str]] = {
     "changed": "Verifying the rollback",
@@ -17,11 +17,12 @@ STATUS_TITLES: Final[dict[ReportedStatus, str]] = {
     "retrying": "Rollback delayed",
     "unverified": "Rollback not verified yet",
     "still_exposed": "Rollback failed, exposures continue",
+    "over": "Incident over",
 }
 
 
 class RollbackUpdate(NamedTuple):
-    """A new status of a rollback."""
+    """A new status of a rollback, or the end of its incident."""
 
     signal: Signal
     status: ReportedStatus
@@ -50,6 +51,11 @@ Update = RollbackUpdate | ReleaseUpdate | StepChange
 
 def flag_link(pages_url: str, flag_key: str) -> str:
     return f"{pages_url.rstrip('/')}/{quote(flag_key, safe='')}"
+
+
+def incident_link(pages_url: str, incident_id: str) -> str:
+    """Return the address of an incident's page. The ID of any of its signals leads there too."""
+    return f"{pages_url.rstrip('/')}/signals/{quote(incident_id, safe='')}"
 
 
 def record_update(step: Step, pages_url: str) -> ReleaseUpdate:

@@ -12,7 +12,7 @@ from contracts.times import to_datetime
 from readout.format import sentence
 from readout.result import NextStep
 from responder.release.approvals import new_stop
-from responder.rollbacks.state import Rollback
+from responder.rollbacks.state import Rollback, RollbackState
 from signals.signal import Signal
 
 
@@ -49,11 +49,11 @@ def next_record(flag: PlannedFlag, rollback: Rollback) -> Step | None:
     if stop is None:
         return None
 
-    if stop.is_pending and rollback.change:
+    if stop.is_pending and rollback.state.is_written:
         stop = stop.settled("applied", to_datetime(rollback.changed_at), f"{rollback.change}.")
     elif stop.is_pending and rollback.problem:
         stop = replace(stop, detail=sentence(rollback.problem))
-    elif rollback.status == "rolled_back":
+    elif rollback.state is RollbackState.ROLLED_BACK:
         stop = replace(stop, status="verified")
     return None if stop in flag.records else stop
 
@@ -85,9 +85,9 @@ def own_changes(history: ReleaseHistory, now: int) -> Iterator[tuple[int, int]]:
 
 def _new_stop(flag: PlannedFlag, rollback: Rollback) -> Step | None:
     """Return the stop for a rule's rollback that was written or refused, so that the next step needs an approval."""
-    is_refused = rollback.status == "needs_action" and not rollback.closed_at
+    is_refused = rollback.state is RollbackState.BLOCKED
     is_recorded = rollback.is_logged or any(step.signal_id in rollback.order_ids for step in flag.records)
-    if is_recorded or not rollback.signals or not (rollback.change or is_refused):
+    if is_recorded or not rollback.signals or not (rollback.state.is_written or is_refused):
         return None
 
     signal = rollback.signals[0]

@@ -18,7 +18,7 @@ from responder.release.situation import ReleaseSituation, ServiceReport, evidenc
 from responder.release.tracker import ReleaseTracker
 from responder.release.traffic import ReleaseTraffic
 from responder.rollbacks.signal_feed import SignalFeed
-from responder.rollbacks.state import Rollback
+from responder.rollbacks.state import Rollback, RollbackState
 from responder.rollbacks.traffic_watch import TrafficWatch
 from signals.store import SignalStore
 from sinks.committing.withdrawals import PlanWithdrawals
@@ -77,7 +77,9 @@ class ReleaseWitnesses:
         traffic = before.updated(flag, served, self.traffic.units_of(flag_key), grace, now)
         self._traffic_by_flag[flag_key] = traffic
 
-        failed_stops = [rollback.stop for rollback in rollbacks if rollback.stop and rollback.status == "still_exposed"]
+        failed_stops = [
+            rollback.stop for rollback in rollbacks if rollback.stop and rollback.state is RollbackState.STILL_EXPOSED
+        ]
         return ReleaseSituation(
             flag=flag,
             now=now,

@@ -22,6 +22,9 @@ RESPONDER_METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_responder_rollback_failure_timestamp_seconds": PrometheusMetric(
         "gauge", ("flag_key",), "When the flag service last failed or rejected a rollback, or exposures continued."
     ),
+    "evidence_responder_rolled_back_timestamp_seconds": PrometheusMetric(
+        "gauge", ("flag_key", "variation"), "The variation's signals up to this time have a verified rollback."
+    ),
     "evidence_responder_notification_failure_timestamp_seconds": PrometheusMetric(
         "gauge", ("channel",), "When a notification last failed, by the position of its URL; 0 after a success."
     ),
@@ -58,6 +61,8 @@ class ResponderHealth:
             yield "evidence_responder_late_links", [link, flag_key], 1
         for flag, time in process.rollbacks.failed_at.copy().items():
             yield "evidence_responder_rollback_failure_timestamp_seconds", [flag], time / 1e6
+        for labels, time in process.rollbacks.stopped_through.copy().items():
+            yield "evidence_responder_rolled_back_timestamp_seconds", [*labels], time / 1e6
         for channel, seconds in process.notifier.failed_at.copy().items():
             yield "evidence_responder_notification_failure_timestamp_seconds", [str(channel)], seconds
         if process.access is not None:

@@ -16,7 +16,7 @@ from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
-from contracts.times import MAX_TIME
+from contracts.times import MAX_TIME, to_microseconds
 from operations.retrying import ErrorLog
 from responder.flag_services.rollback import (
     ChangedAfterSignal,
@@ -32,9 +32,11 @@ from responder.notifications.updates import RollbackUpdate, record_update
 from responder.policy import ResponsePolicy
 from responder.release import stops
 from responder.release.witnesses import ReleaseWitnesses, ask_service
+from responder.rollbacks.incident_watch import NotificationThread
 from responder.rollbacks.reports import RollbackReports
-from responder.rollbacks.state import Rollback, stop_payload
+from responder.rollbacks.state import Rollback, RollbackState, stop_payload
 from responder.traffic.rollbacks import RollbackEvidence
+from signals.incidents import Incident
 from signals.signal import Signal
 from sinks.health_reader import HealthReader
 
@@ -71,6 +73,8 @@ class RollbackLoop:
         self.stepped_at = 0
         self.failed_at: dict[str, int] = {}
         """By flag: when a rollback last failed."""
+        self.stopped_through: dict[tuple[str, str], int] = {}
+        """By flag and variation: signals up to this time are covered by a verified rollback."""
 
     def step(self, clock: Callable[[], int]) -> None:
         """Take new signals and stops, change flags, and check earlier changes."""
@@ -83,6 +87,10 @@ class RollbackLoop:
         self.followed = [self._verify(rollback, clock()) for rollback in self.followed]
         for rollback in self.followed:
             self._reports.report(rollback, clock())
+            if rollback.signals and rollback.verified_at:
+                newest = max(rollback.verified_at, *(signal.time for signal in rollback.signals))
+                self.stopped_through[rollback.flag_key, rollback.variation or ""] = newest
+        self._reports.report_ends(partial(self._is_over, now=clock()), clock())
         self._reports.flush(clock())
         for index, rollback in enumerate(self.followed):
             with suppress(EvidenceError):  # the next step tries again
@@ -90,30 +98,39 @@ class RollbackLoop:
         self.stepped_at = clock()
 
     def _take_signals(self, signals: Sequence[Signal], now: int) -> None:
-        """Add each new signal that is open or of the last day to a rollback. Note ends, and reread the flag files."""
+        """Add each new signal that was open in the last day to a rollback. Note ends, and reread the flag files."""
         self._ended_ids.update(signal.id for signal in signals if signal.ended is not None)
         if signals or now - self._flags_read_at >= MINUTE:
             self._read_flag_files()
             self._flags_read_at = now
         self.followed = [rollback for rollback in self.followed if self._is_watched(rollback, now)]
 
+        ends = {signal.id: signal for signal in signals if signal.ended is not None}
+        self._reports.incidents.note_ends(ends.values())
         for signal in signals:
-            is_history = signal.time < now - DAY and signal.id in self._ended_ids
-            if signal.id not in self._seen_ids and not is_history:
+            last_state = ends.get(signal.id, signal)
+            if signal.id not in self._seen_ids:
                 self._seen_ids.add(signal.id)
-                self._take_signal(signal, now)
+                thread = self._reports.incidents.follow(last_state)
+                if (last_state.ended or now) >= now - DAY:
+                    self._take_signal(signal, thread, now)
 
-    def _take_signal(self, signal: Signal, now: int) -> None:
+    def _take_signal(self, signal: Signal, thread: NotificationThread, now: int) -> None:
         """Add a signal to its rollback, unless the signal is over or was already dealt with.
 
         The journal says what was done before a restart of the responder. A flag that was changed then is only verified.
         """
         earlier_change = self._reports.recall(signal.id, "changed")
+        if self._reports.recall(signal.id, "closed"):
+            thread.is_announced = True
+            thread.is_rolled_back = bool(earlier_change)
+            return
         # An earlier rollback must still be verified, unless the release has restarted since.
         is_over = self._is_outdated(signal) if earlier_change else signal.id in self._ended_ids
-        if is_over or self._reports.recall(signal.id, "closed"):
+        if is_over:
             return
 
+        thread.is_announced = True
         known = next((rollback for rollback in self.followed if rollback.covers(signal, self._ended_ids)), None)
         rollback = known or Rollback(
             flag_key=signal.flag_key,
@@ -125,7 +142,7 @@ class RollbackLoop:
         rollback = replace(rollback, signals=(*rollback.signals, signal))
         if earlier_change:
             rollback = rollback.after_write(earlier_change, now)
-        elif rollback.closed_at:
+        elif rollback.state is RollbackState.ROLLED_BACK:
             self._reports.show(RollbackUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
         self.followed = [*(other for other in self.followed if other is not known), rollback]
 
@@ -168,10 +185,10 @@ class RollbackLoop:
             rollback.signals, key=lambda signal: (signal.id not in self._ended_ids, signal.rollback_helps, signal.time)
         )
         if objection := self._objection(signal, rollback.target):
-            return rollback.given_up(objection, clock())
+            return rollback.declined(objection)
         if signal.time < clock() - HOUR and not self._is_confirmed(rollback, clock()):
             may_be_recovering = self._health.records.reports and clock() < rollback.opened_at + _TIME_TO_CONFIRM
-            return rollback if may_be_recovering else rollback.given_up("the signal is more than an hour old", clock())
+            return rollback if may_be_recovering else rollback.declined("the signal is more than an hour old")
 
         own_changes = [*self._own_changes.get(signal.flag_key, ())]
         if flag:
@@ -190,7 +207,7 @@ class RollbackLoop:
         """Write a stop if its candidate may have users, and read the flag back. No edit of the flag cancels it."""
         if not self._policy.apply:
             return rollback.after_failure("", clock(), needs_person=True)
-        if rollback.change:
+        if rollback.state.is_written:
             rollback = replace(rollback, is_served=self._is_served(flag))
         if not rollback.needs_write(self._evidence(rollback), clock()):
             return rollback
@@ -206,7 +223,7 @@ class RollbackLoop:
         written = self._write(rollback, request, clock)
 
         is_served = self._is_served(flag)
-        if is_served and written.change:
+        if is_served and written.state.is_written:
             problem = "the flag service has accepted the change, but still serves the candidate"
             written = rollback.after_failure(problem, clock())
         elif is_served is False:
@@ -217,7 +234,7 @@ class RollbackLoop:
         """Ask the flag service to take the variation away."""
         began = clock()
         if self._policy.service is None:
-            return rollback.given_up("no flag service is configured", began)
+            return rollback.given_up("no flag service is configured")
 
         changes = self._own_changes.setdefault(rollback.flag_key, [])
         try:
@@ -242,12 +259,12 @@ class RollbackLoop:
             return rollback.after_failure(str(error), now)
         if isinstance(error, ChangedAfterSignal):
             may_be_other_responder = now < rollback.opened_at + _TIME_TO_RECORD
-            return rollback if may_be_other_responder else rollback.given_up(str(error), now)
+            return rollback if may_be_other_responder else rollback.given_up(str(error))
 
         stops_release = rollback.stop or stops.ends_attempt(self._tracker.flag(signal.flag_key), signal)
         if stops_release and self._policy.apply:
             return rollback.after_failure(str(error), now, needs_person=True)
-        return rollback.given_up(str(error), now)
+        return rollback.given_up(str(error))
 
     def _objection(self, signal: Signal, target: str) -> str | None:
         """Return why a signal does not justify a rollback."""
@@ -275,9 +292,22 @@ class RollbackLoop:
             return rollback
         evidence = self._evidence(rollback)
         rollback = rollback.after_traffic(evidence, self._policy, now)
-        if rollback.status == "still_exposed":
+        if rollback.state is RollbackState.STILL_EXPOSED:
             self.failed_at[rollback.flag_key] = evidence.last_harm_at
         return rollback
+
+    def _is_over(self, incident: Incident, now: int) -> bool:
+        """Return whether an incident is known to be over. An hour in which no signal could arrive shows nothing."""
+        if not incident.is_over(min(now, self._witnesses.signals.read_at)):
+            return False
+        open_ids = {order for rollback in self.followed if not rollback.state.is_closed for order in rollback.order_ids}
+        if any(signal.id in open_ids for signal in incident.signals):
+            return False
+
+        guard = self._health.judge(now).guard_of(incident.flag_key)
+        if guard.guarded_through is None:  # the flag has no rules any more
+            return guard.problem is None
+        return incident.is_over(to_microseconds(guard.guarded_through))
 
     def _update_log(self, rollback: Rollback) -> Rollback:
         """Add the records that a release's log lacks about a rollback."""
@@ -285,7 +315,7 @@ class RollbackLoop:
             if self._reports.deadline.call(partial(self._tracker.steps.append, record, flag.records)):
                 self._reports.show(record_update(record, self._policy.pages_url))
                 self._reports.deadline.call(partial(self._witnesses.keep_readout, record))
-        return replace(rollback, is_logged=bool(flag and rollback.change))
+        return replace(rollback, is_logged=bool(flag and rollback.state.is_written))
 
     def _evidence(self, rollback: Rollback) -> RollbackEvidence:
         contract = self._contract(rollback.flag_key)
@@ -299,7 +329,8 @@ class RollbackLoop:
 
     def _is_watched(self, rollback: Rollback, now: int) -> bool:
         """Return whether to keep a rollback. After a release has restarted, new harm needs a new rollback."""
-        was_restarted = rollback.change and not rollback.stop and all(map(self._is_outdated, rollback.signals))
+        has_no_stop = rollback.state.is_written and not rollback.stop
+        was_restarted = has_no_stop and all(map(self._is_outdated, rollback.signals))
         return not was_restarted and rollback.is_watched(self._evidence(rollback), now)
 
     def _is_outdated(self, signal: Signal) -> bool:

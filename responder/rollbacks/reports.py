@@ -1,16 +1,16 @@
-"""Tells people and readouts about each new status of a rollback, once. Times are µs."""
+"""Tells people and readouts about each new status of a rollback, and people only once per incident. Times are µs."""
 
 import logging
 from collections.abc import Callable
 from functools import partial
-from urllib.parse import quote
 
 import msgspec
 
 from contracts.errors import StorageUnavailable
 from contracts.times import to_datetime
 from operations.lake_deadline import CallDeadline
-from readout.format import sentence
+from readout.format import moment, sentence
+from readout.show.incident_words import describe_extent, describe_rules
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
 from responder.notifications.updates import (
@@ -19,12 +19,16 @@ from responder.notifications.updates import (
     RollbackUpdate,
     Update,
     flag_link,
+    incident_link,
     response_name,
 )
 from responder.policy import ResponsePolicy
-from responder.rollbacks.state import Rollback, stop_payload
+from responder.rollbacks.incident_watch import IncidentWatch
+from responder.rollbacks.state import Rollback, RollbackState, stop_payload
+from signals.incidents import Incident
 from signals.responses import RollbackRecord
 from signals.signal import Signal
+from sinks.committing.step_store import log_id
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -41,11 +45,14 @@ class RollbackReports:
     ) -> None:
         self.show = show
         self.deadline = CallDeadline()
+        self.incidents = IncidentWatch()
         self._storage = storage
         self._policy = policy
         self._outbox = Outbox(storage, notifier, self.deadline)
         self._reported: set[tuple[str, int, str]] = set()  # a restore may reuse an ID, so its time counts too
         self._unsaved: dict[str, str] = {}
+        self._after_delivery: dict[str, dict[str, str]] = {}
+        """By notification: the entries to write once it is delivered. Before that, a restart must send it again."""
         self._has_warned = False
 
     def recall(self, order_id: str, entry: str) -> str | None:
@@ -61,8 +68,8 @@ class RollbackReports:
 
     def report(self, rollback: Rollback, now: int) -> None:
         """Record a rollback's status for each of its signals, and notify people if the status is new."""
-        status = rollback.status
-        if status == "due":
+        status = rollback.state.status
+        if status is None:
             return
 
         new_ids = [order for order in rollback.order_ids if (order, rollback.opened_at, status) not in self._reported]
@@ -73,17 +80,43 @@ class RollbackReports:
         if status == "changed":
             return
 
-        entry = "closed" if rollback.closed_at else status  # all final statuses share an entry
-        untold = [order for order in new_ids if not self.recall(order, entry)]
+        entry = "closed" if rollback.state.is_closed else status  # all final statuses share an entry
+        untold = {self._file_name(order, entry): status for order in new_ids if not self.recall(order, entry)}
+        name = None
         if untold and new_ids == rollback.order_ids:
-            # The outbox writes the first entry once the notification is delivered.
             self.show(RollbackUpdate(_first_order(rollback, now), status, _describe(rollback)))
-            self._outbox.send(self._file_name(untold.pop(0), entry), self._notification(rollback, status, now), now)
-        for order in untold:
-            self._unsaved[self._file_name(order, entry)] = status
+            name = self._notification_name(rollback, entry)
+        if name:
+            self._outbox.send(name, self._notification(rollback, status, now), now)
+            untold.pop(name, None)  # the outbox writes it
+            self._after_delivery.setdefault(name, {}).update(untold)
+        else:
+            self._unsaved |= untold
+
+        if rollback.state is RollbackState.ROLLED_BACK:
+            for signal in rollback.signals:
+                self.incidents.thread_of(signal).is_rolled_back = True
+
+    def report_ends(self, is_over: Callable[[Incident], bool], now: int) -> None:
+        """Notify people of each incident that is over, if they were told of it."""
+        for incident in self.incidents.take_over(is_over):
+            ended = incident.ended or now
+            extent = f"{describe_extent(incident, now)}, from {moment(to_datetime(incident.time))} UTC"
+            lines = [
+                f"No rule has fired since {moment(to_datetime(ended))} UTC.",
+                f"It had {extent}: {describe_rules(incident)}.",
+            ]
+            link = incident_link(self._policy.pages_url, incident.id)
+            notification = Notification(f"{STATUS_TITLES['over']}: {incident.subject}", lines, link, needs_action=False)
+            update = RollbackUpdate(incident.main_signal, "over", " ".join(lines))
+            name = self._file_name(incident.signals[-1].id, "over")
+            self._outbox.send(name, notification, now, on_sending=partial(self.show, update))
 
     def flush(self, now: int) -> None:
-        """Write the waiting files, and send the waiting notifications."""
+        """Send the waiting notifications, and write the waiting files."""
+        self._outbox.flush(now)
+        for name in [name for name in self._after_delivery if not self._outbox.is_pending(name)]:
+            self._unsaved |= self._after_delivery.pop(name)
         try:
             for name, text in self._unsaved.copy().items():
                 self.deadline.call(partial(self._storage.create_once, name, text.encode()))
@@ -91,11 +124,30 @@ class RollbackReports:
                 self._has_warned = False
         except StorageUnavailable as error:
             self._warn_once(error)
-        self._outbox.flush(now)
+
+    def _notification_name(self, rollback: Rollback, entry: str) -> str | None:
+        """Return the name that the notification about a rollback shares with its repeats; None if it is no news."""
+        own_name = self._file_name(rollback.order_ids[0], entry)
+        if not rollback.signals:
+            return own_name
+
+        signal = rollback.signals[0]
+        thread = self.incidents.thread_of(signal)
+        match rollback.state:
+            case RollbackState.ROLLED_BACK:  # it ends its thread, so that the next rollback is news again
+                return None if thread.is_rolled_back else own_name
+            case RollbackState.DECLINED if self.incidents.is_overshadowed(signal):
+                return None
+            case RollbackState.DECLINED:
+                return self._file_name(thread.id, f"declined-{log_id(rollback.problem)}")
+            case RollbackState.GIVEN_UP:
+                return self._file_name(thread.id, rollback.state)
+            case _:
+                return self._file_name(thread.id, entry)
 
     def _record_change(self, rollback: Rollback, signal: Signal, now: int) -> None:
         """Store what was done to the flag: in the journal, and in the record that readouts and pages show."""
-        status = rollback.status
+        status = rollback.state.status
         if status not in ("changed", "unverified", "still_exposed", "rolled_back"):
             return
         record = RollbackRecord(
@@ -129,7 +181,7 @@ class RollbackReports:
         if advice:
             lines.append(f"Next: {advice}")
 
-        link = f"{self._policy.pages_url.rstrip('/')}/signals/{quote(main_signal.id, safe='')}"
+        link = incident_link(self._policy.pages_url, main_signal.incident_id or main_signal.id)
         return Notification(title, lines, link, needs_action)
 
     def _warn_once(self, error: StorageUnavailable) -> None:
@@ -150,13 +202,13 @@ def _first_order(rollback: Rollback, now: int) -> Signal:
 
 def _describe(rollback: Rollback) -> str:
     """Say what was done to the flag and what the traffic shows, or else why the flag is unchanged."""
-    if rollback.status == "still_exposed":
+    if rollback.state is RollbackState.STILL_EXPOSED:
         return f"{rollback.change}, but {rollback.finding}."
-    if rollback.change:
+    if rollback.state.is_written:
         return " ".join(f"{part}." for part in (rollback.change, rollback.finding) if part)
-    if rollback.closed_at:
+    if rollback.state.is_closed:
         return f"No automatic rollback: {rollback.problem}."
-    if rollback.status == "retrying" and rollback.stop is None:
+    if rollback.state is RollbackState.RETRYING and rollback.stop is None:
         return f"The flag is unchanged: {rollback.problem}. Retrying for up to an hour."
 
     variation = rollback.variation or "the candidate"

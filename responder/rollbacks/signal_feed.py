@@ -71,7 +71,7 @@ class SignalFeed:
         """
         for rollback in rollbacks:
             stop = rollback.stop
-            is_evident = rollback.is_served is False or (rollback.change and rollback.signals)
+            is_evident = rollback.is_served is False or (rollback.state.is_written and rollback.signals)
             if stop is None or is_evident or not rollback.retry_at:
                 continue
 

@@ -1,6 +1,6 @@
 """The state of one rollback, and its transitions. Pure; times are µs.
 
-    due, retrying, needs_action  ──write──▶  changed, unverified, still_exposed  ──traffic──▶  rolled_back
+docs/architecture.md has the diagram of all transitions, and a test compares it with this module.
 
 A flag service's "OK" does not prove that traffic has moved, so only the traffic closes a rollback. A signal alone is
 given up if its write is refused. A release's stop is never given up, and is written again if its candidate comes back.
@@ -8,7 +8,8 @@ given up if its write is refused. A release's stop is never given up, and is wri
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from typing import Final, Literal, Self
+from enum import StrEnum, auto
+from typing import Final, Self, cast
 
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.formatting import duration
@@ -27,6 +28,44 @@ _CLOSE_WATCH: Final = 30 * MINUTE
 """For how long all exposures are read after a stop without harm. Later, a sample is enough."""
 
 
+class RollbackState(StrEnum):
+    """Where a rollback is. The flag is unchanged in the first five states."""
+
+    DUE = auto()
+    RETRYING = auto()
+    """The flag service has been unavailable for a minute."""
+    BLOCKED = auto()
+    """The write of a release's stop needs a person, and is retried meanwhile."""
+    DECLINED = auto()
+    """Its signals do not justify a rollback."""
+    GIVEN_UP = auto()
+    """A rollback is justified, but the responder may not or cannot write it."""
+    CHANGED = auto()
+    UNVERIFIED = auto()
+    STILL_EXPOSED = auto()
+    ROLLED_BACK = auto()
+
+    @property
+    def awaits_write(self) -> bool:
+        return self in {self.DUE, self.RETRYING, self.BLOCKED}
+
+    @property
+    def is_written(self) -> bool:
+        return self in {self.CHANGED, self.UNVERIFIED, self.STILL_EXPOSED, self.ROLLED_BACK}
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the responder has nothing more to do."""
+        return self in {self.DECLINED, self.GIVEN_UP, self.ROLLED_BACK}
+
+    @property
+    def status(self) -> ReportedStatus | None:
+        """What programs are told; None while there is nothing to tell."""
+        if self in {self.BLOCKED, self.DECLINED, self.GIVEN_UP}:
+            return "needs_action"
+        return None if self is self.DUE else cast("ReportedStatus", self.value)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollback:
     """The removal of one variation from its users. A time is 0 until it happens."""
@@ -41,20 +80,20 @@ class Rollback:
     stop: Step | None = None
     """Its step in a release's log, until a later step follows."""
 
-    status: ReportedStatus | Literal["due"] = "due"
+    state: RollbackState = RollbackState.DUE
     finding: str = ""
     """What the traffic shows."""
     problem: str = ""
     """Why the last write has failed, or was not made."""
     change: str = ""
-    """What was done to the flag; empty while the flag is unchanged."""
+    """What was done to the flag, once it is written."""
     is_served: bool | None = None
     """Whether the flag service still serves the variation; None if that is unknown."""
     is_logged: bool = False
     """Whether a release's log has got its change, or needs no record of it."""
     changed_at: int = 0
     retry_at: int = 0
-    closed_at: int = 0
+    verified_at: int = 0
 
     @property
     def order_ids(self) -> list[str]:
@@ -66,7 +105,11 @@ class Rollback:
     @property
     def is_verifying(self) -> bool:
         """Whether the traffic can close it. A person may carry out a stop by hand."""
-        return bool(self.change or self.stop) and not self.closed_at
+        return self._is_written_or_ordered and not self.state.is_closed
+
+    @property
+    def _is_written_or_ordered(self) -> bool:
+        return self.state.is_written or self.stop is not None
 
     def covers(self, signal: Signal, ended_ids: Collection[str]) -> bool:
         """Return whether a new signal joins this rollback. After a failure or a relapse, it needs a new write."""
@@ -74,23 +117,23 @@ class Rollback:
             return True
         if not self.signals or _subject(self.signals[0]) != _subject(signal):
             return False
-        if self.closed_at:
-            return bool(self.change)
+        if self.state.is_closed:
+            return self.state is RollbackState.ROLLED_BACK
 
         # If all its signals have ended, a new signal shows that the variation has users again.
         have_ended = all(earlier.id in ended_ids for earlier in self.signals)
-        has_relapsed = self.change and have_ended and signal.time > self.changed_at
-        return not has_relapsed and self.status not in {"still_exposed", "needs_action"}
+        has_relapsed = self.state.is_written and have_ended and signal.time > self.changed_at
+        return not has_relapsed and self.state not in {RollbackState.STILL_EXPOSED, RollbackState.BLOCKED}
 
     def is_due(self, now: int) -> bool:
         """Return whether to call the flag service. A stop keeps checking the flag after its write."""
-        if self.closed_at or now < self.retry_at:
+        if self.state.is_closed or now < self.retry_at:
             return False
-        return not self.change or self.stop is not None
+        return not self.state.is_written or self.stop is not None
 
     def needs_write(self, evidence: RollbackEvidence, now: int) -> bool:
         """Return whether to change the flag: for the first time, or again because a stopped candidate has users."""
-        if not self.change:
+        if not self.state.is_written:
             return True
         if self.stop is None or self.stop.is_legacy:
             return False
@@ -101,7 +144,7 @@ class Rollback:
     def needs_all_exposures(self, now: int) -> bool:
         """Return whether a sample of the traffic is too little. After harm, a single exposure matters."""
         if self.signals:
-            return bool(self.change or self.stop)
+            return self._is_written_or_ordered
         return self.is_verifying and now - (self.changed_at or self.opened_at) < _CLOSE_WATCH
 
     def is_watched(self, evidence: RollbackEvidence, now: int) -> bool:
@@ -114,11 +157,11 @@ class Rollback:
             return True
         if not self.signals:
             return False
-        if not self.closed_at:
+        if not self.state.is_closed:
             return now - self.opened_at < DAY
 
-        is_served_again = evidence.harmful_began_at > self.closed_at
-        return bool(self.change) and now - self.closed_at < HOUR and not is_served_again
+        is_served_again = evidence.harmful_began_at > self.verified_at
+        return self.state is RollbackState.ROLLED_BACK and now - self.verified_at < HOUR and not is_served_again
 
     def paused(self, now: int) -> Self:
         """Schedule the next call to the flag service, with exponential backoff."""
@@ -127,21 +170,26 @@ class Rollback:
 
     def after_write(self, change: str, now: int) -> Self:
         """Note that the flag was changed. A repeated write does not restart the verification."""
-        if self.change:
+        if self.state.is_written:
             return self
-        return replace(self, status="changed", change=change, changed_at=now, problem="")
+        return replace(self, state=RollbackState.CHANGED, change=change, changed_at=now, problem="")
 
     def after_failure(self, problem: str, now: int, *, needs_person: bool = False) -> Self:
         """Note a write that will be tried again. People hear of an outage once it has lasted a minute."""
-        if self.change:
+        if not self.state.awaits_write:
             return self
         if needs_person:
-            return replace(self, status="needs_action", problem=problem)
+            return replace(self, state=RollbackState.BLOCKED, problem=problem)
         is_late = now - self.opened_at >= MINUTE
-        return replace(self, status="retrying" if is_late else "due", problem=problem)
+        return replace(self, state=RollbackState.RETRYING if is_late else self.state, problem=problem)
 
-    def given_up(self, problem: str, now: int) -> Self:
-        return replace(self, status="needs_action", problem=problem, closed_at=now)
+    def declined(self, objection: str) -> Self:
+        """Note why no write is made. An earlier write is still verified."""
+        return replace(self, state=RollbackState.DECLINED, problem=objection) if self.state.awaits_write else self
+
+    def given_up(self, problem: str) -> Self:
+        """Note a write that will not be tried again. An earlier write is still verified."""
+        return replace(self, state=RollbackState.GIVEN_UP, problem=problem) if self.state.awaits_write else self
 
     def with_stop(self, stop: Step | None, now: int) -> Self:
         """Take over what the log says about its stop, which another responder or a command may have advanced."""
@@ -149,7 +197,7 @@ class Rollback:
         if stop is None or stop.is_pending:
             return rollback
         rollback = rollback.after_write(stop.detail.rstrip(".") or "The flag was changed", stop.settled_us)
-        if stop.status == "verified" and not self.closed_at:
+        if stop.status == "verified" and not rollback.state.is_closed:
             return rollback.verified("The traffic shows it", now)
         return rollback
 
@@ -158,6 +206,8 @@ class Rollback:
 
         A request that began before the flag was changed delays the verification, but does not fail it.
         """
+        if not self.is_verifying:
+            return self
         since = self.changed_at or self.opened_at
         last_harm_at = max(since, evidence.last_harm_at)
         silence = evidence.read_at - last_harm_at
@@ -172,12 +222,13 @@ class Rollback:
         if evidence.is_shown_by_readout and is_quiet_enough and not self.is_served:
             return self.verified("The traffic shows it", now)
 
-        if not self.change or has_moved:
+        if not self.state.is_written or has_moved:
             return self
         return self._with_doubt(evidence, policy, now - last_harm_at, has_stopped=has_stopped)
 
     def verified(self, finding: str, now: int) -> Self:
-        return replace(self.after_write("Set by hand", now), status="rolled_back", finding=finding, closed_at=now)
+        written = self.after_write("Set by hand", now)
+        return replace(written, state=RollbackState.ROLLED_BACK, finding=finding, verified_at=now)
 
     def _with_doubt(
         self, evidence: RollbackEvidence, policy: ResponsePolicy, waited: int, *, has_stopped: bool
@@ -185,17 +236,17 @@ class Rollback:
         """Say why a change is not verified, once that is more than a matter of time."""
         if has_stopped:
             finding = "Its exposures have stopped, but no harmless variation is known to answer. Check the service"
-            return replace(self, status="unverified", finding=finding)
+            return replace(self, state=RollbackState.UNVERIFIED, finding=finding)
         if evidence.harmful_began_at > self.changed_at + policy.grace:
             delay = duration(evidence.harmful_began_at - self.changed_at)
             finding = f"exposures still arrive {delay} later. Check targeting rules, overrides and cached flags"
-            return replace(self, status="still_exposed", finding=finding)
+            return replace(self, state=RollbackState.STILL_EXPOSED, finding=finding)
         if evidence.harmful_heartbeat_at > self.changed_at + policy.grace:
             finding = "requests without an assignment still run the harmful route. Check the default in your code"
-            return replace(self, status="still_exposed", finding=finding)
+            return replace(self, state=RollbackState.STILL_EXPOSED, finding=finding)
         if waited > policy.grace + policy.quiet + MINUTE:
             finding = "Exposures are too rare to tell yet whether they have stopped, or Kafka is unavailable"
-            return replace(self, status="unverified", finding=finding)
+            return replace(self, state=RollbackState.UNVERIFIED, finding=finding)
         return self
 
 
@@ -216,6 +267,6 @@ def stop_payload(stop: Step, variation: str | None, time: int) -> Signal:
 
 
 def _subject(signal: Signal) -> tuple[str | None, ...]:
-    """Return what the signals of one rollback share. Warnings about different kinds of harm are reported separately."""
+    """Return what the signals of one rollback share. Warnings about different kinds of harm are listed separately."""
     warns_of = signal.unusual if signal.severity == "warning" else None
     return signal.flag_key, signal.variation, signal.segment, signal.severity, warns_of

@@ -37,7 +37,9 @@ class TrafficWatch:
 
     def update(self, book: ContractBook, plans: Collection[Contract], rollbacks: Sequence[Rollback], now: int) -> None:
         """Read the latest exposures, and heartbeats while a rollback is being verified. Raises KafkaError."""
-        experiment_keys = {rollback.flag_key: rollback.experiment_key for rollback in rollbacks if rollback.change}
+        experiment_keys = {
+            rollback.flag_key: rollback.experiment_key for rollback in rollbacks if rollback.state.is_written
+        }
         experiment_keys |= {file.flag_key: file.experiment_key for file in plans}
         if not experiment_keys:
             self._exposures = None

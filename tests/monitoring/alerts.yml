@@ -326,7 +326,7 @@ tests:
     promql_expr_test:
       - expr: 'count_over_time(ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}[5h])'
         eval_time: 299m
-        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="candidate",severity="page"}', value: 298}]
+        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="candidate",severity="page"}', value: 298}]
   - name: EvidenceRollbackSignal fires for the fallback as well while the candidate does harm
     interval: 1m
     input_series:
@@ -338,18 +338,45 @@ tests:
       - expr: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}'
         eval_time: 30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="candidate",severity="page"}', value: 1}
-          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="fallback",severity="page"}', value: 1}
-  - name: EvidenceRollbackSignal keeps quiet once the harm has ended, also if a worker that died had not seen that
+          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="candidate",severity="page"}', value: 1}
+          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="fallback",severity="page"}', value: 1}
+  - name: EvidenceRollbackSignal keeps quiet an hour after the harm has ended, also if a worker that died had not seen that
     interval: 1m
     input_series:
       - {series: 'evidence_rollback_signal_timestamp_seconds{instance="a",flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 120x8 stale}
       - {series: 'evidence_rollback_signal_end_timestamp_seconds{instance="a",flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 0x8 stale}
-      - {series: 'evidence_rollback_signal_timestamp_seconds{instance="b",flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 120x90}
-      - {series: 'evidence_rollback_signal_end_timestamp_seconds{instance="b",flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 0x30 1800x60}
-    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}', eval_time: 32m}]
+      - {series: 'evidence_rollback_signal_timestamp_seconds{instance="b",flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 120x100}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{instance="b",flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 0x30 1800x70}
+    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}', eval_time: 91m}]
+  - name: EvidenceRollbackSignal fires without a pause for signals of several rules that are less than an hour apart
+    interval: 1m
+    input_series:
+      - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 1x200}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 0x4 300x195}
+      - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="gross_harm",variation="candidate",severity="severe"}', values: _x60 3600x140}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="gross_harm",variation="candidate",severity="severe"}', values: _x60 0x4 3900x135}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}[5h])'
+        eval_time: 190m
+        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="candidate",severity="page"}', value: 125}]
+  - name: EvidenceRollbackSignal keeps quiet after a verified rollback, and fires for harm after that
+    interval: 1m
+    input_series:
+      - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 1x19 1200x20}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: 0x9 600x30}
+      - {series: 'evidence_responder_rolled_back_timestamp_seconds{flag_key="route",variation="candidate"}', values: _x3 180x5 stale}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceRollbackSignal"}', eval_time: 5m}
+      - {expr: 'ALERTS{alertname="EvidenceRollbackSignal"}', eval_time: 19m}
+      - {expr: 'count(ALERTS{alertname="EvidenceRollbackSignal"})', eval_time: 21m, exp_samples: [{labels: '{}', value: 1}]}
+  - name: EvidenceRollbackSignal keeps quiet for harm that was over when it was found
+    interval: 1m
+    input_series:
+      - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: _x10 60x10}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: _x10 300x10}
+    promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRollbackSignal"}', eval_time: 15m}]
 
-  - name: EvidenceTelemetryMissing fires until there is telemetry again, and wakes nobody
+  - name: EvidenceTelemetryMissing fires until there has been telemetry for an hour, and wakes nobody
     interval: 1m
     input_series:
       - {series: 'evidence_rollback_signal_timestamp_seconds{instance="a",flag_key="route",rule="silence",variation="",severity="warning"}', values: 120x60}
@@ -357,10 +384,11 @@ tests:
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing"}'
         eval_time: 30m
-        exp_samples: [{labels: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing",flag_key="route",rule="silence",severity="ticket"}', value: 1}]
-      - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing"}', eval_time: 45m}
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing",flag_key="route",severity="ticket"}', value: 1}]
+      - {expr: 'count(ALERTS{alertname="EvidenceTelemetryMissing"})', eval_time: 95m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing"}', eval_time: 105m}
 
-  - name: EvidenceModelUnusual fires until the warning ends, and is no missing telemetry
+  - name: EvidenceModelUnusual fires until an hour after the warning ends, and is no missing telemetry
     interval: 1m
     input_series:
       - {series: 'evidence_rollback_signal_timestamp_seconds{instance="a",flag_key="route",rule="gross_harm:slow",variation="",severity="warning"}', values: 120x60}
@@ -368,8 +396,9 @@ tests:
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing"}'
         eval_time: 30m
-        exp_samples: [{labels: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing",flag_key="route",rule="gross_harm:slow",severity="ticket"}', value: 1}]
-      - {expr: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing"}', eval_time: 45m}
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing",flag_key="route",severity="ticket"}', value: 1}]
+      - {expr: 'count(ALERTS{alertname="EvidenceModelUnusual"})', eval_time: 95m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing"}', eval_time: 105m}
       - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing"}', eval_time: 30m}
 
   - name: EvidenceRelayBehind fires for lag, and for a relay that is down

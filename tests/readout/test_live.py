@@ -10,6 +10,7 @@ import pytest
 from contracts.comparison import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.decide.explain import explanation
+from readout.incidents import ongoing_incidents
 from readout.live_result import RequestSummary
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.protection import protection_of
@@ -18,6 +19,8 @@ from readout.show import words
 from readout.show.live_words import describe_protection, source_hints
 from readout.show.web.overview import FlagRow, by_urgency, summarize
 from readout.show.web.page import page
+from signals.incident_status import IncidentStatus
+from signals.incidents import incidents_of
 from signals.responses import RollbackRecord
 from signals.store import SignalStore
 from sinks.responder_presence import ResponderPresence
@@ -102,7 +105,10 @@ def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until
     assert (explanation.headline(result), words.how_to_stop(result)) == ("Rolled back at 00:01, verified", None)
     assert (result.proposal, status(result, "assignment")) == ("pause", "shown")
     assert "To restart" in page(result)
-    rows = by_urgency([summarize(result), FlagRow("unstopped", "ready", "Pause", proposal="pause")], [signal])
+    incident = IncidentStatus(incidents_of([signal])[0], rollbacks={signal.id: record})
+    rows = [summarize(result), FlagRow("unstopped", "ready", "Pause", proposal="pause")]
+    rows = by_urgency(rows, [incident], to_microseconds(result.as_of))
+    assert [ongoing.id for ongoing in ongoing_incidents(result)] == [SignalStore(play.storage).incidents()[0].id]
     assert [row.flag_key for row in rows] == ["unstopped", "route"]
 
     with_other_harm = msgspec.structs.replace(result, next_steps={"candidate": "pause", "third": "pause"})

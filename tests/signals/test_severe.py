@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 from cli.signals import terminal
-from readout.show.web.signals import signal_page
+from readout.show.web.signals import incident_page
 from signals.explanation import explain_signal
+from signals.incident_status import IncidentStatus
+from signals.incidents import incidents_of
 from signals.rules.kinds import detectors_of
 from signals.rules.severe_issue import severe_issues
 from signals.signal import Signal
@@ -94,6 +96,7 @@ def test_a_signal_is_explained_with_all_its_incidents_and_their_traces(tmp_path:
     about = explain_signal(tmp_path, signal)
     assert [each["unit_id"] for each in about["incidents"]["first"]] == [*units, "u01"]
     assert about["traces"][0] == {"unit_id": "u01", "trace_id": f"{'01':a>32}"}
-    for shown in (signal_page(signal, None, NOON, about), "\n".join(printed(terminal.render_explanation(about, NOON)))):
+    page = incident_page(IncidentStatus(incidents_of([signal])[0]), signal, NOON, about)
+    for shown in (page, "\n".join(printed(terminal.render_explanation(about, NOON)))):
         assert "18 severe issues in 17 units" in shown
         assert f"{'16':a>32}" in shown

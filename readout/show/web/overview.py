@@ -1,6 +1,6 @@
 """The overview of all flags: its rows, which are also its JSON, and its page."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import date, datetime
@@ -12,9 +12,10 @@ from readout.decide.explain.rollbacks import leading_rollback
 from readout.decide.explain.undecided import far_worse
 from readout.result import BaseReadout
 from readout.show.health_words import health_verdict
+from readout.show.incident_words import describe_rules
 from readout.show.web.site import render
+from signals.incident_status import IncidentStatus, by_attention
 from signals.responses import RollbackRecord
-from signals.signal import Signal
 
 _URGENCY: Final = ("roll_back", "pause", "unreadable", "expand", "continue", "pending", "ready")
 """The proposals, and the statuses of flags without a proposal, from most to least urgent."""
@@ -28,6 +29,18 @@ class SignalLink:
     rule: str
     summary: str
     variation: str | None = None
+    incident_id: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentLink:
+    """An incident that needs attention."""
+
+    id: str
+    variation: str | None
+    summary: str
+    rules: str
+    """The rules of its signals, as a text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +63,7 @@ class FlagRow:
     dead_letters: Mapping[str, int] = field(default_factory=dict)
     """By reason."""
     signals: Sequence[SignalLink] = ()
+    incidents: Sequence[IncidentLink] = ()
     rollback: RollbackRecord | None = None
     """The rollback that the headline reports."""
     stopped: Sequence[str] = ()
@@ -62,8 +76,8 @@ class FlagRow:
 
     @property
     def has_unstopped_harm(self) -> bool:
-        """Whether a signal, a proposal or far worse values show harm that no verified rollback has stopped."""
-        if any(signal.variation not in self.stopped for signal in self.signals):
+        """Whether an incident, a proposal or far worse values show harm that no verified rollback has stopped."""
+        if self.incidents:
             return True
         if self.rollback:
             return self.rollback.status != "rolled_back"
@@ -73,7 +87,7 @@ class FlagRow:
     @property
     def needs_decision(self) -> bool:
         """Whether a person should look at the flag: it shows harm, cannot be read, or has a step other than waiting."""
-        shows_harm = bool(self.signals or self.rollback or self.far_worse)
+        shows_harm = bool(self.signals or self.incidents or self.rollback or self.far_worse)
         has_step = (self.proposal or self.next_step) not in {"continue", None}
         return shows_harm or has_step or self.status == "unreadable"
 
@@ -110,23 +124,31 @@ def with_dead_letters(row: FlagRow, groups: Iterable[DeadLetterCount]) -> FlagRo
     return replace(row, dead_letters=dict(by_reason))
 
 
-def by_urgency(rows: Iterable[FlagRow], signals: Iterable[Signal]) -> list[FlagRow]:
-    """Add each flag's signals to its row, and sort the rows with the most urgent first.
+def by_urgency(rows: Iterable[FlagRow], statuses: Iterable[IncidentStatus], now: int) -> list[FlagRow]:
+    """Add each flag's incidents and signals to its row, and sort the rows with the most urgent first.
 
-    The signals are passed separately, because they may be newer than the readouts behind the rows.
+    The incidents are passed separately, because they may be newer than the readouts behind the rows.
     """
-    links: dict[str, list[SignalLink]] = {}
-    for signal in signals:
-        links.setdefault(signal.flag_key, []).append(
-            SignalLink(signal.id, signal.rule, signal.summary, signal.variation)
-        )
+    signals: dict[str, list[SignalLink]] = defaultdict(list)
+    incidents: dict[str, list[IncidentLink]] = defaultdict(list)
+    for status in by_attention(statuses, now):
+        incident = status.incident
+        if status.needs_attention(now):
+            link = IncidentLink(incident.id, incident.variation, incident.main_signal.summary, describe_rules(incident))
+            incidents[incident.flag_key].append(link)
+        signals[incident.flag_key] += [
+            SignalLink(signal.id, signal.rule, signal.summary, signal.variation, incident.id)
+            for signal in reversed(incident.signals)
+            if signal.is_open(now) or signal in status.unacknowledged
+        ]
 
     def rank(row: FlagRow) -> tuple[bool, bool, bool, int, str]:
         """Return a sort key: unstopped harm first, then signals, then pending decisions, then by proposal and name."""
         urgency = _URGENCY.index(row.proposal or row.status)
         return not row.has_unstopped_harm, not row.signals, not row.needs_decision, urgency, row.flag_key
 
-    return sorted((replace(row, signals=links.get(row.flag_key, ())) for row in rows), key=rank)
+    rows = (replace(row, signals=signals[row.flag_key], incidents=incidents[row.flag_key]) for row in rows)
+    return sorted(rows, key=rank)
 
 
 def overview_page(rows: Sequence[FlagRow], now: datetime, letters_without_flag: int | None = None) -> str:

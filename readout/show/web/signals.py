@@ -1,18 +1,18 @@
-"""The pages of rollback signals: the list, and one signal with what to do about it."""
+"""The pages of incidents: the list, and one incident with what to do about it."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from contracts.times import parse_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
+from readout.show import incident_words
 from readout.show import signal_words as words
 from readout.show.web.axes import svg_path
 from readout.show.web.site import render
 from signals.backtest import Json
-from signals.responses import RollbackRecord
+from signals.incident_status import IncidentStatus, by_attention
 from signals.signal import Signal
-from signals.store import IssueReview
 
 _MAX_LISTED: Final = 100
 
@@ -41,64 +41,55 @@ class _Chart:
         )
 
 
-def signals_page(
-    urgent: Sequence[Signal], signals: Sequence[Signal], reviews: Mapping[str, IssueReview], now: int
-) -> str:
-    """Return the page that lists all urgent signals and the newest other signals. `signals` has the oldest first."""
-    urgent_ids = {signal.id for signal in urgent}
-    past = [signal for signal in reversed(signals) if signal.id not in urgent_ids]
+def incidents_page(statuses: Sequence[IncidentStatus], now: int) -> str:
+    """Return the page that lists all incidents that need attention, and the newest other incidents."""
+    statuses = by_attention(statuses, now)
+    urgent = [status for status in statuses if status.needs_attention(now)]
+    past = statuses[len(urgent) :]
     return render(
         "signals.html",
         "../",
         urgent=urgent,
         past=past[:_MAX_LISTED],
         omitted=len(past[_MAX_LISTED:]),
-        state=lambda signal: _describe_status(signal, reviews.get(signal.id), now),
+        now=now,
+        words=incident_words,
         to_datetime=to_datetime,
     )
 
 
-def signal_page(  # noqa: PLR0913 - the parts of the page
-    signal: Signal,
-    review: IssueReview | None,
-    now: int,
-    about: Json | str,
-    trace_url: str | None = None,
-    *,
-    rollback: RollbackRecord | None = None,
+def incident_page(
+    status: IncidentStatus, signal: Signal, now: int, about: Json | str, trace_url: str | None = None
 ) -> str:
-    """Return the page of a signal, with what its rule measured and what was done about it.
+    """Return the page of an incident: what to do, where it is, its signals, and what the rule of `signal` measured.
 
     `about` is the JSON that explains the signal, or else a sentence that says why there is no explanation.
     """
     explanation = {} if isinstance(about, str) else about
+    incident = status.incident
+    rollback = status.rollback
     can_restart = rollback is not None and rollback.status != "still_exposed"
-    restart = words.how_to_restart(signal.flag_key) if can_restart else None
     return render(
         "signal.html",
         "../",
+        status=status,
+        incident=incident,
         signal=signal,
-        review=review,
         rollback=rollback,
-        headline=rollback_headline(rollback, to_datetime(now)) if rollback else signal.rule,
-        restart=restart,
-        is_open=signal.is_open(now),
-        state=_describe_status(signal, review, now),
+        headline=rollback_headline(rollback, to_datetime(now)) if rollback else f"Incident of {incident.subject}",
+        restart=words.how_to_restart(signal.flag_key) if can_restart else None,
+        listed=incident.signals[::-1][:_MAX_LISTED],
+        timeline=_Chart(incident.time, min(incident.ended or now, now), top=1),
+        end_of=lambda listed: words.describe_end(listed.model_dump(mode="json", include={"time", "ended"}), now),
+        now=now,
         about=explanation,
         note="" if explanation else about,
         chart=_chart(explanation.get("rule"), signal),
         trace_url=trace_url,
         words=words,
+        incident_words=incident_words,
         to_datetime=to_datetime,
     )
-
-
-def _describe_status(signal: Signal, review: IssueReview | None, now: int) -> str:
-    """Say whether a signal continues or has ended, and for a severe issue whether it is acknowledged."""
-    state = words.describe_end(signal.model_dump(mode="json", include={"time", "ended"}), now)
-    if review is None:
-        return state
-    return f"{state}, {'acknowledged' if review.acknowledgement else 'awaits acknowledgement'}"
 
 
 def _chart(rule: Json | None, signal: Signal) -> _Chart | None:

@@ -14,17 +14,21 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.show import signal_words as words
 from readout.show.web.page import page
-from readout.show.web.signals import signal_page
+from readout.show.web.signals import incident_page
 from signals.backtest import backtest, latest_contract, read_history
 from signals.explanation import explain_signal
+from signals.incident_status import IncidentStatus
+from signals.incidents import incidents_of
 from signals.responses import RollbackRecord
 from signals.rules.kinds import detectors_of
 from signals.signal import Signal
 from signals.store import SignalStore
+from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
+from tests.support.commands import run
 from tests.support.pages import Terminal, docs, exchanges, rehearse
 from tests.support.readout import lakes as experiments
-from tests.support.signals.example import SIGNAL
+from tests.support.signals.example import SIGNAL, signal_at
 from tests.support.signals.incidents import BEGIN, CONTRACT, DETECTORS, HARM, MINUTE, Json, history, replayed, written
 from tests.support.terminal import printed
 from tests.support.web_server import overview
@@ -170,7 +174,9 @@ def test_the_page_on_signals_shows_the_real_output(tmp_path: Path) -> None:
     for chapter in ("When a signal comes", "Choose thresholds"):
         rehearse(terminal, exchanges(chapter, PAGE))
     assert "<h1>fallback_guardrail would have fired</h1>" in (tmp_path / "backtest.html").read_text()
-    assert terminal.type("evidence signals zzz") == "evidence: there is no signal zzz; see: evidence signals\n"
+    assert (
+        terminal.type("evidence signals zzz") == "evidence: there is no incident or signal zzz; see: evidence signals\n"
+    )
     assert "no lake here" in terminal.type("EVIDENCE_LAKE=nowhere evidence signals")
 
 
@@ -195,6 +201,27 @@ def test_a_signal_that_was_rolled_back_names_the_command_that_restarts_a_plan() 
     about = dict.fromkeys(("owner", "rule", "query", "incidents"))
     about |= {"signal": SIGNAL.model_dump(mode="json", by_alias=True), "traces": []}
 
+    status = IncidentStatus(incidents_of([SIGNAL])[0], rollbacks={SIGNAL.id: rollback})
     on_terminal = " ".join(printed(render_explanation(about, SIGNAL.time, rollback=rollback)))
-    for shown in (on_terminal, signal_page(SIGNAL, None, SIGNAL.time, about, rollback=rollback)):
+    for shown in (on_terminal, incident_page(status, SIGNAL, SIGNAL.time, about)):
         assert f"evidence release advance {SIGNAL.flag_key}" in " ".join(shown.split())
+
+
+@pytest.mark.slow
+def test_an_incident_is_listed_once_and_its_id_acknowledges_all_its_signals(tmp_path: Path) -> None:
+    storage = LocalStorage(tmp_path)
+    open_lake(storage, lambda: "lake")
+    store = SignalStore(storage)
+    issues = [signal_at(minute, minute + 30, kind="severe_issue", rule=f"r{minute}") for minute in (0, 40, 80, 500)]
+    for issue in issues:
+        store.add(issue)
+    first, _ = store.incidents()
+
+    def type_(*arguments: str) -> str:
+        return run({"EVIDENCE_LAKE": str(tmp_path), "COLUMNS": "200"}, "signals", *arguments).stdout
+
+    listed = type_()
+    assert (listed.count("awaits acknowledgement"), listed.count("3 signals in")) == (2, 1)
+    assert "still has 2 signals to acknowledge" in type_("ack", issues[0].id, "--why", "a drill")
+    assert type_("ack", first.id[:8], "--why", "a drill").count("Acknowledged") == 2
+    assert [review.acknowledgement is None for review in store.reviews().values()] == [False, False, False, True]

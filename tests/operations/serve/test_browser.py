@@ -50,7 +50,7 @@ def test_the_signal_page_shows_the_action_and_links_to_units_and_the_readout(pho
     with served(lake, "/evidence", serve_password="secret") as address:
         computed(address + CONTRACT.flag_key, login("secret"))
         phone.goto(address)
-        assert "default to fallback" in follow(phone, "text=Signal: fallback_guardrail")
+        assert "default to fallback" in follow(phone, "text=Incident: fallback_guardrail")
         phone.wait_for_selector("svg .harmed")
         assert "a fallback" in follow(phone, "a[href*='?unit=']")
         assert "Updated " in follow(phone, f"a:text('{CONTRACT.flag_key}')")
@@ -74,7 +74,7 @@ def test_dead_letters_and_acknowledgements_are_shown_as_text(phone, tmp_path: Pa
         assert "unknown_variation" in letters
         assert "<i>typo" in letters
         assert "evidence dlq show exposures/0/1" in letters
-        assert "continues, acknowledged" in follow(phone, "nav >> text=Signals")
+        assert "continues, acknowledged" in follow(phone, "nav >> text=Incidents")
         assert "<b>a drill" in follow(phone, "tbody a")
 
 

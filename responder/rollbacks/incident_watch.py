@@ -1,0 +1,84 @@
+"""Follows the incidents in the topic of signals, to say which notifications are repeats. Pure; times are µs.
+
+It decides only what people are told. Every signal still gets its rollback.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from signals.incidents import Incident, incidents_of, is_gap, last_end
+from signals.lost_values import is_about_values
+from signals.signal import Severity, Signal
+
+
+class _Concern(NamedTuple):
+    """What signals share if they ask the same of a person."""
+
+    flag_key: str
+    variation: str | None
+    severity: Severity
+    segment: str | None = None
+    is_about_values: bool = False
+
+
+@dataclass(slots=True)
+class NotificationThread:
+    """The signals of an incident that share their notifications, until a rollback is verified or an hour is quiet.
+
+    A notification is named after the thread and its news, so the outbox sends it once. Threads follow from the order
+    of the topic, so all responders agree on them, also after a restart.
+    """
+
+    id: str
+    """The ID of its first signal."""
+    signal_ids: list[str] = field(default_factory=list)
+    is_announced: bool = False
+    """Whether people were told about it, or are about to be."""
+    is_rolled_back: bool = False
+
+
+class IncidentWatch:
+    """Has the signals of the incidents that are not over."""
+
+    def __init__(self) -> None:
+        self._signals: dict[str, Signal] = {}
+        self._threads: dict[str, NotificationThread] = {}  # by signal ID
+        self._newest_threads: dict[_Concern, NotificationThread] = {}
+
+    def follow(self, signal: Signal) -> NotificationThread:
+        """Add a new signal to its thread, and return that."""
+        concern = _Concern(signal.flag_key, signal.variation, signal.severity, signal.segment, is_about_values(signal))
+        thread = self._ongoing_thread(concern, signal.time) or NotificationThread(signal.id)
+        thread.signal_ids.append(signal.id)
+        self._signals[signal.id] = signal
+        self._threads[signal.id] = self._newest_threads[concern] = thread
+        return thread
+
+    def note_ends(self, signals: Iterable[Signal]) -> None:
+        self._signals |= {signal.id: signal for signal in signals if signal.ended and signal.id in self._signals}
+
+    def thread_of(self, signal: Signal) -> NotificationThread:
+        """Return a signal's thread. A rollback may outlast its incident, and then has a thread of its own."""
+        return self._threads.get(signal.id) or NotificationThread(signal.id)
+
+    def is_overshadowed(self, signal: Signal) -> bool:
+        """Return whether a signal is a warning about a variation whose severe harm people already know."""
+        severe = self._ongoing_thread(_Concern(signal.flag_key, signal.variation, "severe"), signal.time)
+        return signal.severity == "warning" and severe is not None and severe.is_announced
+
+    def take_over(self, is_over: Callable[[Incident], bool]) -> Iterator[Incident]:
+        """Forget the incidents that are over, and yield those that were announced."""
+        for incident in filter(is_over, incidents_of(self._signals.values())):
+            threads = [self._threads.pop(signal.id) for signal in incident.signals]
+            for signal in incident.signals:
+                del self._signals[signal.id]
+            if any(thread.is_announced for thread in threads):
+                yield incident
+
+    def _ongoing_thread(self, concern: _Concern, time: int) -> NotificationThread | None:
+        thread = self._newest_threads.get(concern)
+        if thread is None or thread.is_rolled_back:
+            return None
+        signals = [self._signals[signal_id] for signal_id in thread.signal_ids if signal_id in self._signals]
+        return thread if signals and not is_gap(last_end(signals), time) else None

@@ -1,0 +1,122 @@
+"""Finds where an incident is: the attribute, route or setting that most of its harmed requests share.
+
+It is computed on request, and it decides nothing. `statistics/concentration.py` tells a finding from chance.
+"""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+
+from contracts.durations import DAY, MINUTE
+from contracts.flag_files import FailureRule
+from contracts.flags import Contract
+from signals.backtest import read_events
+from signals.incidents import Incident, last_end
+from signals.rules.harms import LIMIT_KEYS, Harm
+from signals.signal import Signal
+from signals.statistics.concentration import Trait, find_concentration
+from signals.unit_values.requests import REQUEST_COLUMNS
+from sinks.formats.arrays import Booleans
+from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.eligibility import is_excluded
+from unit_metrics.kernel.requests import Requests
+from unit_metrics.kernel.spans import TimeSpan
+
+_ROUTE_FIELDS: Final = {
+    "model_route": "modelRoute",
+    "prompt_version": "promptVersion",
+    "retrieval_profile": "retrievalProfile",
+}
+_COLUMNS: Final = {*REQUEST_COLUMNS, *_ROUTE_FIELDS, "attributes", "settings"}
+
+_MAX_EVENTS: Final = 100_000
+"""Beyond this, a sample of the units is read."""
+
+
+def locate_incident(lake: str | Path, contract: Contract, incident: Incident) -> dict[str, Any] | None:
+    """Return the trait that most of an incident's harmed requests have, and its shares; None if there is none.
+
+    It looks at the kind of harm of the main signal about single requests, within a day of that signal.
+    """
+    signals = [signal for signal in incident.signals if _harm_name(signal)]
+    if not signals or incident.variation not in contract.variations:
+        return None
+    signal = Incident(incident.id, signals).main_signal
+
+    since = max(min(map(_onset, signals)), signal.time - DAY)
+    until = min(last_end(signals) or NEVER, signal.time + DAY)
+    events = read_events(lake, signal, _COLUMNS, TimeSpan(since, until), _MAX_EVENTS)
+    if not signal.is_about_excluded_users:
+        is_exposure = events["kind"].to_numpy() == "exposure"
+        events = events.filter(~(is_exposure & is_excluded(contract, events)))
+    if not len(events):
+        return None
+
+    requests = CallEvents.of(contract, events).requests()
+    exposures = events.select(["attributes", "settings", *_ROUTE_FIELDS]).take(requests.last_attempt)
+    # The route of a fallback is its result, and not its place.
+    traits = [dict(_traits(exposure, with_route=signal.kind != "fallbacks")) for exposure in _rows(exposures)]
+    found = find_concentration(requests.start, requests.unit, _is_harmed(signal, contract, requests), traits)
+    if found is None:
+        return None
+    return {
+        "harm": _harm_name(signal),
+        "source": found.trait.source,
+        "name": found.trait.name,
+        "value": found.value,
+        "share_of_harm": round(found.share_of_harm, 4),
+        "share_of_requests": round(found.share_of_requests, 4),
+    }
+
+
+def _harm_name(signal: Signal) -> str | None:
+    """Return what a signal's harmed requests are called; None if its rule does not judge single requests."""
+    if signal.kind in {"failures", "fallbacks"}:
+        return signal.kind
+    if signal.kind == "gross_harm":
+        return f"{Harm.of(signal).kind} answers"
+    return None
+
+
+def _is_harmed(signal: Signal, contract: Contract, requests: Requests) -> Booleans:
+    if signal.kind == "fallbacks":
+        return requests.fallback
+    if signal.kind == "failures":
+        rule = contract.rollback_rules.get(signal.rule)
+        counts_cancelled = not isinstance(rule, FailureRule) or rule.cancelled
+        return ~requests.is_answered if counts_cancelled else requests.failed
+
+    harm = Harm.of(signal)
+    if harm.kind == "unusable":
+        return ~requests.is_usable & ~(requests.cancelled & harm.without_cancelled)
+    values = requests.latency if harm.kind == "slow" else requests.cost
+    return requests.is_usable & (values > signal.evidence.numbers[LIMIT_KEYS[harm.kind]])
+
+
+def _onset(signal: Signal) -> int:
+    """Return when a signal's harm began, as far as that is known."""
+    minutes = signal.evidence.numbers.get("incident_minutes")
+    return signal.evidence.since if minutes is None else signal.time - round(minutes * MINUTE)
+
+
+def _rows(table: pa.Table) -> Iterator[dict[str, Any]]:
+    """Yield the rows of a table, with few of them in memory as objects."""
+    for batch in table.to_batches(max_chunksize=1_000):
+        yield from batch.to_pylist()
+
+
+def _traits(exposure: dict[str, Any], *, with_route: bool) -> Iterator[tuple[Trait, str]]:
+    for name, value in exposure["attributes"] or ():
+        yield Trait("attribute", name), value
+    if not with_route:
+        return
+
+    for column, name in _ROUTE_FIELDS.items():
+        if exposure[column] is not None:
+            yield Trait("route", name), exposure[column]
+    for name, value in json.loads(exposure["settings"] or "{}").items():
+        yield Trait("setting", name), value

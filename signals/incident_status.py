@@ -1,0 +1,55 @@
+"""What has been done about an incident, and whether it needs a person. Pure; times are µs."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from contracts.times import to_microseconds
+from signals.incidents import Incident, is_gap
+from signals.responses import RollbackRecord
+from signals.signal import Signal
+from signals.store import IssueReview
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentStatus:
+    """An incident with the lake's acknowledgements and rollbacks, which are both by signal ID."""
+
+    incident: Incident
+    reviews: Mapping[str, IssueReview] = field(default_factory=dict)
+    rollbacks: Mapping[str, RollbackRecord] = field(default_factory=dict)
+
+    @property
+    def rollback(self) -> RollbackRecord | None:
+        """The newest rollback for any of its signals, unless a severe signal has followed it."""
+        signals = self.incident.signals
+        records = [self.rollbacks[signal.id] for signal in signals if signal.id in self.rollbacks]
+        newest = max(records, key=lambda record: record.status_at, default=None)
+        if newest is None:
+            return None
+        later = [signal for signal in signals if signal.time > to_microseconds(newest.status_at)]
+        return None if any(signal.severity == "severe" for signal in later) else newest
+
+    @property
+    def own_reviews(self) -> list[IssueReview]:
+        return [self.reviews[signal.id] for signal in self.incident.signals if signal.id in self.reviews]
+
+    @property
+    def unacknowledged(self) -> list[Signal]:
+        """Its signals that block the release until someone acknowledges them."""
+        return [review.signal for review in self.own_reviews if review.acknowledgement is None]
+
+    def needs_attention(self, now: int) -> bool:
+        """Return whether it is not over or awaits an acknowledgement, and no verified rollback has stopped it."""
+        rollback = self.rollback
+        unstopped = [signal for signal in self.incident.signals if not (rollback and rollback.has_stopped(signal))]
+        return any(self._is_unsettled(signal, now) for signal in unstopped)
+
+    def _is_unsettled(self, signal: Signal, now: int) -> bool:
+        if review := self.reviews.get(signal.id):
+            return review.acknowledgement is None or signal.is_open(now)
+        return not is_gap(signal.ended, now)
+
+
+def by_attention(statuses: Iterable[IncidentStatus], now: int) -> list[IncidentStatus]:
+    """Sort incidents for a list: those that need attention first, and within both groups the newest first."""
+    return sorted(statuses, key=lambda status: (status.needs_attention(now), status.incident.time), reverse=True)

@@ -1,0 +1,70 @@
+"""A responder on a simulated clock, for a flag without a release plan."""
+
+from contracts.durations import MINUTE
+from pipeline.runtime.settings import Settings
+from responder.flag_services import flag_service
+from responder.notifications.notifier import Notifier
+from responder.policy import ResponsePolicy
+from responder.respond.process import ResponderConnections, ResponderProcess
+from sinks.storage import open_storage
+from tests.support.kafka.memory_reader import MemoryReader
+from tests.support.pipeline.lab import FLAG, exposure
+from tests.support.pipeline.records import a_record
+from tests.support.rehearsal import Inbox
+from tests.support.signals.example import DAY, SIGNAL
+
+
+class Scene:
+    """A responder, its topics, and the webhook that rolls back."""
+
+    def __init__(self, folder, hook, url):
+        (folder / "route.yaml").write_text(FLAG)
+        self.settings = Settings(lake=str(folder / "lake"), flags=folder)
+        self.hook = hook
+        self.service = flag_service("webhook", url=url, token="", project="", environment="")
+        self.topics = MemoryReader({"rollback_signals": {0: []}, "exposures": {0: []}, "outcomes": {0: []}})
+        self.now = SIGNAL.time + 200 * DAY
+        self.statuses = []
+        self.inbox = Inbox()
+        self.start()
+
+    def start(self, *channels, apply=True, storage=None):
+        policy = ResponsePolicy(self.service, apply, MINUTE, 2 * MINUTE, "https://evidence.example.com/")
+        world = ResponderConnections(
+            storage=storage or open_storage(self.settings.lake),
+            open_reader=lambda: self.topics,
+            release_service=self.service,
+            publish=None,
+            compute=None,
+            notifier=Notifier(channels) if channels else self.inbox,
+            show=lambda update: self.statuses.append(update.status),
+            clock=lambda: self.now,
+        )
+        self.process = ResponderProcess(self.settings, policy, world)
+
+    def publish(self, topic, value, **fields):
+        log = self.topics.logs[topic][0]
+        log.append(a_record(value, len(log), timestamp=self.now // 1000, **fields))
+
+    def signal(self, **changes):
+        self.publish("rollback_signals", SIGNAL.model_copy(update={"time": self.now, **changes}).to_bytes())
+
+    def after(self, minutes, serving="control", **fields):
+        """Let time pass with traffic of one variation; return what was reported."""
+        self.statuses.clear()
+        for _ in range(round(minutes * 12)):
+            self.now += MINUTE // 12
+            if serving:
+                self.publish("exposures", exposure("conv_1", 0, serving, **fields))
+            self.process.signals.read(self.now)
+            self.process.update_traffic()
+            self.process.rollbacks.step(lambda: self.now)
+        return self.statuses
+
+    def skip(self, minutes):
+        """Let time pass without traffic, in one step."""
+        self.process.signals.read(self.now)
+        self.process.rollbacks.step(lambda: self.now)
+        self.now += minutes * MINUTE
+        self.process.signals.read(self.now)
+        self.process.rollbacks.step(lambda: self.now)
