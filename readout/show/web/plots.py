@@ -7,6 +7,7 @@ from typing import Final
 
 from contracts.formatting import digits, share
 from readout.format import format_value, is_percentage, label, moment, with_unit
+from readout.incidents import incidents_in
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.show.web.axes import BarSection, PlotLine, PlotPoint, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
 from readout.show.web.causes import INCIDENT_TITLES, TRAFFIC, causes
@@ -35,11 +36,12 @@ class ReleasePlots:
                 yield StateBand(row.state, title, x=left, width=right - left)
 
     def markers(self) -> list[TimeMarker]:
-        """Return the milestones and the ten newest signals, in order of time. Close markers share a numbered pin."""
+        """Return the milestones and the ten newest incidents, in order of time. Close markers share a numbered pin."""
         events = [
             (milestone.at, str(milestone.kind), milestone.text) for milestone in self._readout.timeline.milestones
         ]
-        events += [(signal.time, "alarm", f"Signal: {signal.summary}") for signal in self._readout.signals[:10]]
+        first_signals = [incident.signals[-1] for incident in incidents_in(self._readout)[:10]]
+        events += [(signal.time, "alarm", f"Signal: {signal.summary}") for signal in first_signals]
         pin_positions: list[float] = []
         markers = []
         for time, kind, text in sorted(events):

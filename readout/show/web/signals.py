@@ -76,7 +76,7 @@ def incident_page(
         incident=incident,
         signal=signal,
         rollback=rollback,
-        headline=rollback_headline(rollback, to_datetime(now)) if rollback else f"Incident of {incident.subject}",
+        headline=rollback_headline(rollback, to_datetime(now)) if rollback else f"Incident: {incident.subject}",
         restart=words.how_to_restart(signal.flag_key) if can_restart else None,
         listed=incident.signals[::-1][:_MAX_LISTED],
         timeline=_Chart(incident.time, min(incident.ended or now, now), top=1),
