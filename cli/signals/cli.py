@@ -22,7 +22,7 @@ from pipeline.flag_directory import read_flag_files
 from pipeline.flags_in_use import with_steps
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
-from signals.backtest import latest_contract, read_history, with_route_histories
+from signals.backtest import latest_contract, read_history, with_usual_past
 from signals.explanation import explain_incident
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident, find_by_prefix
@@ -143,7 +143,7 @@ def backtest(
     history = read_history(settings.lake, detectors, latest.version, parse_time_or_age(since, now) or 0, now)
     if not history.event_count:
         raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
-    report = backtested(detectors, with_route_histories(settings.lake, detectors, history))
+    report = backtested(detectors, with_usual_past(settings.lake, detectors, history))
     if html is not None:
         from readout.show.web.backtest import page  # noqa: PLC0415
 
