@@ -87,7 +87,8 @@ def describe_firings(rule: Json) -> str:
     """Say when a rule would have fired."""
     if fired := rule["fired"]:
         incidents = count_of(len({signal["incident_id"] for signal in fired}), "incident")
-        return moment(fired[0]["time"]) + (f", {len(fired)} times in {incidents}" if len(fired) > 1 else "")
+        first = moment(fired[0]["time"])
+        return first if len(fired) == 1 else f"{first}, {len(fired)} times in {incidents}"
     return "never" if could_fire(rule) else "could not"
 
 

@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from signals.incidents import Incident, incidents_of, is_gap, last_end
+from contracts.durations import DAY
+from signals.incidents import Incident, incidents_of, is_gap
 from signals.lost_values import is_about_values
 from signals.signal import Severity, Signal
 
@@ -81,4 +82,6 @@ class IncidentWatch:
         if thread is None or thread.is_rolled_back:
             return None
         signals = [self._signals[signal_id] for signal_id in thread.signal_ids if signal_id in self._signals]
-        return thread if signals and not is_gap(last_end(signals), time) else None
+        # The topic may never get a signal's end, as after a restore. That must not silence later harm for good.
+        ends = [signal.ended or signal.time + DAY for signal in signals]
+        return thread if ends and not is_gap(max(ends), time) else None

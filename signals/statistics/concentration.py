@@ -58,13 +58,12 @@ def find_concentration(
             rows_by_value[trait, of_request[trait]].append(row)
 
     # A value of a single unit, such as an ID, cannot be a finding, and so needs no correction.
-    units = unit.tolist()
-    repeated = {key: rows for key, rows in sorted(rows_by_value.items()) if len({units[row] for row in rows}) > 1}
+    repeated = {key: rows for key, rows in rows_by_value.items() if len({*unit[rows]}) > 1}
     needed_surprise = math.log10(max(len(repeated), 1) / _ALPHA)
     harmed_count = np.count_nonzero(is_harmed)
 
     findings = []
-    for (trait, value), rows in repeated.items():
+    for (trait, value), rows in sorted(repeated.items()):
         share_of_harm = np.count_nonzero(is_harmed[rows]) / harmed_count
         share_of_requests = len(rows) / len(start)
         if _is_large(share_of_harm, share_of_requests):

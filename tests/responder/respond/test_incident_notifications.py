@@ -1,5 +1,7 @@
 """An incident notifies when it begins, when the action changes, and when it is over."""
 
+import pytest
+
 from contracts.durations import MINUTE
 from contracts.times import to_datetime
 from responder.respond.metrics import ResponderHealth
@@ -82,6 +84,14 @@ def test_a_lasting_warning_does_not_hide_the_second_of_two_outages(scene):
     burst(scene, 62, **NO_HEALTHIER)
     burst(scene, **NO_HEALTHIER)
     assert scene.inbox.titles == ["Action needed"] * 3
+
+
+@pytest.mark.parametrize(("hours", "count"), [(24, 1), (25, 2)])
+def test_a_signal_whose_end_is_lost_silences_repeats_for_a_day(scene, hours, count):
+    scene.signal(**NO_HEALTHIER)
+    scene.skip(hours * 60)
+    burst(scene, **NO_HEALTHIER)
+    assert scene.inbox.titles == ["Action needed"] * count
 
 
 def test_an_incident_is_not_over_while_its_rules_are_not_evaluated(scene, monkeypatch):
