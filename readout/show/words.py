@@ -20,8 +20,8 @@ from readout.format import (
     moment,
     unit_name,
 )
-from readout.incidents import ongoing_incidents
 from readout.result import BaseReadout, FullReadout, SignalRow
+from readout.show.incidents import ongoing_incidents
 from readout.show.live_words import has_counted_values
 
 CHECKS: Final = {

@@ -10,12 +10,12 @@ import pytest
 from contracts.comparison import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.decide.explain import explanation
-from readout.incidents import ongoing_incidents
 from readout.live_result import RequestSummary
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.protection import protection_of
 from readout.observe.splits import period_rows_of_times
 from readout.show import words
+from readout.show.incidents import ongoing_incidents
 from readout.show.live_words import describe_protection, source_hints
 from readout.show.web.overview import FlagRow, by_urgency, summarize
 from readout.show.web.page import page

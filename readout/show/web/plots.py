@@ -7,8 +7,8 @@ from typing import Final
 
 from contracts.formatting import digits, share
 from readout.format import format_value, is_percentage, label, moment, with_unit
-from readout.incidents import incidents_in
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
+from readout.show.incidents import incidents_in
 from readout.show.web.axes import BarSection, PlotLine, PlotPoint, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
 from readout.show.web.causes import INCIDENT_TITLES, TRAFFIC, causes
 
