@@ -48,6 +48,11 @@ class HealthReader:
         self.refresh(now)
         return self.judge(now)
 
+    @property
+    def has_read(self) -> bool:
+        """Whether the lake was read at least once. Before that, the absence of a problem shows nothing."""
+        return bool(self._read_at)
+
     def judge(self, now: int, *, patience: int = 0) -> PipelineHealth:
         """Return the health by the last known records, without any request.
 

@@ -306,7 +306,7 @@ class RollbackLoop:
 
         guard = self._health.judge(now).guard_of(incident.flag_key)
         if guard.guarded_through is None:  # the flag has no rules any more
-            return guard.problem is None
+            return self._health.has_read and guard.problem is None
         return incident.is_over(to_microseconds(guard.guarded_through))
 
     def _update_log(self, rollback: Rollback) -> Rollback:

@@ -103,7 +103,7 @@ class RollbackReports:
             ended = incident.ended or now
             extent = f"{describe_extent(incident, now)}, from {moment(to_datetime(incident.time))} UTC"
             lines = [
-                f"No rule has fired since {moment(to_datetime(ended))} UTC.",
+                f"Its last signal ended on {moment(to_datetime(ended))} UTC, and none has followed for an hour.",
                 f"It had {extent}: {describe_rules(incident)}.",
             ]
             link = incident_link(self._policy.pages_url, incident.id)

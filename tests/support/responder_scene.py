@@ -66,5 +66,6 @@ class Scene:
         self.process.signals.read(self.now)
         self.process.rollbacks.step(lambda: self.now)
         self.now += minutes * MINUTE
+        self.process.health.refresh(self.now)
         self.process.signals.read(self.now)
         self.process.rollbacks.step(lambda: self.now)
