@@ -67,14 +67,19 @@ def _describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
 
 
 def recent_signals(readout: BaseReadout) -> list[tuple[str, SignalRow]]:
-    """Return the description and row of one open or unacknowledged signal for each incident.
+    """Return the description and row of one open or unacknowledged signal per incident, without repeating a text.
 
     The signal whose rollback is in the headline is left out.
     """
     rollback = leading_rollback(readout)
     others = [signal for signal in readout.signals if not (rollback and signal.id == rollback.signal_id)]
     main_signals = [incident.main_signal for incident in ongoing_incidents(replace(readout, signals=others))]
-    return [(_describe_signal(readout, signal), signal) for signal in main_signals if signal.holds_release]
+
+    signals: dict[str, SignalRow] = {}
+    for signal in main_signals:
+        if signal.holds_release:
+            signals.setdefault(_describe_signal(readout, signal), signal)
+    return [*signals.items()]
 
 
 def how_to_stop(readout: BaseReadout) -> str | None:
