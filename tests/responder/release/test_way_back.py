@@ -149,7 +149,7 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         for hours, users in ((1, 500), (0.5, 50)):
             release.serve(hours, users)
             release.respond(2)
-        assert release.inbox.titles == ["Expanded to all users"]
+        assert release.inbox.titles == ["Incident over", "Expanded to all users"]
         assert len(flag.served()) == 400
 
         release.now += HOUR
