@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from readout.decide.explain.explanation import (
     closing_remarks,
     is_guessed,
@@ -19,6 +21,7 @@ from readout.format import (
     unit_name,
 )
 from readout.result import BaseReadout, FullReadout, SignalRow
+from readout.show.incidents import ongoing_incidents
 from readout.show.live_words import has_counted_values
 
 CHECKS: Final = {
@@ -64,14 +67,17 @@ def _describe_signal(readout: BaseReadout, signal: SignalRow) -> str:
 
 
 def recent_signals(readout: BaseReadout) -> list[tuple[str, SignalRow]]:
-    """Return the description and row of each open or unacknowledged signal, without repeating a description.
+    """Return the description and row of one open or unacknowledged signal per incident, without repeating a text.
 
     The signal whose rollback is in the headline is left out.
     """
-    signals: dict[str, SignalRow] = {}
     rollback = leading_rollback(readout)
-    for signal in readout.signals:
-        if signal.holds_release and not (rollback and signal.id == rollback.signal_id):
+    others = [signal for signal in readout.signals if not (rollback and signal.id == rollback.signal_id)]
+    main_signals = [incident.main_signal for incident in ongoing_incidents(replace(readout, signals=others))]
+
+    signals: dict[str, SignalRow] = {}
+    for signal in main_signals:
+        if signal.holds_release:
             signals.setdefault(_describe_signal(readout, signal), signal)
     return [*signals.items()]
 

@@ -8,23 +8,24 @@ from contracts.release_steps import Step
 from readout.show.release_words import describe_record
 from signals.signal import Signal
 
-IncidentStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed"]
+ReportedStatus = Literal["changed", "rolled_back", "needs_action", "retrying", "unverified", "still_exposed", "over"]
 
-STATUS_TITLES: Final[dict[IncidentStatus, str]] = {
+STATUS_TITLES: Final[dict[ReportedStatus, str]] = {
     "changed": "Verifying the rollback",
     "rolled_back": "Rolled back",
     "needs_action": "Action needed",
     "retrying": "Rollback delayed",
     "unverified": "Rollback not verified yet",
     "still_exposed": "Rollback failed, exposures continue",
+    "over": "Incident over",
 }
 
 
-class IncidentUpdate(NamedTuple):
-    """A new status of a rollback."""
+class RollbackUpdate(NamedTuple):
+    """A new status of a rollback, or the end of its incident."""
 
     signal: Signal
-    status: IncidentStatus
+    status: ReportedStatus
     detail: str
 
 
@@ -45,11 +46,16 @@ class StepChange(NamedTuple):
     link: str
 
 
-Update = IncidentUpdate | ReleaseUpdate | StepChange
+Update = RollbackUpdate | ReleaseUpdate | StepChange
 
 
 def flag_link(pages_url: str, flag_key: str) -> str:
     return f"{pages_url.rstrip('/')}/{quote(flag_key, safe='')}"
+
+
+def incident_link(pages_url: str, incident_id: str) -> str:
+    """Return the address of an incident's page. The ID of any of its signals leads there too."""
+    return f"{pages_url.rstrip('/')}/signals/{quote(incident_id, safe='')}"
 
 
 def record_update(step: Step, pages_url: str) -> ReleaseUpdate:
