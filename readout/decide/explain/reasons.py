@@ -52,6 +52,8 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
     if is_too_early or are_metrics_in_headline or is_paused_by_proof:
         return objections
 
+    if step == "exclude_segment" and readout.release and readout.release.harmed_segments:
+        return [*objections, f"To exclude it from the flag and the analysis, run: {readout.decision.scoped}"]
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []
         return [*objections, *scoped, _explain_exclusion(readout.exclude)]
@@ -111,7 +113,7 @@ def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: Nex
     has_ended = is_enough or step in {"keep_control", "remove_route"}
     difference = shown_difference(primary, primary.goal)
     # For these verdicts, another sentence gives the cause, and "no difference is shown" would mislead.
-    has_own_explanation = primary.verdict == "unfit" or primary.cause in {"dominant", "attrition"}
+    has_own_explanation = primary.verdict == "unfit" or primary.cause in {"dominant", "attrition", "doubted_ids"}
     if primary.verdict == "better":
         yield f"Better on {_names_with_changes(better)}."
     elif primary.verdict == "as_good" and difference == "worse":
