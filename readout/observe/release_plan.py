@@ -87,7 +87,7 @@ def observe_plan(
         candidate_seen_at=_candidate_seen_at(reader, history, flag),
         check=check if is_checked else ReleaseCheck(),
         resumed=find_resumed(reader, history.traffic, flag, check.audiences or ()),
-        outage=outage.id if outage else None,
+        outage=outage.incident_id if outage else None,
         is_return=flag.history.is_return,
         first_stage=flag.plan.stages[0],
     )

@@ -8,6 +8,7 @@ from readout.observe.step_readouts import read_release_readouts
 from readout.show import release_words as words
 from responder.release.approvals import StepNotPossible
 from signals.signal import Evidence
+from signals.store import SignalStore
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Process, Rehearsal, ScriptedRehearsal
 
@@ -134,7 +135,8 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         release.serve(0.2, 50)
         release.end_signal(outage)
         release.respond()
-        assert f"rolled back for failures (incident {outage.id[:8]})" in release.inbox[-1].lines[0]
+        [incident] = SignalStore(release.storage).incidents()
+        assert f"rolled back for failures (incident {incident.id[:8]})" in release.inbox[-1].lines[0]
         assert release.steps[-1] == ("stop", "verified")  # the return is not automatic
 
         release.inbox.clear()
