@@ -7,6 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from contracts.columns import Kind
+from contracts.exclusions import Exclusion
 
 LeftOut = Literal["uncovered", "interrupted"]
 
@@ -97,6 +98,10 @@ class UnitUnderFlag(msgspec.Struct, frozen=True, kw_only=True):
     windows: Sequence[UnitWindow] = ()
     metrics: Sequence[MetricOfUnit] = ()
     records: Sequence[RecordOfUnit] = ()
+    exclusions: Sequence[Exclusion] = ()
+    """The exclusions that keep the unit out: names in `segments`, or objects with `attribute` and `value`."""
+    missing_segment: str | None = None
+    """The flag's `eligibleSegment`, if the unit does not count because it is not in that segment."""
 
 
 class PathOfUnit(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,6 +1,6 @@
-"""Decides which exposures a flag file leaves out of its test, for arrays and in SQL."""
+"""Decides which exposures a flag file leaves out of its test, for arrays, for one exposure and in SQL."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 
 import numpy as np
@@ -41,6 +41,20 @@ def is_excluded(contract: Contract, events: pa.Table | pa.RecordBatch) -> Boolea
     if not contract.exclusions and contract.eligible_segment is None:
         return np.zeros(len(events), bool)
     return find_excluded(DictionaryColumn(np.zeros(len(events), np.int64), [contract]), events)
+
+
+def matching_exclusions(
+    contract: Contract, segments: Collection[str], attributes: Mapping[str, str]
+) -> list[Exclusion]:
+    """Return the exclusions that one exposure matches, in the order of the flag file."""
+    values = (AttributeValue(each.attribute, attributes.get(each.attribute)) for each in contract.excluded_values)
+    own = {*segments, *values}
+    return [exclusion for exclusion in contract.exclusions if exclusion in own]
+
+
+def lacks_eligible_segment(contract: Contract, segments: Collection[str]) -> bool:
+    """Return whether one exposure names segments, but not the eligible segment."""
+    return bool(segments) and contract.eligible_segment not in {None, *segments}
 
 
 def is_excluded_sql(contract: Contract) -> str:

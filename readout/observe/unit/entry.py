@@ -105,6 +105,10 @@ class UnitEntry:
         """Return whether a record of the unit is from an outage, or follows a call during an outage."""
         return _is_during(to_microseconds(time), self._outages)
 
+    def is_in_phase(self, time: datetime) -> bool:
+        """Return whether a time is in the phase that the readout compares."""
+        return _is_during(to_microseconds(time), self.population.history.spans_of_states([self.population.phase]))
+
     def explain_no_entry(self, exposed_at: datetime) -> str:
         """Say why an exposure of the unit does not count."""
         return f"it was exposed {self.population.explain_no_entry(to_microseconds(exposed_at))}"

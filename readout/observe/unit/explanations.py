@@ -4,17 +4,12 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Final
 
+from contracts.exclusions import Exclusion
 from contracts.formatting import with_article
 from readout.format import capitalize_first, day, join_names, moment
 from readout.unit_result import REASONS, RecordOfUnit, UnitWindow
 
 NO_FLAG: Final = "its records name no flag that the lake knows"
-
-_EXCLUDING: Final[Mapping[str, str]] = {
-    "excluded_unit": "it is in an excluded segment, or not in the eligible segment",
-    "assignment_unit_mismatch": "its exposure names another kind of unit than the flag file",
-}
-"""The marks that keep a unit out of the test. Both describe the unit's assignment, not what its variation did."""
 
 CAVEATS: Final[Mapping[str, str]] = {
     "fallback": "a fallback ran in place of the assigned route",
@@ -54,22 +49,40 @@ def as_other_unit(attribute: str, assigned_id: str, entered_at: datetime) -> str
     )
 
 
-def explain_not_counted(
-    windows: Sequence[UnitWindow], records: Sequence[RecordOfUnit], reason_at: Callable[[datetime], str]
-) -> str:
-    """Say why a unit does not count in the readout.
+def explain_exclusion(exclusions: Sequence[Exclusion], missing_segment: str | None) -> str:
+    """Name the exclusions that a unit matches, and the eligible segment if the unit is not in it."""
+    reasons = []
+    if exclusions:
+        noun = "segment" if len(exclusions) == 1 else "segments"
+        reasons.append(f"in the excluded {noun} {join_names(map(_segment_name, exclusions))}")
+    if missing_segment:
+        reasons.append(f"not in the eligible segment {missing_segment}")
+    return f"it is {', and '.join(reasons)}"
 
-    Its fact was deleted, it is excluded, it entered at the wrong time, or it has no valid exposure. `reason_at` says
-    why an exposure at a given time does not count.
+
+def explain_not_counted(
+    windows: Sequence[UnitWindow],
+    records: Sequence[RecordOfUnit],
+    reason_at: Callable[[datetime], str],
+    *,
+    has_segments: bool,
+) -> str:
+    """Say why a unit does not count in the readout, if no exclusion is known to apply.
+
+    Its fact was deleted, it is another kind of unit, it entered at the wrong time, or it has no valid exposure.
+    `reason_at` says why an exposure at a given time does not count. `has_segments` is false if only facts are left,
+    which do not keep segments.
     """
     exposures = [record for record in records if record.kind == "exposure" and record.reason != "rerouted"]
     was_joined = bool(exposures) and exposures[0].fate == "joined"
     if was_joined and not windows:  # a joined exposure had a window
         return "its fact was deleted because of its age"
 
-    for mark, reason in _EXCLUDING.items():
-        if windows and mark in windows[-1].marks:
-            return reason
+    marks = windows[-1].marks if windows else ()
+    if "excluded_unit" in marks and not has_segments:
+        return "it was in an excluded segment, or not in the eligible segment; the lake no longer has its segments"
+    if "assignment_unit_mismatch" in marks:
+        return "its exposure names another kind of unit than the flag file"
 
     exposure_times = [record.time for record in exposures if record.fate != "refused"]
     exposure_times += [window.start for window in windows]
@@ -79,3 +92,10 @@ def explain_not_counted(
         refusal = REASONS.get(exposures[0].reason or "", "is not decided yet")
         return f"its exposure {refusal}"
     return "it has no exposure, so no variation is known to have run"
+
+
+def _segment_name(exclusion: Exclusion) -> str:
+    """Return a segment as the readout names it, such as `staff`, `plan=enterprise` or `plan=(none)`."""
+    if isinstance(exclusion, str):
+        return exclusion
+    return f"{exclusion.attribute}={'(none)' if exclusion.value is None else exclusion.value}"

@@ -3,14 +3,15 @@ WITH unit_records AS (
     SELECT
         'joined' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
         fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile, settings,
-        fallback_used, failed, guardrail, severity, confirmed, trace_id, user_request_id, event_id, checksum, attributes
+        fallback_used, failed, guardrail, severity, confirmed, trace_id, user_request_id, event_id, checksum, attributes,
+        segments, assignment_unit
     FROM events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
         'open' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event, "values",
         model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum,
-        user_request_id, attributes
+        user_request_id, attributes, segments, assignment_unit
     FROM open_events
     WHERE unit_id = $unit
     UNION ALL BY NAME
@@ -20,7 +21,7 @@ WITH unit_records AS (
         coalesce(event, TRY(json_extract_string(value, '$.event'))) AS event,
         coalesce(trace_id, TRY(json_extract_string(value, '$.traceId'))) AS trace_id,
         kind, "values", model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed,
-        user_request_id, event_id, checksum, attributes
+        user_request_id, event_id, checksum, attributes, segments, assignment_unit
     FROM unjoined
     WHERE unit_id = $unit
     UNION ALL BY NAME

@@ -10,10 +10,19 @@ from contracts.aggregates import aggregate_traits
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.observe.unit.entry import UnitEntry
-from readout.observe.unit.explanations import CAVEATS, NOT_COMPARED, OUTAGE, as_other_unit, caveats, explain_not_counted
+from readout.observe.unit.explanations import (
+    CAVEATS,
+    NOT_COMPARED,
+    OUTAGE,
+    as_other_unit,
+    caveats,
+    explain_exclusion,
+    explain_not_counted,
+)
 from readout.observed import metrics_by_role
 from readout.unit_result import MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.eligibility import lacks_eligible_segment, matching_exclusions
 from unit_metrics.tasks.reader import SnapshotReader
 
 Row = Mapping[str, Any]
@@ -35,10 +44,11 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
     windows = _to_windows(unit_rows.windows, history)
 
     entry = UnitEntry.read(reader, history, unit, None)
-    if entry.variation is None or not entry.is_compared:
-        has_entered = bool(entry.variation)
-        why = NOT_COMPARED if has_entered else explain_not_counted(windows, records, entry.explain_no_entry)
-        return UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, windows=windows, records=records)
+    not_counted = UnitUnderFlag(flag_key=flag_key, counts_as=None, why=NOT_COMPARED, windows=windows, records=records)
+    if entry.variation is None:
+        return _with_cause(not_counted, unit_rows, entry)
+    if not entry.is_compared:
+        return not_counted
 
     events_since = to_datetime(entry.population.horizon.events_since)
     has_outcome_without_flag = any(record.fate == "by_unit" and record.kind == "outcome" for record in records)
@@ -90,6 +100,29 @@ def as_other_units(unit_rows: UnitRows, reader: SnapshotReader, history: Experim
             why = NOT_COMPARED if entry.variation else entry.explain_no_entry(exposed_at)
             results.append(UnitUnderFlag(flag_key=flag_key, counts_as=None, why=why, records=records))
     return results
+
+
+def _with_cause(result: UnitUnderFlag, unit_rows: UnitRows, entry: UnitEntry) -> UnitUnderFlag:
+    """Add why a unit has no entry. As in the readout, the newest flag file says who is excluded, and not the marks.
+
+    The unit's last exposure in the compared phase decides, or else its last exposure.
+    """
+    counted = [row for row in unit_rows.records if row["kind"] == "exposure" and row["is_counted"]]
+    # Only facts have the attributes of deleted exposures, and of the formats 1 and 2, which had no `assignment_unit`.
+    stored = [row for row in counted if row["assignment_unit"]]
+    from_facts = [{**window, "time": window["start"], "segments": None} for window in unit_rows.windows]
+    exposures = [*stored, *from_facts]  # of equal times, `max` takes the first
+    if last := max(exposures, key=lambda row: (entry.is_in_phase(row["time"]), row["time"]), default=None):
+        contract = entry.population.history.contract
+        segments = last["segments"] or ()
+        exclusions = matching_exclusions(contract, segments, last["attributes"] or {})
+        missing_segment = contract.eligible_segment if lacks_eligible_segment(contract, segments) else None
+        if exclusions or missing_segment:
+            why = explain_exclusion(exclusions, missing_segment)
+            return msgspec.structs.replace(result, why=why, exclusions=exclusions, missing_segment=missing_segment)
+
+    why = explain_not_counted(result.windows, result.records, entry.explain_no_entry, has_segments=bool(stored))
+    return msgspec.structs.replace(result, why=why)
 
 
 def _to_windows(rows: Sequence[Row], history: ExperimentHistory) -> list[UnitWindow]:
