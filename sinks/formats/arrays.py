@@ -192,14 +192,14 @@ def expand_ranges(starts: npt.NDArray[np.integer], sizes: npt.NDArray[np.integer
 
 def map_entries(maps: pa.ChunkedArray | pa.Array) -> tuple[pa.Array, pa.Array, Integers]:
     """Return the key, the value and the row number of every map entry. A null map has no entries."""
-    lists = _as_entry_lists(maps)
+    lists = as_entry_lists(maps)
     keys, values = lists.flatten().flatten()
     return keys, values, pc.list_parent_indices(lists).to_numpy()
 
 
 def map_lookup(maps: pa.ChunkedArray | pa.Array, key: str) -> pa.Array:
     """Return the value of a key in each map, or in each list of entries; null if the map lacks the key."""
-    lists = _as_entry_lists(maps)
+    lists = as_entry_lists(maps)
     keys, values = lists.flatten().flatten()
     matches = _find_text(keys, key)
     if not len(matches):
@@ -212,7 +212,8 @@ def map_lookup(maps: pa.ChunkedArray | pa.Array, key: str) -> pa.Array:
     return values.take(pa.array(entry_of_row, mask=entry_of_row < 0))
 
 
-def _as_entry_lists(maps: pa.ChunkedArray | pa.Array) -> pa.ListArray:
+def as_entry_lists(maps: pa.ChunkedArray | pa.Array) -> pa.ListArray:
+    """Return maps as lists of entries, without a copy."""
     array = as_array(maps)
     if not pa.types.is_map(array.type):
         return array

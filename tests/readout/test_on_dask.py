@@ -44,7 +44,7 @@ def cluster(tmp_path_factory, s3):
 @pytest.fixture(scope="module")
 def play(tmp_path_factory):
     play = PartitionedPlay(tmp_path_factory.mktemp("lake"))
-    play.traffic(0, 2, 600)
+    play.traffic(0, 2, 600, ran={"attributes": {"plan": "free"}, "segments": ["vip"]})
     play.work()
     play.traffic(2, 2.1, 60)
     play.work(close=False)
@@ -90,6 +90,7 @@ def test_the_python_api_takes_the_setting_or_an_address(cluster, play, monkeypat
     assert count_tasks() == before
 
     assert open_lake(play.root).units("route") == expected
+    assert expected["attributes"].to_pylist().count([("plan", "free")]) == 600
     assert count_tasks() > before
     with pytest.raises(SettingsError, match="not the address of a Dask scheduler"):
         open_lake(play.root, dask_scheduler="http://dask")

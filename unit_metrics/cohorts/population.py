@@ -46,7 +46,10 @@ class ExperimentPopulation:
     segments: Sequence[str] = ()
     """`attributes`, `ids` and `segments` are read from each unit's entry; see `EntryQuery`."""
     with_ids: bool = False
+    with_profiles: bool = False
     is_recount: bool = False
+    is_phase_only: bool = False
+    """Whether `PHASE_SCOPE` is the only scope. A returning unit then has one entry, instead of up to six."""
     _entries: dict[tuple[int, str | None, str | None], EntrySet] = field(default_factory=dict)
     _cohorts: dict[tuple[str, str, str | None], Cohort] = field(default_factory=dict)
 
@@ -81,7 +84,8 @@ class ExperimentPopulation:
     @cached_property
     def recount(self) -> "ExperimentPopulation":
         """The same experiment with its doubted IDs overruled, and without attributes and segments."""
-        return replace(self, attributes=(), segments=(), with_ids=True, is_recount=True, _entries={}, _cohorts={})
+        undivided = replace(self, attributes=(), segments=(), with_profiles=False, _entries={}, _cohorts={})
+        return replace(undivided, with_ids=True, is_recount=True)
 
     def cohort(self, candidate: str, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
         """Return the cohort of a candidate and control.
@@ -113,6 +117,7 @@ class ExperimentPopulation:
                 flagless_events=self.horizon.flagless_events,
                 unreadable_metrics=[*self.horizon.table_errors],
                 with_ids=self.with_ids,
+                with_profiles=self.with_profiles,
                 only=only,
                 grows_until=self.grows_until,
                 is_recount=self.is_recount,
@@ -145,10 +150,10 @@ class ExperimentPopulation:
 
     def _scopes(self, since: int) -> dict[str, list[TimeSpan]]:
         history = self.history
-        scopes = {
-            PHASE_SCOPE: history.spans_of_states([self.phase], since),
-            RELEASE_SCOPE: history.spans_of_states(["internal", *_PUBLIC_STATES]),
-        }
+        scopes = {PHASE_SCOPE: history.spans_of_states([self.phase], since)}
+        if self.is_phase_only:
+            return scopes
+        scopes[RELEASE_SCOPE] = history.spans_of_states(["internal", *_PUBLIC_STATES])
 
         # Recent traffic begins with the phase, so that a restarted test is not judged by its earlier units.
         since = min((span.since for span in scopes[PHASE_SCOPE]), default=since)

@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from contracts.flags import Contract
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_lookup, to_microseconds
 from unit_metrics.entries.entry_query import EntryQuery
+from unit_metrics.entries.profiles import encode_attributes, encode_segments
 from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
@@ -66,7 +67,8 @@ class CallConverter:
     def schema(self) -> pa.Schema:
         """The columns of calls."""
         query = self.query
-        ids = ["unit_id", "assigned_id"] if query.with_ids or query.unit else []
+        ids = ["unit_id"] if query.with_ids or query.unit else []
+        ids += ["assigned_id"] if query.unit else []
         ids += ["event_id", "request_id"] if query.is_recount else []
         return pa.schema(
             {
@@ -87,6 +89,7 @@ class CallConverter:
                 **{f"attribute_{number}": pa.string() for number in range(len(query.attributes))},
                 **{f"id_{number}": pa.uint64() for number in range(len(query.ids))},
                 **dict.fromkeys(ids, pa.string()),
+                **dict.fromkeys(["attributes", "segments"] if query.with_profiles else [], pa.binary()),
             }
         )
 
@@ -96,7 +99,7 @@ class CallConverter:
         query = self.query
         columns = ["unit_id", "event_time", "copy", "partition", "segments", *REPORT_COLUMNS]
         columns += ["event_id", "user_request_id", "trace_id", "checksum"]
-        if query.attributes or query.ids or query.unit or exclusion_columns(self.contract):
+        if query.attributes or query.ids or query.unit or query.with_profiles or exclusion_columns(self.contract):
             columns.append("attributes")
         return RecordSelection(self.contract.flag_key, ["exposure"], columns, self.events_since)
 
@@ -161,7 +164,11 @@ class CallConverter:
             "segment_bits": _bits_of_names(exposures["segments"], query.segments),
         }
         if "unit_id" in self.schema.names:
-            columns |= {"unit_id": owners.cast(pa.string()), "assigned_id": exposures["unit_id"].cast(pa.string())}
+            columns["unit_id"] = owners.cast(pa.string())
+        if query.unit:
+            columns["assigned_id"] = exposures["unit_id"].cast(pa.string())
+        if query.with_profiles:
+            columns |= _encode_profiles(exposures)
         if query.is_recount:
             request_id = pc.coalesce(*(exposures[name].cast(pa.string()) for name in ("user_request_id", "trace_id")))
             columns |= {"event_id": exposures["event_id"].cast(pa.string()), "request_id": request_id}
@@ -189,6 +196,13 @@ class CallConverter:
 
 def _is_from_facts(exposures: pa.RecordBatch) -> bool:
     return "was_excluded" in exposures.column_names
+
+
+def _encode_profiles(exposures: pa.RecordBatch) -> dict[str, pa.Array]:
+    """Return the calls' `attributes` and `segments`. Facts keep no segments, so these are unknown for their calls."""
+    unknown = pa.nulls(len(exposures), pa.binary())
+    segments = unknown if _is_from_facts(exposures) else encode_segments(exposures["segments"])
+    return {"attributes": encode_attributes(exposures["attributes"]), "segments": segments}
 
 
 def _bits_of_names(lists: pa.ListArray, names: Sequence[str]) -> npt.NDArray[np.uint8]:

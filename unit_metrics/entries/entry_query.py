@@ -36,6 +36,8 @@ class EntryQuery:
     """The metrics whose table is known to be unreadable. A task fails if it cannot read any other table."""
     with_ids: bool = False
     """Whether entries have the ID of their unit, and the individual values of all per-call metrics."""
+    with_profiles: bool = False
+    """Whether entries have all `attributes` and `segments` of their exposure, as `profiles` encodes them."""
     only: str | None = None
     """If set, only the unit with this ID is read."""
     grows_until: int = ALL_TIME.until

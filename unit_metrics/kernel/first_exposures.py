@@ -15,7 +15,9 @@ import pyarrow as pa
 from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.kernel.ranges import UnitEvents
 
-_ENTRY_COLUMN: Final = re.compile(r"unit|variation|partition|segment_bits|attribute_\d+|id_\d+|unit_id|assigned_id")
+_ENTRY_COLUMN: Final = re.compile(
+    r"unit|variation|partition|segment_bits|segments|attributes|attribute_\d+|id_\d+|unit_id|assigned_id"
+)
 
 
 @dataclass(frozen=True)

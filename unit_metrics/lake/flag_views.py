@@ -62,6 +62,23 @@ def metric_columns(metrics: Collection[str], taken: Collection[str] = _RESERVED_
     return columns
 
 
+def added_columns(names: Collection[str], taken: Collection[str], prefix: str) -> dict[str, str]:
+    """Return a column for each name, beside the columns that are `taken`. A name gets the prefix until it is free.
+
+    Of names that differ only in capital letters, the first keeps its name. A name that is free never gets a prefix.
+    """
+    used = {*map(_fold_case, taken)}
+    columns: dict[str, str] = {}
+    waiting = {name: name for name in names}
+    while waiting:
+        for name, column in waiting.items():
+            if _fold_case(column) not in used:
+                columns[name] = column
+                used.add(_fold_case(column))
+        waiting = {name: prefix + column for name, column in waiting.items() if name not in columns}
+    return {name: columns[name] for name in names}
+
+
 def _add_hash_suffix(name: str) -> str:
     return f"{name}_x{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 

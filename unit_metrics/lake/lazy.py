@@ -69,9 +69,18 @@ class ExperimentDataset(ds.InMemoryDataset):  # type: ignore[misc]
             batches = self._batches(self._keys, schema.names)
         else:
             keys = [key for key in self._keys if self._may_match(key, filter)]
-            batches = (batch.filter(filter) for batch in self._batches(keys, self.schema.names))
+            names = [name for name in self.schema.names if name in schema.names or self._reads(filter, name)]
+            batches = (batch.filter(filter) for batch in self._batches(keys, names))
         selected = (batch.select(schema.names) for batch in batches)
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, selected))
+
+    def _reads(self, condition: pc.Expression, name: str) -> bool:
+        """Return whether a condition reads a column. Arrow cannot list these, but refuses a schema that lacks one."""
+        try:
+            ds.Scanner.from_batches([], schema=self.schema.remove(self.schema.names.index(name)), filter=condition)
+        except pa.ArrowInvalid:
+            return True
+        return False
 
     def _may_match(self, key: str | None, condition: pc.Expression) -> bool:
         """Ask Arrow whether it would read a partition that has only this key. No file is opened."""

@@ -1,4 +1,4 @@
-"""The view `comparison_<flag key>`: the units that readouts compare, each with its entry, period and weight.
+"""The view `comparison_<flag key>`: the units that readouts compare, with their weights, metrics and attributes.
 
 The readout's own code computes the rows, so the view and the readout give the same figures.
 """
@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
-from typing import Final
+from typing import Final, Self
 
 import duckdb
 import numpy as np
@@ -16,15 +16,16 @@ import pyarrow as pa
 
 from contracts.columns import TIMESTAMP
 from contracts.flags import Contract, Metric
-from sinks.formats.arrays import Booleans
+from sinks.formats.arrays import Booleans, map_lookup
 from unit_metrics.cohorts.cohort import UnitWeights
 from unit_metrics.cohorts.measurement import measure
 from unit_metrics.cohorts.population import PHASE_SCOPE, ExperimentPopulation
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import EntryTable, UnitGroup
+from unit_metrics.entries.profiles import ATTRIBUTES, SEGMENTS, decode_attributes, decode_segments
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.selection import open_experiment
-from unit_metrics.lake.flag_views import metric_columns, view_name
+from unit_metrics.lake.flag_views import added_columns, metric_columns, view_name
 from unit_metrics.lake.lazy import ExperimentDataset
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
@@ -41,6 +42,41 @@ _FIELDS: Final = pa.schema(
 CALLS: Final = "calls"
 """The column with the individual values of per-call metrics: a struct with one list per metric."""
 
+_DETAILS: Final = {
+    **dict.fromkeys(["requests", "retries", "fallbacks", "failures"], pa.int64()),
+    **dict.fromkeys(["cancelled", "route_drift", "crossover", "variation_mismatch"], pa.bool_()),
+}
+"""The columns of entries that say what went wrong for a unit.
+
+There is no `fallback` or `failed`: users join this view with `units_…` to get those, and the names would be ambiguous.
+"""
+
+_PROFILE: Final = {"segments": SEGMENTS, "attributes": ATTRIBUTES}
+
+
+@dataclass(frozen=True)
+class _ViewColumns:
+    """The names of the view's columns. In a clash, a metric keeps its column, and an attribute is renamed first."""
+
+    metrics: Mapping[str, str]
+    details: Mapping[str, str]
+    """The column of each name in `_DETAILS` and `_PROFILE`."""
+    attributes: Mapping[str, str]
+    """The column of each attribute that any version of the flag file lists, from the newest version to the oldest."""
+
+    @classmethod
+    def of(cls, versions: Sequence[Contract]) -> Self:
+        metrics = comparison_columns(versions)
+        taken = [*_FIELDS.names, CALLS, *metrics.values()]
+        details = added_columns(_DETAILS | _PROFILE, taken, "evidence_")
+        listed = dict.fromkeys(name for contract in reversed(versions) for name in contract.attributes or ())
+        return cls(metrics, details, added_columns(listed, [*taken, *details.values()], "attribute_"))
+
+    @property
+    def of_profile(self) -> set[str]:
+        """The columns for which entries need their attributes and segments."""
+        return {*(self.details[name] for name in _PROFILE), *self.attributes.values()}
+
 
 def comparison_columns(versions: Sequence[Contract]) -> dict[str, str]:
     """Return the column of each metric that any version of a flag file has."""
@@ -50,10 +86,14 @@ def comparison_columns(versions: Sequence[Contract]) -> dict[str, str]:
 
 def comparison_schema(versions: Sequence[Contract]) -> pa.Schema:
     """Return the columns of the view, given all versions of the flag file."""
-    columns = comparison_columns(versions)
-    fields = [*_FIELDS, *(pa.field(column, pa.float64()) for column in columns.values())]
-    lists = {columns[metric.name]: pa.list_(pa.float64()) for metric in _metrics(versions) if metric.per_call}
-    return pa.schema([*fields, pa.field(CALLS, pa.struct(lists))] if lists else fields)
+    columns = _ViewColumns.of(versions)
+    types = dict.fromkeys(columns.metrics.values(), pa.float64())
+    per_call = [columns.metrics[metric.name] for metric in _metrics(versions) if metric.per_call]
+    if per_call:
+        types[CALLS] = pa.struct(dict.fromkeys(per_call, pa.list_(pa.float64())))
+    types |= {columns.details[name]: kind for name, kind in (_DETAILS | _PROFILE).items()}
+    types |= dict.fromkeys(columns.attributes.values(), pa.string())
+    return pa.schema([*_FIELDS, *types.items()])
 
 
 def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
@@ -66,24 +106,32 @@ def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePar
         connection.from_arrow(rows).create_view(view_name("comparison", flag_key))
 
 
-def read_comparison_rows(reader: SnapshotReader, history: ExperimentHistory) -> Iterator[pa.RecordBatch]:
-    """Yield the view's rows of one experiment; none if the flag file has no experiment, or no control."""
+def read_comparison_rows(
+    reader: SnapshotReader, history: ExperimentHistory, *, with_profiles: bool = True
+) -> Iterator[pa.RecordBatch]:
+    """Yield the view's rows of one experiment; none if the flag file has no experiment, or no control.
+
+    Without profiles, the attributes and segments are not read, and their columns are null.
+    """
     if history.contract.experiment_key and (control := history.contract.control):
         phase = history.phase_at(time.time_ns() // 1_000)
-        yield from comparison_rows(ExperimentPopulation(reader, history, phase, control, with_ids=True))
+        population = ExperimentPopulation(
+            reader, history, phase, control, with_ids=True, with_profiles=with_profiles, is_phase_only=True
+        )
+        yield from comparison_rows(population)
 
 
 def comparison_rows(population: ExperimentPopulation) -> Iterator[pa.RecordBatch]:
     """Yield the view's rows for a population that was made `with_ids`, a block at a time."""
     contract = population.history.contract
     versions = population.history.contracts
-    columns = comparison_columns(versions)
+    columns = _ViewColumns.of(versions)
     units = dict.fromkeys([None, *(metric.unit for metric in contract.all_metrics)])
 
     for candidate, unit in product(population.candidates, units):
         cohort = population.cohort(candidate, PHASE_SCOPE, unit)
         values = {
-            columns[metric.name]: measure(cohort, metric, so_far=population.is_provisional).values
+            columns.metrics[metric.name]: measure(cohort, metric, so_far=population.is_provisional).values
             for metric in _metrics([contract])
             if metric.unit == unit
         }
@@ -93,8 +141,16 @@ def comparison_rows(population: ExperimentPopulation) -> Iterator[pa.RecordBatch
             "candidate": candidate,
             "unit": unit,
         }
-        period_starts = [period.since for period in cohort.periods]
-        builder = _RowBuilder(comparison_schema(versions), cohort.names, texts, period_starts, cohort.weights, values)
+        builder = _RowBuilder(
+            schema=comparison_schema(versions),
+            columns=columns,
+            variations=cohort.names,
+            texts=texts,
+            period_starts=[period.since for period in cohort.periods],
+            weights=cohort.weights,
+            values=values,
+            listed_attributes=contract.attributes,
+        )
         for batches in cohort.units.control.entries.map_blocks(builder.rows_of_block):
             yield from batches
 
@@ -104,6 +160,7 @@ class _RowBuilder:
     """Converts the entries of a cohort to rows of the view."""
 
     schema: pa.Schema
+    columns: _ViewColumns
     variations: Sequence[str]
     texts: Mapping[str, str | None]
     """The columns that are the same in all rows."""
@@ -111,6 +168,8 @@ class _RowBuilder:
     weights: UnitWeights
     values: Mapping[str, ReadValues]
     """The metrics, by column."""
+    listed_attributes: Sequence[str] | None
+    """Rows have only these attributes, although open events have all. None stands for all attributes."""
 
     def rows_of_block(self, block: EntryTable) -> list[pa.RecordBatch]:
         return [self._rows_of(block.group(variation, PHASE_SCOPE)) for variation in self.variations]
@@ -131,7 +190,21 @@ class _RowBuilder:
             }
             fields = [*self.schema.field(CALLS).type]
             rows[CALLS] = pa.StructArray.from_arrays(_align_to_fields(lists, fields, len(group)), fields=fields)
+
+        rows |= {self.columns.details[name]: pa.array(group[name]) for name in _DETAILS}
+        if group.entries.layout.query.with_profiles:
+            rows |= self._profiles_of(group)
         return pa.RecordBatch.from_arrays(_align_to_fields(rows, [*self.schema], len(group)), schema=self.schema)
+
+    def _profiles_of(self, group: UnitGroup) -> dict[str, pa.Array]:
+        """Return the columns of attributes and segments. Many units share their values, which are decoded once."""
+        attributes = group["attributes"].dictionary_encode()
+        maps = decode_attributes(attributes.dictionary, self.listed_attributes)
+        distinct = {column: map_lookup(maps, name) for name, column in self.columns.attributes.items()}
+        distinct[self.columns.details["attributes"]] = maps
+
+        rows = {column: values.take(attributes.indices) for column, values in distinct.items()}
+        return rows | {self.columns.details["segments"]: decode_segments(group["segments"])}
 
 
 def _quantile_of_lists(values: list[float | None], weights: list[float], quantile: float) -> float:
@@ -146,12 +219,15 @@ def _metrics(versions: Sequence[Contract]) -> list[Metric]:
     return [metric for contract in versions for metric in contract.plain_metrics]
 
 
-def _read_rows(lake: LakePart, flag_key: str, keys: Sequence[str | None], _columns: object) -> Iterator[pa.RecordBatch]:
-    """Yield the rows of some experiments of a flag."""
+def _read_rows(
+    lake: LakePart, flag_key: str, keys: Sequence[str | None], names: Sequence[str]
+) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of some experiments of a flag. Only the named columns are sure to have their values."""
+    with_profiles = not _ViewColumns.of(lake.snapshot.versions_by_flag[flag_key]).of_profile.isdisjoint(names)
     flag = replace(lake, snapshot=lake.snapshot.of_flag(flag_key))
     for key in keys:
         with open_experiment(flag, key) as (reader, history):
-            yield from read_comparison_rows(reader, history)
+            yield from read_comparison_rows(reader, history, with_profiles=with_profiles)
 
 
 def _numbers(values: GroupValues) -> pa.Array:
