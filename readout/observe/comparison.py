@@ -47,7 +47,9 @@ def select_population(
     """Return the units of an experiment, with the attributes and segment names by which a readout divides them."""
     attributes, ids = choose_attributes(history)
     segments = choose_segment_names(reader, history, attributes)
-    return ExperimentPopulation(reader, history, phase, control, attributes, ids, segments, with_ids)
+    return ExperimentPopulation(
+        reader, history, phase, control, attributes, ids, segments, with_ids, with_profiles=with_ids
+    )
 
 
 def add_comparison(
