@@ -45,7 +45,7 @@ def results(
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Write the units, metrics and calls of each flag as Parquet files, with the figures of its readout."""
+    """Write each flag's units, metrics, segments and calls as Parquet files, with the figures of its readout."""
     from operations.results.export import ExportDestination, FlagExport  # noqa: PLC0415 - loads DuckDB
 
     pause_s = None if every is None else _parse_interval(every)

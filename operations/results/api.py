@@ -14,7 +14,7 @@ from rich.console import Console
 
 from contracts.errors import EvidenceError
 from operations.live_facts import create_live_facts
-from operations.results.tables import flag_keys, metrics_table
+from operations.results.tables import flag_keys, metrics_table, segments_table
 from pipeline.runtime.settings import load_dask_scheduler
 from readout import result
 from readout.decide.explain import explanation
@@ -58,6 +58,11 @@ class Readout:
         """A row for each metric and candidate, with its values, interval and verdict."""
         return metrics_table(self._content)
 
+    @property
+    def segments(self) -> pa.Table:
+        """A row for each primary or guardrail metric, candidate and segment, with its values, interval and verdict."""
+        return segments_table(self._content)
+
     def to_dict(self) -> dict[str, Any]:
         """Return the whole readout, as `evidence readout --json` prints it."""
         return msgspec.json.decode(msgspec.json.encode(self._content), type=dict[str, Any])
@@ -96,7 +101,7 @@ class Lake:
         return Readout(readout(observed))
 
     def units(self, flag: str, *, experiment: str | None = None) -> pa.Table:
-        """Return the units that the flag's readout compares, with their weights and a column for each metric."""
+        """Return the units that the flag's readout compares, with their weights, metrics, incidents and attributes."""
 
         def read(reader: SnapshotReader, history: ExperimentHistory) -> pa.Table:
             return pa.Table.from_batches(read_comparison_rows(reader, history), comparison_schema(history.contracts))

@@ -17,7 +17,7 @@ from contracts.errors import SettingsError
 from contracts.times import to_microseconds
 from operations.readouts.fingerprint import ReadoutFingerprint
 from operations.results.exported_calls import ExportedCalls, update_calls
-from operations.results.tables import metrics_table
+from operations.results.tables import metrics_table, segments_table
 from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
 from sinks.storage import Storage, is_bucket, location_of, open_storage
@@ -33,6 +33,7 @@ CallsLayout = Literal["file", "daily", "none"]
 _ComputeCalls = Callable[[ExportedCalls], tuple[ExportedCalls, CallFiles | None]]
 
 _UNITS: Final = "units.parquet"
+_SEGMENTS: Final = "segments.parquet"
 _METRICS: Final = "metrics.parquet"
 _ALL_CALLS: Final = "calls.parquet"
 _DAILY_STATE: Final = "_calls.json"
@@ -74,8 +75,8 @@ class ExportDestination:
 class _Results:
     """A flag's results from one snapshot."""
 
-    rows: dict[str, int]
-    new_files: dict[str, Path]
+    rows: dict[str, int] = field(default_factory=dict)
+    new_files: dict[str, Path] = field(default_factory=dict)
     """The temporary files to publish, by name. `metrics.parquet` is last, so it shows that the others are new too."""
     calls: ExportedCalls = field(default_factory=ExportedCalls)
     call_files: Sequence[str] = ()
@@ -84,6 +85,11 @@ class _Results:
     @property
     def names(self) -> set[str]:
         return {*self.new_files, *self.call_files}
+
+    def add_table(self, file: Path) -> None:
+        """Add a temporary file that has a whole table, and the name under which it is published."""
+        self.rows[file.stem] = pq.read_metadata(file).num_rows
+        self.new_files[file.name] = file
 
 
 @dataclass
@@ -129,7 +135,7 @@ class FlagExport:
         """Return the files in the flag's folder that an export has written."""
         folder = _folder_of(self.flag_key)
         names = [name.removeprefix(f"{folder}/") for name in self.destination.storage.list(folder)]
-        fixed_names = {_UNITS, _METRICS, _ALL_CALLS, _DAILY_STATE}
+        fixed_names = {_UNITS, _SEGMENTS, _METRICS, _ALL_CALLS, _DAILY_STATE}
         return {name for name in names if name in fixed_names or _DAY_OF_CALLS.fullmatch(name)}
 
     def _compute(  # noqa: PLR0913, PLR0917 - the lake's state, and that of the destination
@@ -144,8 +150,9 @@ class FlagExport:
         """Write the results to temporary files, except the files of calls that exist and are unchanged."""
         with translate_temporary_file_errors():
             directory = Path(tempfile.mkdtemp(dir=scratch))  # a compaction may cause a second attempt
-        unit_count, metric_count = _write_readout(reader, history, now, directory)
-        results = _Results(rows={"units": unit_count}, new_files={_UNITS: directory / _UNITS})
+        _write_readout(reader, history, now, directory)
+        results = _Results()
+        results.add_table(directory / _UNITS)
 
         if layout != "none":
             compute_calls = partial(update_calls, reader, history.contract, scratch=directory)
@@ -155,8 +162,8 @@ class FlagExport:
                 self._add_all_calls(results, compute_calls, existing, directory)
             results.rows["calls"] = sum(day.rows for day in results.calls.days.values())
 
-        results.rows["metrics"] = metric_count
-        results.new_files[_METRICS] = directory / _METRICS
+        results.add_table(directory / _SEGMENTS)
+        results.add_table(directory / _METRICS)
         return results
 
     def _add_daily_calls(self, results: _Results, compute: _ComputeCalls, existing: set[str], directory: Path) -> None:
@@ -209,19 +216,17 @@ class FlagExport:
         return ExportedFlag(self.flag_key, directory, results.rows, written)
 
 
-def _write_readout(
-    reader: SnapshotReader, history: ExperimentHistory, now: datetime, directory: Path
-) -> tuple[int, int]:
-    """Write the files of units and of metrics, and return the number of rows in each."""
+def _write_readout(reader: SnapshotReader, history: ExperimentHistory, now: datetime, directory: Path) -> None:
+    """Write the files of units, of segments and of metrics."""
     observed, population = observe_snapshot(reader, history, now, with_ids=True)
     units = comparison_rows(population) if population else read_comparison_rows(reader, history)
-    metrics = metrics_table(readout(observed))
+    result = readout(observed)
     with translate_temporary_file_errors():
         with pq.ParquetWriter(directory / _UNITS, comparison_schema(history.contracts), compression="zstd") as file:
             for batch in units:
                 file.write_batch(batch)
-        pq.write_table(metrics, directory / _METRICS, compression="zstd")
-    return pq.read_metadata(directory / _UNITS).num_rows, len(metrics)
+        pq.write_table(segments_table(result), directory / _SEGMENTS, compression="zstd")
+        pq.write_table(metrics_table(result), directory / _METRICS, compression="zstd")
 
 
 def _file_of_day(day: date) -> str:

@@ -1,12 +1,13 @@
-"""The tables of a readout's units and metrics."""
+"""The tables of a readout's metrics and segments."""
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 import pyarrow as pa
 
 from contracts.columns import TIMESTAMP
-from readout.result import BaseReadout, FullReadout, MetricRow
+from readout.result import BaseReadout, EffectRow, FullReadout, MetricRow, SegmentRow
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import Storage
@@ -30,13 +31,23 @@ def flag_keys(storage: Storage) -> list[str]:
 def metrics_table(readout: BaseReadout) -> pa.Table:
     """Return a row for each metric and candidate. The columns are the same if there is nothing to compare yet."""
     rows = readout.metrics if isinstance(readout, FullReadout) else ()
+    return _effects_table(readout, MetricRow, rows)
+
+
+def segments_table(readout: BaseReadout) -> pa.Table:
+    """Return a row for each deciding metric, candidate and segment. The columns are the same without segments."""
+    rows = readout.segments_by_metric if isinstance(readout, FullReadout) else ()
+    return _effects_table(readout, SegmentRow, rows)
+
+
+def _effects_table(readout: BaseReadout, row_type: type[EffectRow], rows: Sequence[EffectRow]) -> pa.Table:
     columns = {
         "flag_key": pa.array([readout.flag_key] * len(rows), pa.string()),
         "experiment_key": pa.array([readout.experiment_key] * len(rows), pa.string()),
         "as_of": pa.array([readout.as_of] * len(rows), TIMESTAMP),
         "next_step": pa.array([readout.next_steps.get(row.variation) for row in rows], pa.string()),
     }
-    for field in msgspec.structs.fields(MetricRow):
+    for field in msgspec.structs.fields(row_type):
         columns[field.encode_name] = pa.array([getattr(row, field.name) for row in rows], _arrow_type(field.type))
     return pa.table(columns)
 

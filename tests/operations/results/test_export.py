@@ -22,6 +22,7 @@ from sinks.storage import LocalStorage, open_storage
 from tests.support.commands import run, running
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, joined
+from tests.support.readout.releases import Play
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 
@@ -128,7 +129,7 @@ def test_exported_values_with_colliding_names_are_all_kept(tmp_path):
 def test_any_flag_key_is_escaped_as_a_single_folder_name(tmp_path, key, folder):
     flag = f"flag: {{key: '{key}', type: string, variations: {{control: a, candidate: b}}}}"  # without an experiment
     lake = joined(tmp_path / "lake", lab_with([call(0, "b", flagKey=key)], [], flag))
-    assert export(lake, tmp_path / "results", key).rows == {"units": 0, "calls": 1, "metrics": 0}
+    assert export(lake, tmp_path / "results", key).rows == {"units": 0, "calls": 1, "segments": 0, "metrics": 0}
     assert [path.name for path in (tmp_path / "results").iterdir()] == [folder]
 
 
@@ -144,6 +145,26 @@ def test_files_in_a_directory_or_bucket_match_the_tables_of_the_api(lake, bucket
     assert units.sort_by("unit_id").to_pylist() == opened.units("answers").sort_by("unit_id").to_pylist()
     times = ["as_of", "ready_at"]  # they follow the clock
     assert metrics.drop_columns(times) == opened.readout("answers").metrics.drop_columns(times)
+
+
+@pytest.mark.slow
+def test_the_export_has_each_deciding_metric_by_segment_and_each_units_attributes(tmp_path):
+    play = Play(tmp_path / "lake", attributes=["plan"])
+    for day, unit, variation in play.units(0, 2, 800):
+        plan = str(play.rng.choice(["free", "team"]))
+        cost = 2 if (plan, variation) == ("team", "candidate") else 1
+        play.call(day, unit, variation, cost=cost, ran={"attributes": {"plan": plan}})
+    play.work()
+    folder = export(play.root, tmp_path / "results").directory
+
+    segments = pq.read_table(f"{folder}/segments.parquet")
+    rows = {(row["name"], row["attribute"], row["value"]): row for row in segments.to_pylist()}
+    assert rows.keys() == {(name, "plan", plan) for name in ("solved", "cost") for plan in ("free", "team")}
+    assert [key for key, row in rows.items() if row["verdict"] == "worse"] == [("cost", "plan", "team")]
+    assert segments.drop_columns("as_of") == open_lake(play.root).readout("route").segments.drop_columns("as_of")
+
+    units = pq.read_table(f"{folder}/units.parquet").to_pandas().query("plan == 'team' and variation == 'candidate'")
+    assert units["cost"].mean() == pytest.approx(rows["cost", "plan", "team"]["treatment_value"], rel=1e-3)
 
 
 def test_exporting_into_the_lake_is_refused(lake):
@@ -167,7 +188,8 @@ def test_the_export_repeats_until_it_is_stopped_and_forget_lists_it(lake, tmp_pa
         assert process.wait(60) == 0
     line = json.loads(log.read_text().splitlines()[1])
     assert (line["flag_key"], line["directory"], line["rows"]["metrics"]) == ("answers", f"{to}/answers", 1)
-    assert {path.name for path in (to / "answers").iterdir()} == {"units.parquet", "metrics.parquet", "calls.parquet"}
+    files = {f"{table}.parquet" for table in ("units", "segments", "metrics", "calls")}
+    assert {path.name for path in (to / "answers").iterdir()} == files
 
     copies = {copy.place: copy.what_to_do for copy in copies_outside(Settings(lake=str(lake)), (), {})}
     assert copies[f"the results in {to}"] == f"run: evidence export results --to '{to}'"
@@ -200,7 +222,7 @@ def test_an_unreadable_flag_keeps_its_old_files_while_other_flags_are_exported(t
     assert done.stderr.startswith("evidence: other is not exported, and keeps any earlier files: ")
     assert stored.name in done.stderr
     assert ([*earlier.parent.iterdir()], earlier.read_text()) == ([earlier], "earlier")
-    assert done.stdout == f"{tmp_path}/results/route  units: 1, calls: 1, metrics: 1\n"
+    assert done.stdout == f"{tmp_path}/results/route  units: 1, calls: 1, segments: 0, metrics: 1\n"
 
 
 @pytest.mark.slow

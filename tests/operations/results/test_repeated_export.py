@@ -11,6 +11,7 @@ from operations.results.export import ExportDestination, FlagExport
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import Lab, exposure, outcome
+from tests.support.readout.releases import Play
 
 pytestmark = pytest.mark.slow
 
@@ -61,12 +62,12 @@ def test_only_the_days_that_changed_are_written(tmp_path):
     scene = Scene(tmp_path, attributes={"plan": "free"})
     assert scene.written() == []
     scene.add([exposure("dan", 38, attributes={"plan": "free"})])
-    assert scene.written() == ["units.parquet", scene.second_day, "metrics.parquet"]
+    assert scene.written() == ["units.parquet", scene.second_day, "segments.parquet", "metrics.parquet"]
     scene.add(outcomes=[outcome("ada", 12.2)])
     assert scene.written_calls() == [scene.first_day]
     scene.add(close=True, everything=True)
     assert scene.written_calls() == []
-    assert scene.written(hours=1) == ["units.parquet", "metrics.parquet"]
+    assert scene.written(hours=1) == ["units.parquet", "segments.parquet", "metrics.parquet"]
     assert scene.callers() == ["ada", "bob", "cy", "dan"]
 
 
@@ -100,6 +101,25 @@ def test_forgotten_units_disappear_and_so_does_a_day_without_calls(scene):
     assert scene.callers() == ["cy"]
 
 
+def test_a_forgotten_id_disappears_from_the_attributes_and_segments_of_other_units(tmp_path):
+    play = Play(tmp_path / "lake", attributes=["invited_by"])
+    for day, unit, variation in play.units(0, 1, 200):
+        play.call(day, unit, variation, ran={"attributes": {"invited_by": ("ada_77", "bob_88")[play.count % 2]}})
+    play.call(1, "ada_77", "control", ran={"segments": ["friends of ada_77"]})
+    play.call(1, "cy", "control", ran={"segments": ["friends of ada_77"]})
+    play.work()
+    export = FlagExport(str(play.root), "route", ExportDestination(str(tmp_path / "results"), str(play.root)), "none")
+
+    def tables_with(text):
+        folder = export.run(datetime.now(UTC)).directory
+        tables = {name: pq.read_table(f"{folder}/{name}.parquet").to_pylist() for name in ("units", "segments")}
+        return [name for name, rows in tables.items() if text in str(rows)]
+
+    assert tables_with("ada_77") == ["units", "segments"]
+    ErasureRequest(str(play.root), ["ada_77"], clock=lambda: play.lab.now, new_id=lambda: "a1").run(lambda: "")
+    assert (tables_with("ada_77"), tables_with("bob_88")) == ([], ["units", "segments"])
+
+
 def test_a_deleted_file_is_written_again(scene):
     (scene.folder / scene.first_day).unlink()
     assert scene.written_calls() == [scene.first_day]
@@ -119,7 +139,7 @@ def test_everything_is_written_after_a_failed_upload(scene, monkeypatch):
 
 def test_a_folder_has_the_calls_of_one_layout_and_keeps_other_files(scene):
     (scene.folder / "calls" / "notes.txt").touch()
-    others = {"units.parquet", "metrics.parquet", "calls/notes.txt"}
+    others = {"units.parquet", "segments.parquet", "metrics.parquet", "calls/notes.txt"}
     daily = {scene.first_day, scene.second_day, "_calls.json"}
     for layout, calls in ((None, daily), ("file", {"calls.parquet"}), ("none", set())):
         scene.new_export(layout).run(datetime.now(UTC))
