@@ -62,7 +62,7 @@ def test_the_plan_matches_the_manual(demo: tuple[Terminal, str]) -> None:
 def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("analysing")
-    for chapter in ("Comparing variations", "One unit", "Epochs"):
+    for chapter in ("Five questions", "Comparing variations", "One unit", "Epochs"):
         rehearse(terminal, exchanges(chapter, page))
     rehearse(terminal, exchanges("", docs("forgetting")))
     page, chapter = docs("other-tools"), "Reading the files"
@@ -75,19 +75,35 @@ def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[
 
 
 @pytest.mark.slow
+def test_the_recipes_for_maps_and_for_one_file_print_what_the_page_shows(demo: tuple[Terminal, str]) -> None:
+    terminal, _ = demo
+    page = docs("other-tools")
+    rehearse(terminal, exchanges("One file with a column per metric", page))
+
+    figures = re.compile(r"(business|enterprise|team)\W+(\d+)\W+([\d.]+)")
+    [shown] = blocks("Map columns", "text", page)
+    with_pandas, with_polars = blocks("Map columns", "python", page)
+    assert len(figures.findall(shown.text)) == 3
+    for script in (with_pandas, with_polars):
+        (terminal.directory / "analyse.py").write_text(script.text)
+        assert figures.findall(terminal.type("python analyse.py")) == figures.findall(shown.text)
+
+
+@pytest.mark.slow
 def test_the_export_and_the_scripts_on_the_results_page_work(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("results")
     rehearse(terminal, exchanges("Exporting Parquet files", page))
     scripts = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     (terminal.directory / "analyse.py").write_text("\nprint('====')\n".join(scripts))
-    metrics, units, calls, api = terminal.type("python analyse.py").split("====")
+    metrics, segments, units, calls, api = terminal.type("python analyse.py").split("====")
 
     [shown] = re.findall(r"```text\n(.*?)```", page, re.DOTALL)
     means = r"(candidate|control)\W+([\d.]+)"
     assert re.findall(means, units) == re.findall(means, shown)
     control, candidate = re.findall(r"resolved +([\d.]+) +([\d.]+)", metrics)[0]
     assert re.findall(means, shown) == [("candidate", f"{float(candidate):.3f}"), ("control", f"{float(control):.3f}")]
+    assert all(word in segments for word in ("enterprise", "en-GB", "resolved", "latency", "worse"))
     assert "support_model_b" in calls
     assert api.strip() == "Pause the rollout of candidate"
 
