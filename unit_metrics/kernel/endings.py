@@ -6,6 +6,7 @@ race decides nothing:
     failed 0-3 s, answered 3-5 s        answered: a retry
     failed 0-3 s, answered 0.1-0.6 s    failed: a side call, such as for a title, repairs nothing
     answered 0-3 s, cancelled 1-3 s     answered: the hedge has lost
+    cancelled 0-30 s, answered 1-3 s    cancelled: it has met a deadline, long after the other call
 
 An attempt whose end is unknown overlaps no later attempt.
 """
@@ -37,7 +38,7 @@ def find_final_attempts(
     named_duration = _shortest_durations(outcomes.at(is_named), attempt[is_named], len(attempts))
     duration = _shortest_durations(outcomes, attempt, len(attempts))
 
-    has_lost = _find_lost_hedges(attempts, groups, duration, is_hedged)
+    has_lost, has_met_deadline = _judge_races(attempts, groups, duration, is_hedged)
     last = _last_in_request(groups, ~has_lost, default=groups.last)
 
     # Pairing by time needs exact times. And if the last attempt has no outcome, one outcome may span the whole request.
@@ -48,14 +49,16 @@ def find_final_attempts(
     skew = np.fmin(np.fmin(known_duration / 2, duration[last]), MAX_SKEW)
     outlasts_retry = attempts.time + known_duration > _latest_start(attempts)[last] + skew
 
-    stays_failed = CallMark.FAILED.is_in(attempts.marks) & outlasts_retry & ~is_hedged
-    return _last_in_request(groups, stays_failed, default=last)
+    went_wrong = CallMark.FAILED.is_in(attempts.marks) | has_met_deadline
+    return _last_in_request(groups, went_wrong & outlasts_retry & ~is_hedged, default=last)
 
 
-def _find_lost_hedges(attempts: Attempts, groups: AttemptGroups, duration: Floats, is_hedged: Booleans) -> Booleans:
-    """Return which attempts got no answer because another attempt was faster.
+def _judge_races(
+    attempts: Attempts, groups: AttemptGroups, duration: Floats, is_hedged: Booleans
+) -> tuple[Booleans, Booleans]:
+    """Return which attempts got no answer because another attempt was faster, and which have met a deadline.
 
-    A service cancels such an attempt as soon as it has the answer. A later cancellation is a deadline.
+    A service cancels a lost hedge as soon as it has the answer. A later cancellation is a deadline.
     """
     is_answered = ~CallMark.UNANSWERED.is_in(attempts.marks)
     end = attempts.time + duration
@@ -63,8 +66,9 @@ def _find_lost_hedges(attempts: Attempts, groups: AttemptGroups, duration: Float
 
     began_before_answer = _latest_start(attempts) < answered_at
     outlasts_answer = end > answered_at + MAX_PAUSE
-    was_called_off = CallMark.CANCELLED.is_in(attempts.marks) & ~outlasts_answer
-    return np.asarray(~is_answered & began_before_answer & (was_called_off | is_hedged))
+    is_cancelled = CallMark.CANCELLED.is_in(attempts.marks)
+    has_lost = ~is_answered & began_before_answer & ((is_cancelled & ~outlasts_answer) | is_hedged)
+    return np.asarray(has_lost), np.asarray(is_cancelled & outlasts_answer)
 
 
 def _last_in_request(groups: AttemptGroups, is_eligible: Booleans, default: Integers) -> Integers:
