@@ -184,7 +184,7 @@ class PlannedFlag:
     @property
     def test_end(self) -> datetime | None:
         """When the A/B test ends. A test of a week or more ends at midnight, as all tests of version 0.6.0 do."""
-        test = next((step for step in self.history.measured_attempt if step.kind == "ab"), None)
+        test = next((step for step in self.history.measured_steps if step.kind == "ab"), None)
         if test is None or test.since is None:
             return None
         length = timedelta(microseconds=(test.terms or self.terms).test_us or 0)
@@ -232,9 +232,9 @@ class PlannedFlag:
         experiment.ca.items.pop("release", None)
 
         finish = self.history.finish
-        steps = [step for step in self.history.measured_attempt if finish is None or step.number < finish.number]
-        stages = {step.kind: step for step in [*steps, finish] if step and step.kind in STATE_OF_STAGE}
-        experiment.insert(position, "states", _states([*stages.values()]))
+        steps = [step for step in self.history.measured_steps if finish is None or step.number <= finish.number]
+        stages = {step.kind: step for step in steps}
+        experiment.insert(position, "states", _states([step for step in steps if step.kind in STATE_OF_STAGE]))
         if end := self.test_end:
             if end.time() != time():
                 experiment.insert(position, "decisionTime", format_time(to_microseconds(end), "microseconds"))

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise, takewhile
+from itertools import dropwhile, pairwise, takewhile
 from typing import Literal
 
 from msgspec.structs import replace
@@ -121,11 +121,15 @@ class ReleaseHistory:
         return step if step and step.kind == "expand" else None
 
     @property
-    def measured_attempt(self) -> list[Step]:
-        """The attempt whose units are compared. A winner that is back at all users keeps the result of its test."""
-        if self.is_return and self.stage == "expand":
-            return next((attempt for attempt in self._attempts if self.win in attempt), self.attempt)
-        return self.attempt
+    def measured_steps(self) -> list[Step]:
+        """The steps whose units are compared: the attempt, unless a winner is back at all users.
+
+        That winner keeps the result of its test. So its first attempt counts, followed by its new expansion.
+        """
+        if not (self.is_return and self.stage == "expand"):
+            return self.attempt
+        tested = next((attempt for attempt in self._attempts if self.win in attempt), [])
+        return [*tested, *dropwhile(lambda step: step.kind != "expand", self.attempt)]
 
     @property
     def finish(self) -> Step | None:

@@ -96,7 +96,7 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
             f"The flag is unchanged; {file.owner or 'a person'} decides:",
             words.approval_command(file.flag_key, step),
         ]
-        if situation.recommendation == "keep_control" and progress.next_stage:
+        if step.kind == "stop" and situation.recommendation == "keep_control" and progress.next_stage:
             lines.append(
                 f"Or go ahead anyway: {words.approval_command(file.flag_key, progress.next_stage)} --why REASON"
             )

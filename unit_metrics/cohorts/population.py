@@ -151,7 +151,9 @@ class ExperimentPopulation:
         }
 
         # Recent traffic begins with the phase, so that a restarted test is not judged by its earlier units.
-        since = min((span.since for span in scopes[PHASE_SCOPE]), default=since)
+        # It begins anew when a winner enters the state `decision` again, as after a rollback for a provider's failures.
+        phase_start = min((span.since for span in scopes[PHASE_SCOPE]), default=since)
+        since = max([phase_start, *(span.since for span in history.spans_of_states(["decision"])[1:])])
         candidates_until = self._ran_until(self.candidates)
         both_until = min(self._ran_until([self.control]), candidates_until)
         for name, days in RECENT_SCOPES.items():

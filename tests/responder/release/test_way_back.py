@@ -127,7 +127,8 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         assert release.steps[-1] == ("expand", "verified")
         verdict = release.readout().metrics[0]
 
-        release.expose(range(5000, 5100), "candidate", failed=True)
+        release.expose(range(5000, 5300), "candidate", failed=True)
+        release.expose(range(6000, 6300), "control")  # as in the seconds after the rollback
         outage = release.raise_signal(kind="failures")
         release.respond(1)
         with pytest.raises(StepNotPossible, match="must end first"):
@@ -137,6 +138,7 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         release.respond()
         [incident] = SignalStore(release.storage).incidents()
         assert f"rolled back for failures (incident {incident.id[:8]})" in release.inbox[-1].lines[0]
+        assert release.inbox[-1].lines[-1] == f"evidence release advance --to canary {flag.key}"
         assert release.steps[-1] == ("stop", "verified")  # the return is not automatic
 
         release.inbox.clear()
