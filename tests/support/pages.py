@@ -40,7 +40,7 @@ VARYING: Final = (
     (r"\b\d{1,2} (January|February|March|April|May|June|July|August|September|October|November|December)\b", "<day>"),
     (r", \d+\.\d s$", ", <n> s"),
     (r"(?:[ \d]\d [A-Z][a-z]{2}| {6}) \d\d:\d\d:\d\d", "<time>"),
-    (r"(^\d{4}-\d\d-\d\d( +0\.\d+)+$\n?)+", "<shares by day>"),  # the demo's days begin at the time of its run
+    (r"(^\d{4}-\d\d-\d\d( +([01]\.\d+|NULL))+$\n?)+", "<shares by day>"),  # they depend on the hour of the demo's run
     (r"^─+ *$", "<line>"),  # below the header of a table with a date
 )
 """Patterns of text that differs from run to run, each with its placeholder."""
