@@ -353,19 +353,30 @@ def _check_rule_limits(contract: Contract, experiment: Experiment) -> Iterator[R
 def _check_lookback(contract: Contract, rule: RollbackRule) -> Iterator[str]:
     match rule:
         case TelemetryRule():
-            yield from _check_length(contract, "for", rule.for_, spans=_TELEMETRY_LOOKBACK_FACTOR)
+            yield from _check_length(contract, rule, "for", rule.for_)
         case FailureRule() | FallbackRule() | MetricRule():
-            yield from _check_length(contract, "window", rule.window, spans=1)
+            yield from _check_length(contract, rule, "window", rule.window)
         case ComparisonRule() | GrossHarmRule() | GuardrailRule() | SegmentRule():
             pass
 
 
-def _check_length(contract: Contract, field: str, length: int, spans: int) -> Iterator[str]:
-    """Check the duration in a rule's field. The rule needs the events of `spans` times that duration."""
+def max_rule_length(contract: Contract, rule: RollbackRule) -> int:
+    """Return the longest `window` or `for` whose events workers keep, in µs."""
+    return (contract.window_us + HOUR) // _lookback_factor(rule) // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
+
+
+def _lookback_factor(rule: RollbackRule) -> int:
+    """Return how many times its `window` or `for` a rule needs events."""
+    return _TELEMETRY_LOOKBACK_FACTOR if isinstance(rule, TelemetryRule) else 1
+
+
+def _check_length(contract: Contract, rule: RollbackRule, field: str, length: int) -> Iterator[str]:
+    """Check the duration in a rule's field."""
     if length < _MIN_RULE_WINDOW:
         yield "covers less than a minute, so its events may not have arrived; use 10m"
-    max_length = (contract.window_us + HOUR) // spans // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
+    max_length = max_rule_length(contract, rule)
     if length > max_length:
+        spans = _lookback_factor(rule)
         needed = format_duration(spans * length) + (f" ({spans} times its {field})" if spans > 1 else "")
         kept = f"{format_duration(contract.window_us + HOUR)} ({_name_window(contract)} plus an hour)"
         fix = f"set {field} to {format_duration(max_length)} or less"

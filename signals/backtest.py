@@ -20,6 +20,7 @@ from contracts.times import format_time
 from signals.evaluation.recent import MAX_EVENTS, sample_units
 from signals.incidents import incidents_of, signals_by_id
 from signals.route_histories import RouteHistories, read_histories, with_accepted_changes
+from signals.rule_fit import UnitShortage, find_shortage
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import Detector, RuleSeries, TimeRange, columns_of_all
@@ -278,6 +279,8 @@ def backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
         _suggest(detector, history, has_fired=has_fired) if units >= scale.units else (None, {})
     )
     fired = sorted(signals.values(), key=lambda signal: signal.time)
+    period = TimeSpan(history.since, history.until)
+    shortage = None if fired else find_shortage(detector, history.observations[detector.key], period)
     return {
         "name": detector.name,
         "title": scale.title,
@@ -285,14 +288,20 @@ def backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
         "limit": scale.limit,
         "worse": scale.worse,
         "window_minutes": scale.window / MINUTE,
-        "minimum_units": scale.units,
-        "most_units": units,
+        "minimum_units": shortage.needed if shortage else scale.units,
+        "most_units": shortage.most if shortage else units,
+        "shortage": _describe_shortage(shortage) if shortage else None,
         "reached": {"value": value, "variation": variation},
         "quiet": quiet_bound,
         "quiet_settings": [{"name": name, "value": value} for name, value in quiet_settings.items()],
         "fired": [signal.model_dump(mode="json", by_alias=True) for signal in fired],
         "curves": curves,
     }
+
+
+def _describe_shortage(shortage: UnitShortage) -> Json:
+    settings = [{"name": name, "value": value} for name, value in shortage.advice.settings.items()]
+    return {"variation": shortage.variation, "text": f"it {shortage}", "settings": settings}
 
 
 def _downsample(until: Integers, values: Floats, worst: Callable[..., Any]) -> list[Json]:

@@ -180,7 +180,9 @@ def _clock_offsets(
 
 def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
     """Report outcomes whose event time is before their unit's first exposure."""
-    outcomes = [event for event in flag.outcomes if event.unit in flag.first_exposures]
+    # The sample of outcomes may reach further back than that of exposures, to earlier visits of the same units.
+    comparable = (event for event in flag.outcomes if flag.topics.exposures.has_all_since(event.record_time))
+    outcomes = [event for event in comparable if event.unit in flag.first_exposures]
     early = [event for event in outcomes if event.time < flag.first_exposures[event.unit].time - ALLOWED_EARLINESS]
     # Before the sample, the unit may have had another exposure, to which the outcome belongs.
     known_since = flag.topics.exposures.complete_since + flag.contract.window_us

@@ -9,6 +9,7 @@ from statistics import median
 from typing import Final
 
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
+from contracts.durations import HOUR
 from contracts.flags import Metric
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
@@ -22,7 +23,7 @@ from operations.doctor.findings import (
     PassedCheck,
     SampleShare,
 )
-from operations.doctor.sample import FlagSample, SampledEvent
+from operations.doctor.sample import MIN_SILENT_UNITS, FlagSample, SampledEvent
 from operations.doctor.variations import are_uneven, shares_by_variation
 
 MIN_TRUE_UNITS: Final = 100  # with this many true values and no false value, a service seems to omit false
@@ -36,7 +37,11 @@ _MAX_SHOWN: Final = 3
 def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that the sampled events give each metric of a flag a value. Metrics from tables are skipped."""
     has_outcomes = flag.outcomes or (flag.exposures and flag.topics.outcomes.unit_events)
-    if not has_outcomes or not flag.contract.all_metrics:
+    if not flag.contract.all_metrics:
+        return
+    if not has_outcomes:
+        if flag.misses_events_in(flag.topics.outcomes):
+            yield _outside_sample("its metrics", flag)
         return
     delays = _outcome_delays(flag)
     results = [_check_metric(metric, flag, delays) for metric in flag.contract.plain_metrics if not metric.table]
@@ -52,7 +57,7 @@ def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
 def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -> FindingDetail | NotChecked | None:
     """Return a metric's first problem, or why it cannot be checked yet; None if it is fine."""
     events = _events_for(metric, flag)
-    problem = _check_flagless(metric, flag) or _check_conditions(metric, events)
+    problem = _check_flagless(metric, flag) or _check_conditions(metric, events, flag)
     # Events of other names stay, since one of them may be the metric's event under a misspelt name.
     events = [event for event in events if event.name != metric.event or _meets_conditions(metric, event)]
     problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
@@ -61,20 +66,37 @@ def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -
         if metric.field is not None:
             with_value = [event for event in with_value if metric.field in event.values]
         if not with_value:
-            return _explain_no_values(metric, flag)
+            return _explain_no_values(metric, events, flag)
         problem = _check_values(metric, with_value, delays)
     return FindingDetail(f"{metric.name}: {problem}") if problem else None
 
 
-def _explain_no_values(metric: Metric, flag: FlagSample) -> FindingDetail | NotChecked:
-    """Judge a metric without any value. That is a problem only if its window has passed, and its event is not rare."""
+def _explain_no_values(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> FindingDetail | NotChecked:
+    """Judge a metric without any value.
+
+    That is a problem only if its window has passed, its event is not rare, and the sample would have had a value.
+    """
     has_field = f" has {metric.field}" if metric.field else ""
     # Such events need not happen to every unit, so their absence from a sample proves nothing.
     is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None or metric.where
     sample_age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
-    if sample_age >= metric.window_us and not is_rare:
+    if sample_age >= metric.window_us and not is_rare and _proves_missing_field(metric, events, flag):
         return FindingDetail(f"{metric.name}: no {metric.event}{has_field}")
-    return NotChecked(f"whether {metric.name} can be read, as no {metric.event}{has_field or ' came'} yet")
+    if flag.misses_events_in(flag.topics.topic_of(metric)):
+        return _outside_sample(metric.name, flag)
+    when = "yet" if flag.topics.topic_of(metric).is_read_whole else "in the sample"
+    return NotChecked(f"whether {metric.name} can be read, as no {metric.event}{has_field or ' came'} {when}")
+
+
+def _proves_missing_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> bool:
+    """Return whether a field that none of these events has is really missing, and not just outside the sample."""
+    units = {event.unit for event in events if event.name == metric.event}
+    return len(units) >= MIN_SILENT_UNITS or flag.proves_absence(metric)
+
+
+def _outside_sample(subject: str, flag: FlagSample) -> NotChecked:
+    reason = "the sample lacks events of the exposed units"
+    return NotChecked(f"whether {subject} can be read, as {reason}; run: {flag.command_to_follow()}")
 
 
 def _events_for(metric: Metric, flag: FlagSample) -> list[SampledEvent]:
@@ -87,7 +109,7 @@ def _check_flagless(metric: Metric, flag: FlagSample) -> str | None:
     """Return a problem if a metric has its own `unit`, such as a customer, but all its events name the flag."""
     if metric.unit is None or any(event.name == metric.event for event in flag.without_flag(metric)):
         return None
-    if not any(event.name == metric.event for event in flag.with_flag(metric)):
+    if not any(event.name == metric.event for event in flag.with_flag(metric)) or not flag.proves_absence(metric):
         return None
     return f"every {metric.event} names the flag, but a metric by {metric.unit} reads only events without a flag"
 
@@ -104,7 +126,7 @@ def _meets_conditions(metric: Metric, event: SampledEvent) -> bool:
     return all(condition.holds(event.attributes, event.values) for condition in _custom_conditions(metric))
 
 
-def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
+def _check_conditions(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return a problem if `where` names a field that no event has, or a value that events spell differently."""
     metric_events = [event for event in events if event.name == metric.event]
     if len(metric_events) < MIN_FAULTY_RECORDS:
@@ -117,7 +139,8 @@ def _check_conditions(metric: Metric, events: Sequence[SampledEvent]) -> str | N
             sent_fields |= {odd.name for event in metric_events for odd in event.odd_fields}
             similar_name = closest_name(field, sent_fields)
             hint = f"; did you mean {similar_name}?" if similar_name else ""
-            return f"no {metric.event} has {field}, which the metric's where condition needs{hint}"
+            if similar_name or _proves_missing_field(metric, events, flag):
+                return f"no {metric.event} has {field}, which the metric's where condition needs{hint}"
         for wanted in sorted({*condition.texts} - sent_values):
             if similar_name := closest_name(wanted, sent_values - {*condition.texts}):
                 return (
@@ -163,8 +186,11 @@ def _check_event_name(metric: Metric, events: Sequence[SampledEvent], flag: Flag
     read_by_any_flag = {
         other_metric.event for other in flag.topics.flags for other_metric in other.contract.plain_metrics
     }
-    # An event without a flag may be meant for another flag's metric, and is then no misspelling.
-    unread_names = {event.name for event in events if event.flag or event.name not in read_by_any_flag}
+    unread_names = {event.name for event in events if event.flag}
+    # An event without a flag may be meant for another flag's metric, or have pushed the right events out of the sample.
+    followed = {event.unit for event in flag.followed_in(flag.topics.topic_of(metric))}
+    proves_absence = flag.proves_absence(metric)
+    unread_names |= {event.name for event in events if proves_absence or event.unit in followed} - read_by_any_flag
     unread_names -= {other_metric.event for other_metric in flag.contract.plain_metrics}
     similar_name = closest_name(metric.event, unread_names)
     if not similar_name:
@@ -231,14 +257,21 @@ def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mappin
     if late.part < max(MIN_FAULTY_RECORDS, late.total / 2):
         return None
     problem = f"{late} outcomes with {metric.field} come after its window has ended"
-    return f"{problem}; half of them take {duration(median(known_delays))} or more"
+    hours = sorted(known_delays)[len(known_delays) * 99 // 100] // HOUR + 1
+    return f"{problem}; half of them take {duration(median(known_delays))} or more, and window: {hours}h holds 99%"
 
 
 def _outcome_delays(flag: FlagSample) -> Mapping[str, int]:
-    """Return how long after the last exposure of its unit each outcome came, by the outcome's position."""
+    """Return how long after the last exposure of its unit each outcome came, by the outcome's position.
+
+    Of units that were exposed before the sample of outcomes begins, it has only the slowest outcomes, so they are left out.
+    """
+    if not flag.topics.exposures.is_read_to_end:  # a unit's last exposure may be unread
+        return {}
     exposure_times = defaultdict[str, list[tuple[int, float]]](list)
     for event in flag.exposures:
-        exposure_times[event.unit].append((event.time, event.record_time))
+        if event.record_time >= flag.topics.outcomes.complete_since:
+            exposure_times[event.unit].append((event.time, event.record_time))
     delays = {}
     for event in (*flag.outcomes, *flag.topics.without_flag["outcome"]):
         if earlier_count := bisect_right(exposure_times[event.unit], (event.time, math.inf)):

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import DAY
 from contracts.flag_files import (
     ComparisonRule,
     FailureRule,
@@ -19,11 +19,11 @@ from contracts.flag_files import (
     SegmentRule,
     TelemetryRule,
 )
-from contracts.formatting import duration
 from contracts.lookalikes import closest_name
 from contracts.request_fields import COST_FIELD, LATENCY_FIELD
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample
+from signals.rule_fit import find_shortage
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import TimeRange
 from signals.rules.gross_harm import GrossHarmDetector
@@ -33,13 +33,13 @@ from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
 from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.windows import SLOW_STEP, STEP
-from signals.unit_values.observations import EventArrays, Observations
+from signals.unit_values.observations import Observations
 from signals.unit_values.observing import filter_by_kind
 from sinks.formats.arrays import map_lookup
-from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT
+from unit_metrics.kernel.spans import TimeSpan
 
 _MIN_UNITS: Final = 100
 """A sample needs this many units to estimate the traffic that a rule sees."""
@@ -47,20 +47,24 @@ _MIN_UNITS: Final = 100
 _MIN_UNITS_FOR_SEGMENTS: Final = 1_000
 """If a sample has this many units and none is in a segment, that segment is rare or misspelt."""
 
+_MAX_PERIOD: Final = 30 * DAY
+"""How much traffic a rule is tried on, as in a backtest. The limit also keeps out clocks that are wrong by years."""
+
 
 def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that each rollback rule of a flag can fire with its traffic, and does not already fire for control."""
     detectors = detectors_of(flag.contract)
-    details = [FindingDetail(problem) for detector in detectors for problem in _find_problems(detector, flag)]
-    unseen = [*_unseen_by_rules(flag)]
-    yield from unseen
+    results = [result for detector in detectors for result in _check_rule(detector, flag)]
+    details = [FindingDetail(result) for result in results if isinstance(result, str)]
+    unchecked = [*_unseen_by_rules(flag), *(result for result in results if isinstance(result, NotChecked))]
+    yield from unchecked
     if details:
         yield DoctorFinding("unfit_rules", "rollback rules do not fit its traffic.", details)
-    elif detectors and len(flag.first_exposures) >= _MIN_UNITS and not unseen:
+    elif detectors and len(flag.first_exposures) >= _MIN_UNITS and not unchecked:
         yield PassedCheck("its rollback rules fit its traffic")
 
 
-def _find_problems(detector: AnyDetector, flag: FlagSample) -> Iterator[str]:
+def _check_rule(detector: AnyDetector, flag: FlagSample) -> Iterator[str | NotChecked]:
     """Yield the problems of one rule. Rules that count units are checked only if the sample has enough units."""
     has_enough_units = len(flag.first_exposures) >= _MIN_UNITS
     match detector:
@@ -70,10 +74,12 @@ def _find_problems(detector: AnyDetector, flag: FlagSample) -> Iterator[str]:
             yield from _check_segments(detector, flag)
         case MissingTelemetryDetector():
             if has_enough_units:
-                yield from _check_silence(detector, _without_outliers(detector.observe(flag.rows)))
+                yield from _check_units(detector, detector.observe(flag.rows), flag)
         case ThresholdDetector():
             if has_enough_units:
-                yield from _check_threshold(detector, _without_outliers(detector.observe(flag.rows)))
+                observations = detector.observe(flag.rows)
+                yield from _check_control(detector, _without_outliers(observations))
+                yield from _check_units(detector, observations, flag)
         case GrossHarmDetector() | WorseByDetector():
             pass
 
@@ -88,42 +94,47 @@ def _check_guardrails(detector: SevereIssueDetector, flag: FlagSample) -> Iterat
             yield f"{detector.name}: no guardrail event is named {guardrail}, but {count:,} are named {similar_name}"
 
 
-def _check_segments(detector: SegmentHarmDetector, flag: FlagSample) -> Iterator[str]:
-    """Yield a problem for each segment that no exposure has, if the sample is large or has a similar segment."""
+def _check_segments(detector: SegmentHarmDetector, flag: FlagSample) -> Iterator[str | NotChecked]:
+    """Yield a problem for each segment that no exposure has, if the sample has a similar segment or a busy day."""
     rule = detector.rule
     exposures = filter_by_kind(flag.rows, "exposure")
     sent_values = {*map_lookup(exposures["attributes"], rule.attribute).drop_null().to_pylist()}
-    for segment in rule.segments:
-        similar_name = closest_name(segment, sent_values.difference(rule.segments))
-        if segment not in sent_values and (similar_name or len(flag.first_exposures) >= _MIN_UNITS_FOR_SEGMENTS):
-            instead = f", but some have {similar_name}" if similar_name else ""
-            yield f"{detector.name}: no unit has the {rule.attribute} {segment}{instead}"
+    for segment in (segment for segment in rule.segments if segment not in sent_values):
+        problem = f"no unit has the {rule.attribute} {segment}"
+        if similar_name := closest_name(segment, sent_values.difference(rule.segments)):
+            yield f"{detector.name}: {problem}, but some have {similar_name}"
+        elif len(flag.first_exposures) >= _MIN_UNITS_FOR_SEGMENTS:
+            day_began_at = max(event.record_time for event in flag.exposures) - DAY
+            if flag.topics.exposures.has_all_since(day_began_at):
+                yield f"{detector.name}: {problem}"
+            else:  # the segment's users may be asleep
+                command = flag.topics.command_to_read(day_began_at)
+                yield NotChecked(f"whether {detector.name} can fire, as {problem} in the sample; run: {command}")
 
 
-def _check_silence(detector: MissingTelemetryDetector, observations: EventArrays) -> Iterator[str]:
-    """Yield a problem if traffic is too low for the rule to notice that exposures or outcomes have stopped."""
-    span = detector.rule.for_
-    usual_units = math.inf  # per span, in the kind of event that has the fewest
-    for kind in np.unique(observations.label):
-        events = observations.at(observations.label == kind)
-        sample_length = np.ptp(events.time)
-        if sample_length >= span:
-            span_numbers = events.time // span
-            units = len(np.unique(span_numbers * UNIT_HASH_COUNT + events.unit))  # a unit counts once per span
-            usual_units = min(usual_units, units * span / sample_length)
+def _check_units(detector: AnyDetector, observations: Observations, flag: FlagSample) -> Iterator[str | NotChecked]:
+    """Yield a problem if a rule never has enough units. That takes a whole day, since less may be a quiet night."""
+    sample = flag.topics
+    topics = [topic for topic in sample.topics if topic.kind in {"exposure", detector.reads or "outcome"}]
+    last_event_at = max(
+        (event.time for event in (*flag.exposures, *flag.outcomes) if event.time <= sample.now), default=0
+    )
+    since = max(last_event_at - _MAX_PERIOD, *(topic.complete_since for topic in topics))
+    shortage = find_shortage(detector, observations, TimeSpan(int(since), last_event_at + STEP))
 
-    would_notice_silence = has_stopped(usual_units)
-    if not would_notice_silence:
-        # Suggest a duration with twice the required number of units, because traffic varies.
-        longer = math.ceil(2 * MIN_EXPECTED_HITS / usual_units * span / MINUTE)
-        yield (
-            f"{detector.name} needs {MIN_EXPECTED_HITS} units in {duration(span)}, there are about {usual_units:.0f}; "
-            f"with for: {longer}m there would be enough"
-        )
+    day_began_at = last_event_at - DAY - (shortage.span if shortage else 0)
+    has_day = all(topic.has_all_since(day_began_at) for topic in topics)
+    if shortage and has_day and shortage.advice.is_too_early:
+        yield NotChecked(f"whether {detector.name} can fire: it {shortage}")
+    elif shortage and has_day:
+        yield f"{detector.name} {shortage}"
+    elif shortage or since > last_event_at:
+        command = sample.command_to_read(day_began_at)
+        yield NotChecked(f"whether {detector.name} gets enough units, as the sample is too short; run: {command}")
 
 
-def _check_threshold(detector: ThresholdDetector[Any], observations: Observations) -> Iterator[str]:
-    """Yield a problem for each variation with too few units for the rule, and if the rule already fires for control."""
+def _check_control(detector: ThresholdDetector[Any], observations: Observations) -> Iterator[str]:
+    """Yield a problem if control is beyond the rule's threshold."""
     # Skip a rule that waits for metric windows to end, because few of them end within the sample.
     if not len(observations) or detector.units(observations, 0).delay:
         return
@@ -133,7 +144,6 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: Observation
     # Round the sample's time span outwards to whole steps.
     begin = int(observations.time.min()) // STEP * STEP
     end = (int(observations.time.max()) // STEP + 1) * STEP
-    window_count = (end - begin) / rule.window
 
     # Test the whole sample as one long sliding window. Workers count a unit once per sliding window, so give the unit a
     # separate ID in each interval of that length.
@@ -144,16 +154,6 @@ def _check_threshold(detector: ThresholdDetector[Any], observations: Observation
     whole_sample_detector = detector.with_rule(window=until - begin, minimum_units=1)
 
     for watch in whole_sample_detector.watch(observations, TimeRange(until - STEP, until)):
-        units_per_window = watch.units[0] / max(window_count, 1)
-        is_unallocated = contract.allocation and watch.variation not in contract.allocation
-        if not units_per_window or is_unallocated:
-            continue
-        if window_count >= 1 and rule.minimum_units > 1 and units_per_window < rule.minimum_units:
-            hours = math.ceil(rule.minimum_units / units_per_window * rule.window / HOUR)
-            yield (
-                f"{detector.name} needs {rule.minimum_units:,} units, {watch.variation} has about "
-                f"{units_per_window:.0f} in a window; with window: {hours}h it would have enough"
-            )
         if watch.variation == contract.control and watch.fires[0]:
             yield f"{detector.name} already fires for {watch.variation}: {watch.signal(0).summary}"
 

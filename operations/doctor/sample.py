@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import EVENT, KINDS, Kind
 from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
-from contracts.durations import DAY
+from contracts.durations import DAY, HOUR
 from contracts.errors import KafkaError
 from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
@@ -36,6 +36,9 @@ from unit_metrics.lake.duplicates import find_duplicates
 MAX_TOPIC_RECORDS: Final = 500_000  # the most records read per topic; they take about 250 MB of memory
 ANY_FUTURE_US: Final = 100 * 366 * DAY
 """Events up to a century ahead are accepted, so that the check of the clocks sees them."""
+
+MIN_SILENT_UNITS: Final = 300
+"""If none of this many units has an event or a field, that is not chance, even if usually only 2% have it."""
 
 _LEADING_DIVISOR: Final = 20
 """`SampledTopic.complete_since` is computed from the first twentieth of each partition's sampled records."""
@@ -136,6 +139,8 @@ class SampledTopic:
     Record times may be out of order. So the estimate takes the first 5% of the sampled records of every partition, and
     uses the latest time among all of them.
     """
+    cut_partitions: set[int] = field(default_factory=set)
+    """The partitions whose earlier records `--records` has left out, or retention has deleted."""
 
     @property
     def is_read_whole(self) -> bool:
@@ -146,6 +151,10 @@ class SampledTopic:
     def is_read_to_end(self) -> bool:
         """Whether the topic was read to its end."""
         return not self.stopped and self.error is None
+
+    def has_all_since(self, time: float) -> bool:
+        """Return whether the sample has every record that was sent from this time (µs) on."""
+        return self.is_read_to_end and self.complete_since <= time
 
     @property
     def accepted(self) -> list[SampledEvent]:
@@ -175,6 +184,13 @@ class TopicsSample:
     def topics(self) -> tuple[SampledTopic, SampledTopic, SampledTopic]:
         """The topics, in the order of the settings."""
         return self.exposures, self.outcomes, self.guardrails
+
+    def topic_of(self, metric: Metric) -> SampledTopic:
+        return self.outcomes if metric.reads == "outcome" else self.guardrails
+
+    def command_to_read(self, since: int) -> str:
+        """Return the command that reads all records from a time (µs) on."""
+        return f"evidence doctor --since {max(self.now - since, 0) // HOUR + 1}h"
 
     @cached_property
     def without_flag(self) -> Mapping[str, Sequence[SampledEvent]]:
@@ -246,6 +262,34 @@ class FlagSample:
         key = self.contract.flag_key
         return [event for event in self.topics.exposures.events if event.flag == key and not event.is_duplicate]
 
+    def followed_in(self, topic: SampledTopic) -> list[SampledEvent]:
+        """Return the first exposures of the units whose later events in a topic are all in the sample.
+
+        The samples of two topics cover different times. After a nightly job has published 5,000 invoices, the newest
+        2,000 outcomes follow no unit, and so cannot show that a unit lacks an outcome.
+        """
+        return [event for event in self.first_exposures.values() if topic.has_all_since(event.record_time)]
+
+    def misses_events_in(self, topic: SampledTopic) -> bool:
+        """Return whether some exposed units may have later events in a topic that are outside the sample."""
+        return len(self.followed_in(topic)) < len(self.first_exposures)
+
+    def proves_absence(self, metric: Metric) -> bool:
+        """Return whether the sample would have a metric's events, if the flag's units had any.
+
+        It must follow all units that the flag ever had, or many units to the end of their metric window.
+        """
+        topic = self.topics.topic_of(metric)
+        if self.topics.exposures.is_read_whole and not self.misses_events_in(topic):
+            return True
+        ended = sum(event.time + metric.window_us <= self.topics.now for event in self.followed_in(topic))
+        return ended >= MIN_SILENT_UNITS
+
+    def command_to_follow(self) -> str:
+        """Return the command that reads all events of the sampled units, and at least a whole fact window."""
+        sent_times = (event.record_time for event in self.exposures)
+        return self.topics.command_to_read(min([self.topics.now - self.contract.window_us, *sent_times]))
+
     def ids_of(self, metric: Metric) -> set[str]:
         """Return the IDs that a metric's events can join: the exposed units, or the values of its `unit` attribute."""
         if metric.unit is None:
@@ -307,9 +351,6 @@ def take_sample(
             _read_topic(reader, topic, spans[topic.name], decoder, now, deadline)
         except KafkaError as error:
             topic.error = str(error)
-        # With --since, the start of the sample is known exactly. -inf stays: the sample has the whole topic.
-        if limits.since is not None and topic.complete_since > -math.inf:
-            topic.complete_since = limits.since
     _mark_join_results(topics, book)
     exposures, outcomes, guardrails = topics
     return TopicsSample(exposures, outcomes, guardrails, book, now)
@@ -339,7 +380,7 @@ def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> No
 def _spans_to_read(
     reader: TopicReader, topic: SampledTopic, limits: SampleLimits
 ) -> Mapping[tuple[str, int], OffsetSpan]:
-    """Return the offsets to sample in each partition. Also set the topic's partition count, or its error."""
+    """Return the offsets to sample in each partition. Also note in the topic what they leave out, or its error."""
     try:
         available = reader.spans(topic.name)
     except KafkaError as error:
@@ -350,6 +391,10 @@ def _spans_to_read(
     for partition, (first, end) in available.items():
         start = end - limits.newest if limits.since is None else limits.starts.get((topic.name, partition), end)
         spans[topic.name, partition] = OffsetSpan(max(first, start), end)
+        if limits.since is not None and start > first:
+            topic.complete_since = limits.since
+        elif max(first, start) > 0:
+            topic.cut_partitions.add(partition)
     return spans
 
 
@@ -365,8 +410,7 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
 
     Also sets `topic.complete_since`, the time from which the sample is complete.
     """
-    # Record times are needed only for the partitions that are not read from their first offset.
-    record_times: dict[int, list[int]] = {partition: [] for (_, partition), span in spans.items() if span.first > 0}
+    record_times: dict[int, list[int]] = {partition: [] for partition in topic.cut_partitions}
     for _, partition, records in reader.read(spans):
         if partition in record_times:
             record_times[partition] += [record.timestamp * 1_000 for record in records]
@@ -385,7 +429,7 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
             break
     # Record times may be out of order, so take the latest time among the first 5% of each partition.
     beginnings = (max(times[: len(times) // _LEADING_DIVISOR + 1]) for times in record_times.values() if times)
-    topic.complete_since = max(beginnings, default=-math.inf)
+    topic.complete_since = max([topic.complete_since, *beginnings])
 
 
 def _sampled_events(

@@ -75,7 +75,8 @@ def check_sources(flag: FlagSample) -> Iterator[CheckResult]:
 def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckResult:
     """Check that some of `units`, which have the metric's event without a flag, were exposed to this flag.
 
-    No match is a finding only if the IDs differ just in their format, or if the sample has all exposures.
+    No match is a finding only if the IDs differ just in their format, or if the sample has all exposures and
+    would have a match.
     """
     exposed = flag.ids_of(metric)
     summary = f"{len(units):,} units have {metric.event} without a flag"
@@ -90,8 +91,7 @@ def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckRes
         return DoctorFinding(
             "unknown_units", no_match_summary, [FindingDetail(f"such as {unit}; exposures have {other_form}")]
         )
-    exposures = flag.topics.exposures
-    if len(units) >= MIN_FAULTY_RECORDS and exposures.is_read_whole:
+    if len(units) >= MIN_FAULTY_RECORDS and flag.topics.exposures.is_read_whole and flag.proves_absence(metric):
         return DoctorFinding(
             "unknown_units", no_match_summary, [FindingDetail(f"such as {shorten(min(units), MAX_SHOWN_ID_LENGTH)}")]
         )

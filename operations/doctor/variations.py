@@ -12,10 +12,9 @@ from typing import Final
 import numpy as np
 
 from contracts.comparison import ControlAndCandidate
-from contracts.durations import HOUR
 from contracts.formatting import percent
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
-from operations.doctor.sample import FlagSample, SampledEvent
+from operations.doctor.sample import MIN_SILENT_UNITS, FlagSample, SampledEvent
 from operations.doctor.units import match_id_variants, shared_id
 from readout.decide.proofs.traffic_split import find_ratio_mismatch
 from readout.observe.splits import period_rows_of_times
@@ -44,9 +43,6 @@ MIN_RENAMED_UNITS: Final = 5
 
 This many of the units without an exposure, and at least half of them, must match an exposed ID in another format.
 """
-
-MIN_SILENT_UNITS: Final = 300
-"""If none of this many exposed units has an outcome, that is not chance, even if usually only 2% have an outcome."""
 
 SharesByVariation = Mapping[str, SampleShare]
 
@@ -135,8 +131,9 @@ def _check_exposures(flag: FlagSample) -> CheckResult:
     elif total.total:
         return PassedCheck(f"{total.complement} units with outcomes have an exposure")
     else:
-        hours = 2 * flag.contract.window_us // HOUR + 1
-        return NotChecked(f"whether all outcomes have an exposure; run: evidence doctor --since {hours}h")
+        last_sent_at = max(event.record_time for event in flag.outcomes)
+        command = flag.topics.command_to_read(last_sent_at - 2 * flag.contract.window_us)
+        return NotChecked(f"whether all outcomes have an exposure; run: {command}")
     return DoctorFinding("outcomes_without_exposures", summary, _share_details(shares))
 
 
@@ -154,18 +151,14 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
     )
     # As in the readout, an unanswered request explains a missing outcome; `_check_failures` reports it.
     answered = {request.last_attempt.unit for request in flag.requests if request.is_answered}
-    exposures = [
-        event
-        for event in flag.first_exposures.values()
-        if event.record_time >= topic.complete_since and event.unit in answered
-    ]
+    exposures = [event for event in flag.followed_in(topic) if event.unit in answered]
     ended_windows = [event for event in exposures if event.time + flag.contract.window_us <= flag.topics.now]
     # Leave out units that were exposed near the end of the sample, since their outcomes may be still to come.
     settled_until = max((event.record_time for event in topic.events), default=0) - usual_delay(flag)
     settled = [event for event in exposures if event.record_time <= settled_until]
 
     are_all_silent = units_without_outcome.issuperset(event.unit for event in ended_windows)
-    if topic.is_read_to_end and len(ended_windows) >= MIN_SILENT_UNITS and are_all_silent:
+    if len(ended_windows) >= MIN_SILENT_UNITS and are_all_silent:
         shares = shares_by_variation(flag, ended_windows, units_without_outcome)
         summary = f"none of {len(ended_windows):,} exposed units has an outcome."
         return DoctorFinding("exposures_without_outcomes", summary, _share_details(shares))
@@ -177,8 +170,7 @@ def _check_outcomes(flag: FlagSample) -> CheckResult:
     if shares:
         with_outcome = _sum_of_shares(shares).complement
         return PassedCheck(f"outcomes were sent for {with_outcome} exposed units, in all variations alike")
-    hours = flag.contract.window_us // HOUR + 1
-    return NotChecked(f"whether exposed units have outcomes; run: evidence doctor --since {hours}h")
+    return NotChecked(f"whether exposed units have outcomes; run: {flag.command_to_follow()}")
 
 
 def usual_delay(flag: FlagSample) -> float:

@@ -1,13 +1,12 @@
 """The words and figures of signals and backtests, the same on the terminal and on the page."""
 
-import math
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import PurePath
 from typing import Any, Final
 
-from contracts.durations import MINUTE, format_duration
-from contracts.formatting import amount, count_of, duration
+from contracts.durations import format_duration
+from contracts.formatting import amount, count_of
 from contracts.times import parse_time
 from readout import format as figures
 from readout.decide.explain.release_steps import command
@@ -107,20 +106,13 @@ def verdict(rule: Json) -> str:
 
 
 def _explain_too_few_units(rule: Json) -> str:
-    """Say how many units a rule lacked, and which window would have given it enough."""
-    needed = rule["minimum_units"]
-    most_units = rule["most_units"]
-    window_minutes = rule["window_minutes"]
-    if not most_units:
+    """Say how many units a rule lacked, and which setting would have given it enough."""
+    if rule["shortage"]:
+        return f"It could not fire: {rule['shortage']['text']}"
+    if not rule["most_units"]:
         return "It could not fire: no units had a value for it."
-
-    requirement = f"It could not fire: it needs {needed:,} units of a variation"
-    available = f"there were {most_units:,} at most"
-    if not window_minutes:  # a segment rule has no sliding window
-        return f"{requirement} at a full hour, and {available}."
-    hours_needed = math.ceil(window_minutes * needed / most_units / 60)
-    window = duration(window_minutes * MINUTE)
-    return f"{requirement} in {window}, and {available}. Give it a window of {hours_needed}h or more."
+    requirement = f"it needs {rule['minimum_units']:,} units of a variation at a full hour"
+    return f"It could not fire: {requirement}, and there were {rule['most_units']:,} at most."
 
 
 def describe_worst_value(rule: Json) -> str:

@@ -22,6 +22,7 @@ from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT
 
 _KINDS: Final = ("exposures", "outcomes")
@@ -105,6 +106,13 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
             if name is None:
                 series = self._with_overdue(series, silence, usual)
             yield replace(series, fires=series.fires & ~is_unused)
+
+    def usual_units(self, observations: EventArrays, windows: Integers) -> Floats:
+        """Return how many units of the flag a silence would lack, if it began at the end of each sliding window."""
+        _, units = self._count(observations, windows)
+        steps = np.arange(units.shape[-1])[-len(windows) :]
+        by_kind = [StepCounts(by_variation.sum(axis=0), self._span).usual(steps) for by_variation in units]
+        return np.asarray(np.max(by_kind, axis=0), float)
 
     def stalled_pipeline_signal(self, waiting: Mapping[int, int], now: int) -> Signal:
         """Return the signal for telemetry that no worker reads; `waiting` is the number of records by partition."""

@@ -13,10 +13,10 @@ import numpy as np
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.history.silences import has_stopped, is_negligible, running_total
 
-_BASELINE_SPANS: Final = 3
+BASELINE_SPANS: Final = 3
 """How many spans before the silence must have events. This prevents alarms when traffic fades in the evening."""
 
-SPANS_NEEDED: Final = _BASELINE_SPANS + 2
+SPANS_NEEDED: Final = BASELINE_SPANS + 2
 """How much history an evaluation needs, as a multiple of the rule's `for`.
 
 It covers the baseline traffic, and a silence of twice that duration. A longer silence has already raised a signal.
@@ -65,8 +65,8 @@ class StepCounts:
         return self._running.take(last + 1, mode="clip") - self._running.take(last + 1 - steps, mode="clip")
 
     def usual(self, last: Integers) -> Integers:
-        """Return the usual count per span: the lowest count of the `_BASELINE_SPANS` spans up to each `last` step."""
-        totals = [self.total(last - earlier * self.span, self.span) for earlier in range(_BASELINE_SPANS)]
+        """Return the usual count per span: the lowest count of the `BASELINE_SPANS` spans up to each `last` step."""
+        totals = [self.total(last - earlier * self.span, self.span) for earlier in range(BASELINE_SPANS)]
         return np.asarray(np.min(totals, axis=0))
 
     def last_active(self, end: Integers) -> Integers:
@@ -81,7 +81,7 @@ class StepCounts:
 
     def is_active(self, end: Integers) -> Booleans:
         """Return whether the last half of a span has events."""
-        expected = self.total(end - self.span, _BASELINE_SPANS * self.span) / _BASELINE_SPANS
+        expected = self.total(end - self.span, BASELINE_SPANS * self.span) / BASELINE_SPANS
         return ~is_negligible(self.total(end, math.ceil(self.span / 2)), expected)
 
 

@@ -38,6 +38,9 @@ _OUTAGE_MARGIN: Final = 0.1
 _OUTAGE_SURPRISE: Final = 8.0
 """A p-value of 1e-8. This is 100 times stricter than the window's test, so it adds almost no false alarms."""
 
+_WORST_MEAN: Final = 5.0  # times the threshold; a higher mean is no more significant
+_MOST_UNITS_TRIED: Final = 2_000
+
 _HYSTERESIS: Final = 2.0
 """Showing a recovery needs a p-value that is this many powers of ten smaller than for raising a signal.
 
@@ -57,6 +60,24 @@ def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
     while lengths[-1] * 4 <= longest:
         lengths.append(lengths[-1] * 4)
     return np.array(lengths)
+
+
+def fewest_units(length: int, *, share: float | None = None, values_per_unit: float = 1) -> int:
+    """Return how many units a span of this length needs before the worst harm to all of them is significant.
+
+    The rule allows a `share` of harmed units, or else limits a mean. In 15 minutes, a share of 5% takes 5 units, and a
+    mean 403, because it allows for an outlier. A threshold that no harm can cross gives 1.
+    """
+    size = np.array([values_per_unit], float)
+    terms = SpanMeans.terms(size * _WORST_MEAN, size, 1) if share is None else SpanShares.terms(size, size)
+    sums = np.array(terms)[..., np.newaxis] * np.arange(1, _MOST_UNITS_TRIED)  # by term, span and number of units
+    spans = SpanMeans.of_sums(sums) if share is None else SpanShares.of_sums(sums)
+    surprise = spans.surprise(1 if share is None else share, is_above=True)
+    return int(np.argmax(surprise >= _surprise_needed(np.array([length])))) + 1
+
+
+def _surprise_needed(lengths: Integers) -> Floats:
+    return np.asarray(_MIN_SURPRISE - np.log10(np.maximum(lengths / _SHORT_SPAN, 1)))
 
 
 @dataclass(frozen=True)
@@ -160,7 +181,7 @@ class ThresholdTest:
     @property
     def _required_surprise(self) -> Floats:
         """The significance threshold of each time span, as -log10 of the p-value."""
-        return _MIN_SURPRISE - np.log10(np.maximum(self.lengths / _SHORT_SPAN, 1))[:, np.newaxis, np.newaxis]
+        return _surprise_needed(self.lengths)[:, np.newaxis, np.newaxis]
 
     @cached_property
     def _significance(self) -> Floats:

@@ -11,7 +11,7 @@ from contracts.flags import ALLOWED_EARLINESS, Metric
 from signals.unit_values.observations import EXCLUDED, UNTESTED, EventArrays
 from signals.unit_values.readings import MetricReadings, UnitValues, follows_within
 from signals.unit_values.timeline import MetricTimeline
-from sinks.formats.arrays import Integers, is_run_start
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import list_ranges
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
 
@@ -93,6 +93,12 @@ class SlidingUnits:
     @property
     def enter_at_exposure(self) -> bool:
         return self.events is not self.readings.rows
+
+    def at(self, rows: Booleans) -> Self:
+        """Return the units of some of the events."""
+        events = self.events.at(rows)
+        readings = self.readings if self.enter_at_exposure else MetricReadings(self.readings.metric, events)
+        return replace(self, events=events, readings=readings)
 
     @property
     def arrivals(self) -> EventArrays:

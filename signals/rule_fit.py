@@ -1,0 +1,243 @@
+"""Says whether a rule can fire on a flag's traffic, and with which settings it could. Backtest and doctor ask here.
+
+Every advised setting is measured on the events, never scaled up from a shorter time: 50 users who come every hour are
+50 units in an hour, and also 50 in a day.
+"""
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from contracts.checklist import max_rule_length
+from contracts.durations import DAY, HOUR, format_duration
+from contracts.formatting import duration
+from signals.rules.detector import Detector, TimeRange
+from signals.rules.missing_telemetry import MissingTelemetryDetector
+from signals.rules.thresholds import ThresholdDetector
+from signals.statistics.silence import BASELINE_SPANS
+from signals.statistics.spans import MAX_UNIT_WEIGHT
+from signals.statistics.threshold_significance import fewest_units
+from signals.statistics.windows import SLOW_STEP, STEP, sum_by_window
+from signals.unit_values.observations import EventArrays, Observations
+from signals.unit_values.sliding import SlidingUnits
+from sinks.formats.arrays import Integers
+from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
+
+_COVERED_SHARE: Final = 0.9
+"""An advised setting gives the rule enough units during this share of the traffic, not only in the busiest hour."""
+
+
+@dataclass(frozen=True, slots=True)
+class RuleAdvice:
+    """What to do about a rule that has too few units."""
+
+    text: str
+    settings: Mapping[str, str | int]
+    """The fields to change, as a flag file has them; empty if no setting is known to help."""
+    is_too_early: bool = False
+    """Whether the traffic is shorter than the time that the rule looks back, so that it may yet get enough units."""
+
+
+@dataclass(frozen=True, slots=True)
+class UnitShortage:
+    """A rule that never had enough units to fire."""
+
+    variation: str | None
+    """None if the rule counts the units of the whole flag."""
+    needed: int
+    most: int
+    span: int
+    """The longest time in which the rule counts units, in µs."""
+    advice: RuleAdvice
+
+    def __str__(self) -> str:
+        """Continue the rule's name or "it": "needs 200 units of candidate in 4 hours, and ..."."""
+        units = f"{self.needed:,} units" + (f" of {self.variation}" if self.variation else "")
+        return f"needs {units} in {duration(self.span)}, and there were {self.most:,} at most. {self.advice.text}"
+
+
+def find_shortage(detector: Detector[Any], observations: Observations, period: TimeSpan) -> UnitShortage | None:
+    """Return why a rule with a `window` or a `for` could not fire in a period, even if all units had been harmed.
+
+    None if it could, if it is another kind of rule, or if no unit had a value for it.
+    """
+    if not len(observations):
+        return None
+    if isinstance(detector, MissingTelemetryDetector):
+        return _silence_shortage(detector, observations, period)
+    if isinstance(detector, ThresholdDetector):
+        shortages = filter(None, (traffic.shortage() for traffic in _watched_traffic(detector, observations, period)))
+        return min(shortages, key=lambda shortage: (shortage.advice.is_too_early, shortage.most), default=None)
+    return None
+
+
+class _Counts(NamedTuple):
+    """How many units a rule counts with one length of its window."""
+
+    most: int
+    at_events: Floats
+    """The count after each event that has a whole window of traffic before it. Harm only happens to traffic."""
+
+    @classmethod
+    def of(cls, units: Floats, ends: Integers, times: Integers, lookback: int) -> "_Counts":
+        """Take the `units` of the sliding windows with these `ends`, and the `times` of the events."""
+        settled = times[times >= times.min() + lookback]
+        return cls(int(units.max()), units.take(np.searchsorted(ends, settled, "right"), mode="clip"))
+
+    @property
+    def usual(self) -> int:
+        """The count that `_COVERED_SHARE` of the traffic reaches."""
+        return int(np.quantile(self.at_events, 1 - _COVERED_SHARE)) if len(self.at_events) else 0
+
+    def share_with(self, units: int) -> float:
+        return float(np.mean(self.at_events >= units)) if len(self.at_events) else 0.0
+
+
+@dataclass(frozen=True)
+class _VariationTraffic:
+    """The units of one variation, as a threshold rule counts them."""
+
+    detector: ThresholdDetector[Any]
+    variation: str
+    units: SlidingUnits
+
+    def shortage(self) -> UnitShortage | None:
+        counts = self._count(self._lookback)
+        needed = self._needed(self._lookback)
+        if not 0 < counts.most < needed:
+            return None
+        return UnitShortage(self.variation, needed, counts.most, self._lookback, self._advise(counts))
+
+    def _advise(self, counts: _Counts) -> RuleAdvice:
+        """Try a longer window, then a lower `minimumUnits`, then both."""
+        covered = int(np.ptp(self._times))
+        if covered < self._lookback:
+            return _too_early(covered, self._lookback)
+
+        limit = max_rule_length(self.detector.contract, self.detector.rule)
+        lengths = sorted({*range(HOUR, DAY, HOUR), *range(DAY, limit, DAY), limit})
+        windows = [length for length in lengths if self._lookback < length <= min(limit, covered)]
+        for window in windows:
+            if self._count(window).usual >= self._needed(window):
+                text = format_duration(window)
+                more = f" or more, up to {format_duration(limit)}" if window < limit else ""
+                return RuleAdvice(f"Give it a window of {text}{more}.", {"window": text})
+
+        longest = max(windows, default=self._lookback)
+        reason = f"No window up to {format_duration(longest)} usually has that many"
+        if counts.usual >= self._fewest_units(self._lookback):
+            return RuleAdvice(f"{reason}, so set minimumUnits: {counts.usual}.", {"minimumUnits": counts.usual})
+
+        usual = self._count(longest).usual
+        fewest = self._fewest_units(longest)
+        if usual >= fewest:
+            settings: dict[str, str | int] = {"window": format_duration(longest), "minimumUnits": usual}
+            return RuleAdvice(f"{reason}, so set window: {settings['window']} and minimumUnits: {usual}.", settings)
+        return RuleAdvice(
+            f"No setting is enough: even with a window of {format_duration(longest)}, it takes {fewest:,} units to "
+            f"tell harm from chance. Give {self.variation} more traffic, or remove the rule.",
+            {},
+        )
+
+    def _needed(self, length: int) -> int:
+        return max(int(self.detector.rule.minimum_units), self._fewest_units(length))
+
+    def _fewest_units(self, length: int) -> int:
+        detector = self.detector
+        if detector.metric.kind != "mean":
+            return fewest_units(length, share=detector.allowed_share)
+        # A mean that falls to 0 is significant at once.
+        return fewest_units(length, values_per_unit=self._values_per_unit) if detector.is_upper else 1
+
+    def _count(self, length: int) -> _Counts:
+        ranges = self.units.constant_value_ranges(self._ends, length)
+        first = ranges.first_events
+        values = self.units.values(first.unit, first.time, self._ends[ranges.begin])
+        has_value = np.sign(values.size * values.is_known).astype(float)
+        by_variation = sum_by_window(ranges, has_value, len(self.detector.contract.variations), len(self._ends))
+        return _Counts.of(by_variation.sum(axis=0), self._ends, self._times, length)
+
+    @cached_property
+    def _values_per_unit(self) -> float:
+        """How many values a unit usually adds to the test: 1, unless the metric has a value for each call."""
+        ranges = self.units.constant_value_ranges(self._ends, self._lookback)
+        values = self.units.values(ranges.first_events.unit, ranges.first_events.time, self._ends[ranges.begin])
+        sizes = np.minimum(values.size[values.is_known], MAX_UNIT_WEIGHT)
+        return max(float(sizes.mean()), 1) if len(sizes) else 1
+
+    @property
+    def _lookback(self) -> int:
+        return int(self.detector.lengths[-1])
+
+    @cached_property
+    def _times(self) -> Integers:
+        return self.units.arrivals.time
+
+    @cached_property
+    def _ends(self) -> Integers:
+        return TimeRange(int(self._times.min()), int(self._times.max()) + SLOW_STEP).window_ends(SLOW_STEP)
+
+
+def _watched_traffic(
+    detector: ThresholdDetector[Any], observations: Observations, period: TimeSpan
+) -> Iterator[_VariationTraffic]:
+    """Yield the traffic of the candidates. Control's units do not help a canary, so they count only without one."""
+    contract = detector.contract
+    units = detector.units(observations, period.since)
+    times = units.arrivals.time
+    in_period = (times >= period.since) & (times < period.until)
+
+    rows = {
+        name: in_period & (units.events.variation == detector.variation_number(name)) for name in contract.variations
+    }
+    allocated = [name for name in rows if not contract.allocation or name in contract.allocation]
+    in_use = [name for name in allocated if rows[name].any() and name not in contract.flag.retired]
+    for name in [name for name in in_use if name in contract.candidates] or in_use:
+        yield _VariationTraffic(detector, name, units.at(rows[name]))
+
+
+def _silence_shortage(
+    detector: MissingTelemetryDetector, observations: EventArrays, period: TimeSpan
+) -> UnitShortage | None:
+    times = observations.time[(observations.time >= period.since) & (observations.time < period.until)]
+    if not len(times):
+        return None
+    ends = TimeRange(int(times.min()), int(times.max()) + STEP).window_ends()
+
+    def count(length: int) -> _Counts:
+        units = detector.with_rule(for_=length).usual_units(observations, ends)
+        return _Counts.of(units, ends, times, BASELINE_SPANS * length)
+
+    allowed = detector.rule.for_
+    most = count(allowed).most
+    if most >= MIN_EXPECTED_HITS:
+        return None
+
+    covered = int(np.ptp(times))
+    limit = max_rule_length(detector.contract, detector.rule)
+    lengths = [int(length) for length in sorted({*detector.scale().bounds, limit}) if allowed < length <= limit]
+    shares = {length: count(length).share_with(MIN_EXPECTED_HITS) for length in lengths}
+    # A longer `for` may be worse, because it reaches into a night without traffic.
+    best = max(shares, key=lambda length: min(shares[length], _COVERED_SHARE), default=None)
+
+    longest_baseline = BASELINE_SPANS * max(lengths, default=allowed)
+    if best is not None and shares[best]:
+        advice = RuleAdvice(f"Set for: {format_duration(best)}.", {"for": format_duration(best)})
+    elif covered < longest_baseline:
+        advice = _too_early(covered, longest_baseline)
+    else:
+        text = f"No duration up to {format_duration(limit)} has that many. Remove the rule until there is more traffic."
+        advice = RuleAdvice(text, {})
+    return UnitShortage(None, MIN_EXPECTED_HITS, most, allowed, advice)
+
+
+def _too_early(covered: int, needed: int) -> RuleAdvice:
+    hours = math.ceil(needed / HOUR)
+    text = f"The traffic covers only {duration(covered)}; look again when it covers {duration(hours * HOUR)}."
+    return RuleAdvice(text, {}, is_too_early=True)
