@@ -62,11 +62,19 @@ def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     example = suspects[0]
     field = "userRequestId" if example.request_id else "traceId"
     named = _name(_request_id(example), example)
-    if is_repeated or share.part >= max(MIN_FAULTY_RECORDS, MIN_DOUBTED_SHARE * request_count):
+    if is_repeated or _are_most_doubted(flag):
         detail = FindingDetail(f"{share} requests go on after a pause, {named}", example.position)
         yield DoctorFinding("reused_request_id", f"several requests of a unit seem to have the same {field}.", [detail])
     else:
         yield NotChecked(f"whether {share} requests wait for a tool or a person, or repeat a {field}, {named}")
+
+
+def _are_most_doubted(flag: FlagSample) -> bool:
+    """Count only requests whose outcomes are in the sample. Without its latency, a slow step looks like a pause."""
+    outcomes = flag.topics.outcomes
+    doubted = sum(outcomes.has_all_since(event.record_time) for event in flag.doubted_requests)
+    requests = sum(outcomes.has_all_since(request.last_attempt.record_time) for request in flag.requests)
+    return doubted >= max(MIN_FAULTY_RECORDS, MIN_DOUBTED_SHARE * requests)
 
 
 def _find_different(events: Sequence[SampledEvent]) -> list[SampledEvent]:

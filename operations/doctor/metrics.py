@@ -264,7 +264,7 @@ def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mappin
 def _outcome_delays(flag: FlagSample) -> Mapping[str, int]:
     """Return how long after the last exposure of its unit each outcome came, by the outcome's position.
 
-    Of units that were exposed before the sample of outcomes begins, it has only the slowest outcomes, so they are left out.
+    Units that were exposed before the sample of outcomes begins are left out: it has only their slowest outcomes.
     """
     if not flag.topics.exposures.is_read_to_end:  # a unit's last exposure may be unread
         return {}

@@ -56,7 +56,14 @@ def check_topics(sample: TopicsSample) -> Iterator[CheckResult]:
     counts = {topic.name: topic.partitions for topic in sample.topics if topic.partitions}
     if len(set(counts.values())) > 1:
         numbers = ", ".join(f"{name} has {count}" for name, count in counts.items())
-        yield DoctorFinding("unequal_partitions", f"The topics differ in their number of partitions: {numbers}.")
+        highest = max(counts.values())
+        commands = [
+            FindingDetail(f"kafka-topics.sh --alter --topic {name} --partitions {highest}")
+            for name, count in counts.items()
+            if count < highest
+        ]
+        seen = f"The topics differ in their number of partitions: {numbers}."
+        yield DoctorFinding("unequal_partitions", seen, commands)
     elif len(counts) == len(sample.topics):
         yield PassedCheck(f"all three topics exist, with {count_of(sample.exposures.partitions, 'partition')} each")
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 import numpy as np
+import pyarrow as pa
 
 from contracts.durations import DAY
 from contracts.flag_files import (
@@ -33,7 +34,7 @@ from signals.rules.segment_harm import SegmentHarmDetector
 from signals.rules.severe_issue import SevereIssueDetector
 from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.windows import SLOW_STEP, STEP
-from signals.unit_values.observations import Observations
+from signals.unit_values.observations import Observations, concatenate
 from signals.unit_values.observing import filter_by_kind
 from sinks.formats.arrays import map_lookup
 from unit_metrics.kernel.arrays import hash_rows
@@ -79,7 +80,8 @@ def _check_rule(detector: AnyDetector, flag: FlagSample) -> Iterator[str | NotCh
             if has_enough_units:
                 observations = detector.observe(flag.rows)
                 yield from _check_control(detector, _without_outliers(observations))
-                yield from _check_units(detector, observations, flag)
+                with_flagless = concatenate([observations, *_observe_flagless(detector, flag)])
+                yield from _check_units(detector, with_flagless, flag)
         case GrossHarmDetector() | WorseByDetector():
             pass
 
@@ -131,6 +133,13 @@ def _check_units(detector: AnyDetector, observations: Observations, flag: FlagSa
     elif shortage or since > last_event_at:
         command = sample.command_to_read(day_began_at)
         yield NotChecked(f"whether {detector.name} gets enough units, as the sample is too short; run: {command}")
+
+
+def _observe_flagless(detector: ThresholdDetector[Any], flag: FlagSample) -> Iterator[Observations]:
+    """Yield a rule's observations of the events without a flag, if it reads such events."""
+    for topic in flag.topics.topics:
+        if detector.reads_tables and topic.unit_events:
+            yield detector.observe(pa.Table.from_batches(topic.unit_columns).unify_dictionaries())
 
 
 def _check_control(detector: ThresholdDetector[Any], observations: Observations) -> Iterator[str]:

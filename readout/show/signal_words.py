@@ -111,7 +111,8 @@ def _explain_too_few_units(rule: Json) -> str:
         return f"It could not fire: {rule['shortage']['text']}"
     if not rule["most_units"]:
         return "It could not fire: no units had a value for it."
-    requirement = f"it needs {rule['minimum_units']:,} units of a variation at a full hour"
+    when = "" if rule["window_minutes"] else " at a full hour"  # a segment rule has no sliding window
+    requirement = f"it needs {rule['minimum_units']:,} units of a variation{when}"
     return f"It could not fire: {requirement}, and there were {rule['most_units']:,} at most."
 
 

@@ -66,7 +66,7 @@ def fewest_units(length: int, *, share: float | None = None, values_per_unit: fl
     """Return how many units a span of this length needs before the worst harm to all of them is significant.
 
     The rule allows a `share` of harmed units, or else limits a mean. In 15 minutes, a share of 5% takes 5 units, and a
-    mean 403, because it allows for an outlier. A threshold that no harm can cross gives 1.
+    mean 400, because it allows for an outlier. A threshold that no harm can cross gives 1.
     """
     size = np.array([values_per_unit], float)
     terms = SpanMeans.terms(size * _WORST_MEAN, size, 1) if share is None else SpanShares.terms(size, size)

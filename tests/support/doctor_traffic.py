@@ -117,6 +117,18 @@ def examined(
     return run_checks(take_sample(topics, Settings(), ContractBook(contracts), SampleLimits(newest), now))
 
 
+def examined_since(topics: MemoryReader, since: int, contracts: Iterable[Contract] = (CONTRACT,)) -> DoctorReport:
+    """Return the doctor's report on the records since a time, as with `--since`."""
+    starts = {
+        (topic, partition): record.offset
+        for topic, logs in topics.logs.items()
+        for partition, log in logs.items()
+        for record in reversed(log[topics.first.get((topic, partition), 0) :])
+        if record.timestamp * 1_000 >= since
+    }
+    return run_checks(take_sample(topics, Settings(), ContractBook(contracts), SampleLimits(1, since, starts), NOW))
+
+
 def found(sent: Iterable[Sent | None], **options: Any) -> list[str]:
     """Return the IDs of the doctor's findings in this traffic."""
     return [finding.id for finding in examined(topics_of(sent), **options).findings]

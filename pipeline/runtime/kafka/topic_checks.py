@@ -156,13 +156,13 @@ def _check_source(topic: TopicDescription, needed_ms: int) -> Iterator[TopicProb
         yield TopicProblem("note", name, message, f"set retention.bytes=-1 on {name}", "retention.bytes")
     # The second setting exists only up to Kafka 3.9.
     limits = ("message.timestamp.before.max.ms", "message.timestamp.difference.max.ms")
-    oldest = min(topic.config_number(limit, needed_ms) for limit in limits)
-    if oldest < needed_ms:
+    if too_short := [limit for limit in limits if topic.config_number(limit, needed_ms) < needed_ms]:
+        oldest = min(topic.config_number(limit, needed_ms) for limit in too_short)
         message = (
             f"rejects records older than {_format_hours(oldest)}, "
             "so checkpoints would stall if a worker had to copy an older record out of a wrong partition"
         )
-        yield TopicProblem("warning", name, message, f"remove {limits[0]} from {name}", limits[0])
+        yield TopicProblem("warning", name, message, f"remove {' and '.join(too_short)} from {name}", too_short[0])
     if topic.configs.get("message.timestamp.type") == "LogAppendTime":
         message = "uses LogAppendTime, so events without a timestamp get their time of arrival"
         yield TopicProblem("note", name, message, "nothing to do if all events have a timestamp")

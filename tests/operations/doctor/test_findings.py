@@ -256,10 +256,11 @@ def test_a_small_sample_fails_if_all_records_are_refused(count: int) -> None:
 
 def test_a_rule_that_never_has_enough_units_is_reported() -> None:
     rule = CONTRACT.text.replace("{above: 0.05, window: 15m}", "{above: 0.05, window: 15m, minimumUnits: 200}")
-    [finding] = examined(topics_of(healthy(hours=3.0)), [load_contract(rule, "route.yaml")]).findings
+    contracts = [load_contract(rule, "route.yaml")]
+    [finding] = examined(topics_of(healthy(hours=30.0)), contracts).findings
     assert finding.id == "unfit_rules"
-    assert "fallback_guardrail needs 200 units, candidate has about 42" in finding.details[0].seen
-    assert "with window: 2h it would have enough" in finding.details[0].seen
+    assert "fallback_guardrail needs 200 units of candidate in 4 hours" in finding.details[0].seen
+    assert found(healthy(hours=3.0), contracts=contracts) == [], "the rule looks back beyond its window"
 
 
 @pytest.mark.slow
@@ -267,9 +268,9 @@ def test_a_rule_that_never_has_enough_units_is_reported() -> None:
     ("rule", "seen"),
     [
         ("{metric: latency, above: 800, window: 15m}", "already fires for control: latency was above 800 for 9"),
-        ("{metric: cost, above: 0.001, window: 15m}", "already fires for control: cost was 0.01"),
+        ("{metric: cost, above: 0.001, window: 24h}", "already fires for control: cost was 0.01"),
         ("{metric: resolved, below: 0.9, window: 15m}", "already fires for control: resolved was 67.1% for 383"),
-        ("{for: 10m}", "needs 20 units in 10 minutes, there are about 2; with for: 2"),
+        ("{for: 10m}", "needs 20 units in 10 minutes, and there were 5 at most. Set for: 2h."),
         ("{attribute: plan, segments: [vip], metric: resolved, worseBy: 0.1}", "no unit has the plan vip"),
     ],
 )
