@@ -190,7 +190,7 @@ def with_earlier_step(seconds: int, **fields: Callable[[Sent], str]) -> Site:
 
 
 def request_of(sent: Sent) -> str:
-    return f"request-{sent.unit}-{sent.at}"
+    return f"request-{sent.body['eventId'].removesuffix('-first')}"
 
 
 def name_requests(site: Site, name: str) -> Site:
@@ -371,7 +371,7 @@ FIXES = {
         "reused_event_id",
         planted("the event ID is the unit ID"),
         r"Make a new (\w+) for each event",
-        lambda site, name: site.sending(setting("exposure", name, request_of)),
+        lambda site, name: site.sending(setting("exposure", name, lambda sent: str(sent.at))),
     ),
     "one request ID": Fix(
         "reused_request_id",

@@ -34,7 +34,7 @@ experiment:
 FALLBACKS = {"above": 0.05, "window": "15m", "minimumUnits": 100}
 SILENCE = {"for": "20m"}
 LENGTH = 2 * DAY
-HARM_AT = BEGIN + DAY + 6 * HOUR
+HARM_AT = BEGIN + DAY
 
 
 def visits(per_day, share=0.5, users=None, cycle=0.0, length=LENGTH):
