@@ -228,7 +228,7 @@ def _silence_shortage(
 
     longest_baseline = BASELINE_SPANS * max(lengths, default=allowed)
     if best is not None and shares[best]:
-        advice = RuleAdvice(f"Set for: {format_duration(best)}.", {"for": format_duration(best)})
+        advice = RuleAdvice(f"Give it `for: {format_duration(best)}`.", {"for": format_duration(best)})
     elif covered < longest_baseline:
         advice = _too_early(covered, longest_baseline)
     else:

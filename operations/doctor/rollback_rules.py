@@ -124,7 +124,7 @@ def _check_units(detector: AnyDetector, observations: Observations, flag: FlagSa
     since = max(last_event_at - _MAX_PERIOD, *(topic.complete_since for topic in topics))
     shortage = find_shortage(detector, observations, TimeSpan(int(since), last_event_at + STEP))
 
-    day_began_at = last_event_at - DAY - (shortage.span if shortage else 0)
+    day_began_at = last_event_at - DAY - detector.lookback
     has_day = all(topic.has_all_since(day_began_at) for topic in topics)
     if shortage and has_day and shortage.advice.is_too_early:
         yield NotChecked(f"whether {detector.name} can fire: it {shortage}")

@@ -50,7 +50,9 @@ def lead(backtest: Json) -> str:
     rules = backtest["rules"]
     file = PurePath(backtest["file"]).name
     if not any(rule["fired"] for rule in rules):
-        return f"This is how close each rule of {file} came."
+        unable = [rule["name"] for rule in rules if not could_fire(rule)]
+        warning = f" Too few units to fire at all: {', '.join(unable)}." if unable else ""
+        return f"This is how close each rule of {file} came.{warning}"
 
     not_fired = [rule for rule in rules if not rule["fired"]]
     quiet_count = sum(map(could_fire, not_fired))

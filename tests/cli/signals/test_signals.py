@@ -153,7 +153,7 @@ def test_a_silence_rule_that_is_too_short_for_the_traffic_could_not_fire(healthy
     [detector] = [each for each in DETECTORS if each.kind == "telemetry_missing"]
     [rule] = backtest([detector.with_rule(for_=MINUTE // 10)], history(healthy))["rules"]
     assert words.describe_firings(rule) == "could not"
-    assert "it needs 20 units of a variation in 6 seconds" in words.verdict(rule)
+    assert "it needs 20 units in 6 seconds" in words.verdict(rule)
 
 
 @pytest.mark.slow

@@ -268,17 +268,18 @@ def test_a_rule_that_never_has_enough_units_is_reported() -> None:
     ("rule", "seen"),
     [
         ("{metric: latency, above: 800, window: 15m}", "already fires for control: latency was above 800 for 9"),
-        ("{metric: cost, above: 0.001, window: 24h}", "already fires for control: cost was 0.01"),
+        ("{metric: cost, above: 0.001, window: 15m}", "already fires for control: cost was 0.01"),
         ("{metric: resolved, below: 0.9, window: 15m}", "already fires for control: resolved was 67.1% for 383"),
-        ("{for: 10m}", "needs 20 units in 10 minutes, and there were 5 at most. Set for: 2h."),
+        ("{for: 10m}", "needs 20 units in 10 minutes, and there were 5 at most. Give it `for: 2h`."),
         ("{attribute: plan, segments: [vip], metric: resolved, worseBy: 0.1}", "no unit has the plan vip"),
     ],
 )
 def test_a_rule_that_does_not_fit_the_traffic_is_reported(rule: str, seen: str) -> None:
     flag = CONTRACT.text.replace("  rollbackWhen:\n", f"  rollbackWhen:\n    odd: {rule}\n")
     [finding] = examined(topics_of(healthy()), [load_contract(flag, "route.yaml")]).findings
-    [detail] = finding.details
+    detail, *others = finding.details
     assert seen in detail.seen
+    assert ["odd needs" in other.seen for other in others] == [True] * ("cost" in rule)  # a mean needs more units
 
 
 def test_records_from_the_future_show_a_wrong_clock() -> None:

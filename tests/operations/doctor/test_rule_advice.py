@@ -130,6 +130,7 @@ def test_the_advised_setting_passes_the_check_and_lets_the_rule_fire(rule, traff
 def test_the_longest_advised_window_is_the_longest_that_the_check_accepts():
     result, _ = ask(FALLBACKS, [*events_of(visits(250))])
     assert words.verdict(result).endswith("or more, up to 25h.")
+    assert words.lead({"rules": [result], "file": "route.yaml"}).endswith("Too few units to fire at all: rule.")
     for window, is_refused in (("25h", False), ("26h", True)):
         violations = find_violations(contract_of(FALLBACKS | {"window": window}), date(2026, 6, 1))
         assert ("rollback-bounds" in [name for name, *_ in violations]) == is_refused
