@@ -308,7 +308,7 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
 
 
 class SegmentRow(EffectRow, frozen=True, kw_only=True):
-    """The readout's first metric in one segment. `attribute` and `value` identify the segment."""
+    """The metric `name` in one segment. `attribute` and `value` identify the segment."""
 
     attribute: str
     value: str
@@ -501,6 +501,7 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     metrics: Sequence[MetricRow]
     trend: Sequence[EffectTrend]
     segments: Sequence[SegmentRow]
+    """The rows of `segments_by_metric` for the first metric."""
     checks: Sequence[CheckRow]
     clean: Sequence[MetricRow]
     routes: TestedRoutes
@@ -517,6 +518,8 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     traces: Sequence[TraceRow] = ()
     exclude: ExclusionAdvice | None = None
     """Null unless a candidate's next step is `exclude_segment`."""
+    segments_by_metric: Sequence[SegmentRow] = ()
+    """The first metric and every other deciding metric in each segment, in the order of `metrics`."""
 
 
 def shown_difference(row: EffectRow, goal: str) -> Literal["better", "worse"] | None:

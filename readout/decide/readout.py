@@ -161,6 +161,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     has_ratio_mismatch = any(objection.rule == "split" and objection.stops_rollout for objection in objections)
     checks = [*check_rows(observed, is_split_as_declared=not has_ratio_mismatch)]
     trends_by_metric = zip(*(assessment.trends() for assessment in assessments), strict=True)
+    segments = [row for metric in metrics for assessment in assessments for row in assessment.segment_rows(metric)]
 
     outline = with_steps(outline, next_step, next_steps)
     outline = msgspec.structs.replace(outline, notes=[*outline.notes, *dict.fromkeys(notes)])
@@ -175,7 +176,8 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         runs_until=max(end_dates, default=None),
         metrics=[assessment.row(metric) for metric in metrics for assessment in assessments],
         trend=[*chain(*trends_by_metric)],
-        segments=[row for assessment in assessments for row in assessment.segment_rows(metrics[0])],
+        segments=[row for row in segments if row.name == metrics[0].name],
+        segments_by_metric=segments,
         checks=checks,
         clean=[assessment.clean_row(metrics[0]) for assessment in assessments],
         routes=tested_routes(contract, [*observed.units]),

@@ -80,6 +80,12 @@ def test_the_segments_that_exposures_name_are_checked_once(tmp_path, names, attr
     result = play.read(close=close)
     assert (result.next_step, harms(result)) == ("exclude_segment", [("solved", attribute, "enterprise")])
     assert [each.value for each in result.segments] == ["free", "enterprise"]
+    assert [(each.name, each.value, each.verdict) for each in result.segments_by_metric] == [
+        ("solved", "free", "better"),
+        ("solved", "enterprise", "worse"),
+        ("cost", "free", "as_good"),
+        ("cost", "enterprise", "as_good"),
+    ]
 
 
 @pytest.mark.slow
