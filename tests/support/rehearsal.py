@@ -117,9 +117,8 @@ class Rehearsal:
     def __init__(self, folder, flag, plan="canary: 5%, test: 14d", now=None):
         self.now = now or time.time_ns() // 1000 + HOUR
         self.flag, flag.clock = flag, self.clock
-        self.file = folder / "flags" / "flag.yaml"
-        self.file.parent.mkdir()
-        self.file.write_text(PLAN.format(key=flag.key, plan=plan))
+        (folder / "flags").mkdir()
+        self.file = self.write_file(folder / "flags", plan)
         self.settings = Settings(lake=str(folder / "lake"), flags=self.file.parent)
         self.storage = LocalStorage(folder / "lake")
         open_lake(self.storage, lambda: "lake")
@@ -130,6 +129,11 @@ class Rehearsal:
         self.users, self.models = 0, {"control": "old", "candidate": "new"}
         self._last_readout = None, None
         self.process = Process(self, flag.service())
+
+    def write_file(self, directory, plan):
+        file = directory / "flag.yaml"
+        file.write_text(PLAN.format(key=self.flag.key, plan=plan))
+        return file
 
     def clock(self):
         return self.now
