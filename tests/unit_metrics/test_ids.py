@@ -41,7 +41,8 @@ def doubts_of(attempts):
     shared = {"time": time, "unit": units, "variation": np.zeros_like(time)}
     shared["call_id"] = 100 + np.arange(len(time))
     outcomes = TimedOutcomes(**shared, is_from_client=np.ones(len(time), bool), latency=latency)
-    return RequestDoubts.of(Attempts(**shared, arrival=time, request_key=keys, marks=marks), outcomes, traces)
+    attempts = Attempts(**shared, arrival=time, request_key=keys, marks=marks, checksum=np.arange(len(time)))
+    return RequestDoubts.of(attempts, outcomes, traces)
 
 
 @pytest.mark.parametrize(
