@@ -19,6 +19,7 @@ from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.segments import open_segment, with_unit_hashes
 from sinks.formats.tables import UNIT_EVENTS, day_of, read_table_file
 from sinks.storage import Storage
+from unit_metrics.kernel.spans import ALL_TIME
 
 SEGMENTS_SOURCE: Final = "segments"
 UNIT_EVENTS_SOURCE: Final = "unit_events"
@@ -43,10 +44,12 @@ class EventFilter(NamedTuple):
     flags: Collection[str]
     windows: Mapping[str, int]
     """The flags whose events are also read from the lake's tables, each with the length of its fact window in µs."""
+    until: int = ALL_TIME.until
+    """Files that have only later events are skipped. Other files may still yield such events."""
 
     def may_match(self, segment: SegmentRef) -> bool:
         recent_flags = {flag for flag, latest in segment.flags.items() if latest >= self.since}
-        return not recent_flags.isdisjoint(self.flags)
+        return not recent_flags.isdisjoint(self.flags) and segment.min_event_time <= self.until
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +150,7 @@ class NewEvents:
         return [*filter(self._is_recent, table_files(self.storage, manifest.model_copy(update={"files": ()})))]
 
     def _is_recent(self, file: FileRef) -> bool:
-        if file.table not in _TABLES or not self.event_filter.windows:
+        if file.table not in _TABLES or not self.event_filter.windows or day_of(file) > self.event_filter.until:
             return False
         last_window_end = day_of(file) + DAY + max(self.event_filter.windows.values())
         return (file.max_event_time or last_window_end) >= self.event_filter.since
