@@ -28,7 +28,8 @@ def leading_rollback(readout: BaseReadout) -> RollbackRecord | None:
     harmful = {signal.variation for signal in readout.signals if signal.holds_release and signal.severity == "severe"}
     harmful |= {name for name, step in readout.next_steps.items() if step in STOP_STEPS}
     still_harmful = harmful - stopped_variations(readout)
-    is_over = readout.next_step in {"keep_control", "remove_route"}
+    may_restart = readout.release and readout.release.is_stopped and not readout.release.is_finished
+    is_over = readout.next_step in {"keep_control", "remove_route"} and not may_restart
     if still_harmful or is_over:
         return None
     return next(iter(readout.rollbacks), None)
