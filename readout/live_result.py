@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import Self
+from typing import Literal, Self
 
 from msgspec import Struct, structs
 
@@ -67,8 +67,9 @@ class RequestSummary(Struct, frozen=True):
     """The answers with each fault. An empty answer is also `unanswered`."""
 
     @property
-    def unusable_share(self) -> float:
-        return min((self.unanswered + self.refused + self.filtered + self.truncated) / self.requests, 1)
+    def unusable_share(self) -> float | None:
+        unusable = self.unanswered + self.refused + self.filtered + self.truncated
+        return min(unusable / self.requests, 1) if self.requests else None
 
 
 class ActivityStep(Struct, frozen=True):
@@ -78,6 +79,15 @@ class ActivityStep(Struct, frozen=True):
     variations: Mapping[str, RequestSummary]
 
 
+class Outage(Struct, frozen=True):
+    """The newest requests of a variation, if most of them got no answer."""
+
+    since: datetime
+    requests: int
+    without_answer: int
+    """Requests that failed, or whose answer was refused, filtered or empty."""
+
+
 class RecentActivity(Struct, frozen=True):
     """The requests of the last hour."""
 
@@ -85,8 +95,15 @@ class RecentActivity(Struct, frozen=True):
     """Seconds per step: a minute, or ten seconds if the traffic is less than five minutes old."""
     steps: Sequence[ActivityStep] = []
     variations: Mapping[str, RequestSummary] = {}
-    """The totals of the whole hour, by variation."""
+    """The present totals of each variation that has had a request in the hour."""
     last_request: datetime | None = None
+    since: datetime | None = None
+    """When the split or a harm last changed. `variations` begins then, or covers the whole hour if this is null."""
+    change: Literal["split", "harm"] | None = None
+    """What changed at that time."""
+    whole_hour: Mapping[str, RequestSummary] = {}
+    outages: Mapping[str, Outage] = {}
+    """By variation. A variation that gets no more requests has no outage."""
 
 
 class UsualFigure(Struct, frozen=True):

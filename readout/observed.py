@@ -423,6 +423,7 @@ class ObservedRelease:
     early_traffic: Sequence[EarlyTraffic] = ()
     provisional: Sequence[ProvisionalMetric] = ()
     right_now: RecentActivity | None = None
+    before_rollback: RecentActivity | None = None
     rollbacks: Sequence[RollbackRecord] = ()
     protection: ProtectionStatus | None = None
     model_health: ModelHealth | None = None

@@ -474,6 +474,8 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     gates: Sequence[GateResult] = ()
     provisional: Sequence[ProvisionalMetric] = ()
     right_now: RecentActivity | None = None
+    before_rollback: RecentActivity | None = None
+    """The hour before the newest rollback that is still in effect."""
     rollbacks: Sequence[RollbackRecord] = ()
     """The responder's newest rollback of each variation that has not been restarted since."""
     protection: ProtectionStatus | None = None

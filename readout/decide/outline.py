@@ -58,6 +58,7 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         imported=observed.imported,
         provisional=observed.provisional,
         right_now=observed.right_now,
+        before_rollback=observed.before_rollback,
         rollbacks=observed.rollbacks,
         protection=observed.protection,
         model_health=observed.model_health,

@@ -1,11 +1,13 @@
 """Reads the statistics of a readout from the lake."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from contracts.flags import Contract
+from contracts.release_steps import Step
 from contracts.release_summaries import summarize_releases
 from contracts.times import to_microseconds
 from readout.observe import timeline
@@ -23,7 +25,7 @@ from readout.observed import (
     ObservedRelease,
     RecordLosses,
 )
-from signals.responses import RollbackReader
+from signals.responses import RollbackReader, RollbackRecord
 from sinks.committing.contract_store import ContractStore, planned_flag
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import FlagGuard
@@ -150,9 +152,11 @@ def _add_present_state(
     now_us = to_microseconds(now)
     presences = read_presences(storage)
     winner = None
+    last_step = None
     file = contract
     if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
         winner = planned.winner
+        last_step = planned.history.last_taken
         file = planned.file
         plan = observe_plan(reader, history, planned, metadata.signals, now)
         early_traffic = [*find_early_traffic(reader, history, planned.history.last_taken)]
@@ -162,6 +166,8 @@ def _add_present_state(
     shortfalls = find_shortfalls(recorded_policy(storage), [file], ContractStore(storage), manifests, now_us)
 
     rollback_records = RollbackReader(storage).read() if observed.signals else {}
+    rollbacks = rollbacks_in_effect(observed.signals, rollback_records, history.traffic)
+    stopped_at = _rollback_time(rollbacks, last_step)
     activity = ActivityReader(storage, contract).read(now_us)
     health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
@@ -173,7 +179,16 @@ def _add_present_state(
         observed,
         retention_warnings=[*map(str, shortfalls)],
         right_now=activity,
+        before_rollback=ActivityReader(storage, contract, until=stopped_at).read(stopped_at) if stopped_at else None,
         model_health=health,
-        rollbacks=rollbacks_in_effect(observed.signals, rollback_records, history.traffic),
+        rollbacks=rollbacks,
         protection=protection.under(guard),
     )
+
+
+def _rollback_time(rollbacks: Sequence[RollbackRecord], last_step: Step | None) -> int | None:
+    """Return when the responder or a plan's last step rolled the flag back, in µs; None if that is over."""
+    if last_step and last_step.kind == "stop":
+        return to_microseconds(last_step.since or last_step.approved_at)
+    is_finished = last_step is not None and last_step.kind == "finish"
+    return to_microseconds(rollbacks[0].changed_at) if rollbacks and not is_finished else None

@@ -30,7 +30,8 @@ def keep_readout(storage: Storage, step: Step, readout: BaseReadout) -> None:
         return
 
     # The log has the steps, and the other parts describe only the moment.
-    readout = replace(readout, release=None, ended=None, experiments=(), right_now=None, protection=None)
+    readout = replace(readout, release=None, ended=None, experiments=())
+    readout = replace(readout, right_now=None, before_rollback=None, protection=None)
     if isinstance(readout, FullReadout):
         readout = replace(readout, traces=())
     content = _without_ids(msgspec.to_builtins(readout), field="")

@@ -11,6 +11,7 @@ from contracts.flags import Contract
 from contracts.times import to_datetime
 from readout.format import finite_or_none, to_second
 from readout.live_result import ActivityStep, RecentActivity, RequestSummary
+from readout.observe.live.changes import end_times, find_outage, harm_since, split_since
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
@@ -18,7 +19,9 @@ from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 from unit_metrics.kernel.requests import Requests
+from unit_metrics.kernel.spans import ALL_TIME
 
+_NO_REQUESTS: Final = RequestSummary(0, 0, 0, None, None)
 _SHORT_STEP: Final = MINUTE // 6
 _MAX_AGE_FOR_SHORT_STEPS: Final = 5 * MINUTE
 
@@ -26,7 +29,9 @@ _MAX_AGE_FOR_SHORT_STEPS: Final = 5 * MINUTE
 class ActivityReader:
     """Keeps the last hour in memory, so that each further call reads only the new files."""
 
-    def __init__(self, storage: Storage, contract: Contract) -> None:
+    def __init__(self, storage: Storage, contract: Contract, until: int = ALL_TIME.until) -> None:
+        """`until` saves reading the later files, for an hour in the past."""
+        self._until = until
         self._storage = storage
         self._contract = contract
         self._positions: dict[int, ReadPosition] = {}
@@ -36,7 +41,7 @@ class ActivityReader:
         """Read the events that are new since the last call, and return the activity of the hour before `now` (µs)."""
         since = (now - HOUR) // MINUTE * MINUTE + MINUTE  # the first whole minute
         flag_key = self._contract.flag_key
-        event_filter = EventFilter(since, CALL_COLUMNS, [flag_key], {flag_key: self._contract.window_us})
+        event_filter = EventFilter(since, CALL_COLUMNS, [flag_key], {flag_key: self._contract.window_us}, self._until)
         new_events = NewEvents(self._storage, event_filter, dict(self._positions))
 
         parts = []
@@ -51,7 +56,7 @@ class ActivityReader:
 
 
 def _summarise_hour(contract: Contract, requests: Requests, now: int) -> RecentActivity:
-    """Summarise the requests by variation, for the whole hour and for each time step since the first request.
+    """Summarise the requests by variation: in each time step, in the whole hour, and since the last change.
 
     A step is a minute, or ten seconds if the traffic is less than five minutes old.
     """
@@ -64,29 +69,59 @@ def _summarise_hour(contract: Contract, requests: Requests, now: int) -> RecentA
     by_time = np.argsort(requests.start)
     rows_by_step = np.split(by_time, requests.start[by_time].searchsorted(starts[1:]))
     steps = [
-        ActivityStep(to_datetime(start), dict(_summarise_variations(contract, requests.at(step_rows))))
+        ActivityStep(to_datetime(start), _summarise_variations(contract, requests.at(step_rows)))
         for start, step_rows in zip(starts, rows_by_step, strict=True)
     ]
-    last_request = to_second(to_datetime(int(requests.start.max())))
-    return RecentActivity(step / 1_000_000, steps, dict(_summarise_variations(contract, requests)), last_request)
+    whole_hour = _summarise_variations(contract, requests)
+
+    split_time = _present_split_since(contract, requests)
+    in_split = requests.at(requests.start >= split_time)
+    harm_time = harm_since(in_split)
+    present = _summarise_variations(contract, in_split.at(end_times(in_split) >= harm_time))
+    since = harm_time or split_time
+
+    served = dict(_by_variation(contract, in_split))
+    outages = {name: find_outage(own) for name, own in _by_variation(contract, requests) if name in served}
+    return RecentActivity(
+        step=step / 1_000_000,
+        steps=steps,
+        variations=dict.fromkeys(whole_hour, _NO_REQUESTS) | present,
+        last_request=to_second(to_datetime(int(requests.start.max()))),
+        since=to_second(to_datetime(since)) if since else None,
+        change=("harm" if harm_time else "split") if since else None,
+        whole_hour=whole_hour,
+        outages={name: outage for name, outage in outages.items() if outage},
+    )
 
 
-def _summarise_variations(contract: Contract, all_requests: Requests) -> Iterator[tuple[str, RequestSummary]]:
-    """Yield the name and the summary of each variation that has requests, with control first."""
+def _present_split_since(contract: Contract, requests: Requests) -> int:
+    """Return when the split last changed: with a state of the flag file, or later as the requests show; else 0."""
+    first, last = requests.start.min(), requests.start.max()
+    declared = max((since for _, since in contract.states if first < since <= last), default=0)
+    return split_since(requests.at(requests.start >= declared)) or declared
+
+
+def _by_variation(contract: Contract, all_requests: Requests) -> Iterator[tuple[str, Requests]]:
+    """Yield the name and the requests of each variation that has any, with control first."""
     alphabetical = sorted(contract.variations)  # a request has its variation as an index into this list
-    control_first = sorted(contract.variations, key=lambda name: name != contract.control)
-    for name in control_first:
+    for name in sorted(contract.variations, key=lambda name: name != contract.control):
         requests = all_requests.at(all_requests.variation == alphabetical.index(name))
         if len(requests.start):
-            summary = RequestSummary(
-                requests=len(requests.start),
-                unanswered=int((~requests.is_answered).sum()),
-                fallbacks=int(requests.fallback.sum()),
-                latency_ms=_aggregate_known(requests.latency, np.median),
-                cost=_aggregate_known(requests.cost, np.mean),
-                **{fault: int(requests.has_fault(fault).sum()) for fault in ANSWER_FAULTS},
-            )
-            yield name, summary
+            yield name, requests
+
+
+def _summarise_variations(contract: Contract, all_requests: Requests) -> dict[str, RequestSummary]:
+    return {
+        name: RequestSummary(
+            requests=len(requests.start),
+            unanswered=int((~requests.is_answered).sum()),
+            fallbacks=int(requests.fallback.sum()),
+            latency_ms=_aggregate_known(requests.latency, np.median),
+            cost=_aggregate_known(requests.cost, np.mean),
+            **{fault: int(requests.has_fault(fault).sum()) for fault in ANSWER_FAULTS},
+        )
+        for name, requests in _by_variation(contract, all_requests)
+    }
 
 
 def _aggregate_known(values: Floats, aggregate: Callable[..., float]) -> float | None:

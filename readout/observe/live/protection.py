@@ -97,7 +97,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
 def _find_unmeasured(activity: RecentActivity) -> dict[str, list[str]]:
     """Return for latency and cost the variations that have answered requests, but no value."""
     unmeasured = defaultdict[str, list[str]](list)
-    for variation, summary in activity.variations.items():
+    for variation, summary in activity.whole_hour.items():
         for field, value in ((LATENCY_FIELD, summary.latency_ms), (COST_FIELD, summary.cost)):
             if value is None and summary.requests > summary.unanswered:
                 unmeasured[field].append(variation)
