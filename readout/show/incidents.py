@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from contracts.times import to_microseconds
+from readout.observed import FAILURE_RATE, FALLBACK_RATE
 from readout.result import BaseReadout, SignalRow
 from signals.incidents import is_gap
 
@@ -19,6 +20,21 @@ class ReadoutIncident(NamedTuple):
     def main_signal(self) -> SignalRow:
         """The newest of the most urgent signals."""
         return max(self.signals, key=lambda signal: (signal.holds_release, signal.severity == "severe", signal.time))
+
+    @property
+    def is_harmful(self) -> bool:
+        """Whether a severe signal is open, and nobody has accepted it."""
+        return any(signal.holds_release and signal.ended is None for signal in self._severe_signals)
+
+    @property
+    def recurs(self) -> bool:
+        """Whether a rule for failures or fallbacks has fired repeatedly, so that a pause is no sign of recovery."""
+        rules = [signal.rule for signal in self._severe_signals if signal.subject in {FAILURE_RATE, FALLBACK_RATE}]
+        return len(rules) > len(set(rules))
+
+    @property
+    def _severe_signals(self) -> list[SignalRow]:
+        return [signal for signal in self.signals if signal.severity == "severe"]
 
 
 def incidents_in(readout: BaseReadout) -> list[ReadoutIncident]:

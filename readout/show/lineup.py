@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from contracts.formatting import count_of, share
-from readout.format import unit_name
+from readout.format import clock_time, unit_name
 from readout.result import BaseReadout
 
 
@@ -38,11 +38,13 @@ def in_one_line(readout: BaseReadout) -> str:
 def _observed_shares(readout: BaseReadout) -> tuple[dict[str, float], str]:
     """Return each variation's share of the traffic, and the name of what was counted, such as `users`.
 
-    The requests of the last hour are counted, or all units if that hour had no requests.
+    The requests of "Right now" are counted, or all units if the last hour had no requests.
     """
     last_hour = readout.right_now.variations if readout.right_now else {}
     counts = {name: summary.requests for name, summary in last_hour.items()}
-    total_name = f"the last hour's {count_of(sum(counts.values()), 'request')}"
+    requests = count_of(sum(counts.values()), "request")
+    since = readout.right_now.since if readout.right_now else None
+    total_name = f"{requests} since {clock_time(since, readout.as_of)}" if since else f"the last hour's {requests}"
     if not any(counts.values()):
         counts = dict(readout.units)
         total_name = unit_name(readout.unit)

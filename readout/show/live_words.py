@@ -83,6 +83,10 @@ def has_counted_values(readout: BaseReadout) -> bool:
     return any(row.value is not None or row.control_value is not None for row in rows)
 
 
+def has_provisional_values(readout: BaseReadout) -> bool:
+    return any(metric.variations for metric in readout.provisional)
+
+
 def provisional_cell(metric: ProvisionalMetric, variation: str) -> tuple[str, str]:
     """Return the texts of a variation's provisional value, and of the number of units that have a value."""
     if (provisional := metric.variations.get(variation)) is None:
@@ -106,6 +110,12 @@ def last_seen(metric: ProvisionalMetric, now: datetime) -> dict[str, str]:
     return {source.name: ago(source.last_seen, now) if source.last_seen else "never" for source in metric.sources}
 
 
+def describe_missing_values(readout: BaseReadout) -> str:
+    """Say when the metrics' events last came, in place of a table that would have no value."""
+    seen = {name: time for metric in readout.provisional for name, time in last_seen(metric, readout.as_of).items()}
+    return f"No metric has a value yet. Last seen: {'; '.join(f'{name} {time}' for name, time in seen.items())}."
+
+
 def source_hints(readout: BaseReadout) -> list[str]:
     """List the event and field names that have arrived, for metrics whose own event or field is missing."""
     sources = [source for metric in readout.provisional for source in metric.sources]
@@ -120,12 +130,20 @@ def _hints(source: SourceStatus) -> Iterator[str]:
         yield f"No {source.name!r} event has the field {source.field!r}. Its fields: {join_names(source.other_fields)}."
 
 
-def activity_table(activity: RecentActivity) -> dict[str, list[ActivityCell]]:
-    """Return the columns of the last hour by their titles, with a cell per variation.
+def describe_span(activity: RecentActivity, now: datetime) -> str:
+    """Say which time the totals of an hour's activity cover."""
+    if activity.since is None:
+        return "The last hour"
+    cause = "the split changed" if activity.change == "split" else "faults, latency or cost changed"
+    return f"Since {clock_time(activity.since, now)} UTC, when {cause}"
+
+
+def activity_table(by_variation: Mapping[str, RequestSummary]) -> dict[str, list[ActivityCell]]:
+    """Return the columns of a table of requests by their titles, with a cell per variation.
 
     A fault of answers, such as `truncated`, gets a column if any answer had that fault.
     """
-    summaries = [*activity.variations.values()]
+    summaries = [*by_variation.values()]
     faults = [fault for fault in ANSWER_FAULTS if any(getattr(summary, fault) for summary in summaries)]
 
     columns = {"requests": [ActivityCell(f"{summary.requests:,}") for summary in summaries]}

@@ -9,10 +9,11 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.text import safe_text, shorten
-from readout.decide.explain import explanation, gate_words, rollbacks, undecided
-from readout.format import day, format_value, label, moment, plain, shortlist, trace_address
+from readout.decide.explain import gate_words, rollbacks, undecided
+from readout.format import clock_time, day, format_value, label, moment, plain, shortlist, trace_address
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult
 from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
+from readout.show.headline import headline, ongoing_harm, step_headline
 from readout.show.health_words import health_verdict
 from readout.show.terminal_tables import (
     make_table,
@@ -51,11 +52,11 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
 def render_gate(result: GateResult, width: int) -> RenderableType:
     """Return the result of an offline gate for a rich console of this width: its verdict, scores and worst cases."""
     title = Text.assemble((result.flag_key, "bold"), f"  {result.cases:,} cases\n")
-    headline = Text(gate_words.headline(result), "bold underline")
+    verdict = Text(gate_words.headline(result), "bold underline")
     summary = Text(safe_text(gate_words.summary(result)))
     inputs = [Text(safe_text(line), "dim") for line in gate_words.describe_inputs(result)]
     tables = [*scores_table(result, width), *_worst_cases(result)]
-    return Group(title, headline, summary, *inputs, *map(_after_blank_line, tables), Text())
+    return Group(title, verdict, summary, *inputs, *map(_after_blank_line, tables), Text())
 
 
 def _pipeline_alert(readout: BaseReadout) -> Iterator[Text]:
@@ -72,10 +73,17 @@ def _signal_alerts(readout: BaseReadout) -> Iterator[Text]:
 
 
 def _heading(readout: BaseReadout, paragraph: str) -> Iterator[Text]:
-    """Yield the flag's name, the question, the headline with its paragraph, and any commands to run next."""
+    """Yield the flag's name, the headline, the next step with its paragraph, and any commands to run next."""
     yield Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}")
-    yield Text(f"{readout.question}\n", "dim")
-    yield Text(explanation.headline(readout), "bold underline")
+    title, step, harm = headline(readout), step_headline(readout), ongoing_harm(readout)
+    style = "bold underline red" if harm else "bold underline"
+    if title == step:
+        yield Text(f"{readout.question}\n", "dim")
+        yield Text(safe_text(title), style)
+    else:
+        yield Text(safe_text(title), style)
+        yield Text(f"{safe_text(harm.text)}\n" if harm and harm.text else "")
+        yield Text(safe_text(step), "bold")
     if paragraph:
         yield Text(safe_text(paragraph))
 
@@ -100,10 +108,12 @@ def _advice_table(advice: Sequence[words.AdviceRow]) -> Iterator[RenderableType]
 
 
 def _right_now(readout: BaseReadout) -> Iterator[Table]:
-    """Yield the table of the last hour's requests, if there were any."""
+    """Yield the table of the present requests, if there were any."""
     if readout.right_now and readout.right_now.variations:
-        columns = live_words.activity_table(readout.right_now)
-        table = make_table("Right now: the last hour", *columns)
+        columns = live_words.activity_table(readout.right_now.variations)
+        since = readout.right_now.since
+        span = f"since {clock_time(since, readout.as_of)} UTC" if since else "the last hour"
+        table = make_table(f"Right now: {span}", *columns)
         for name, *cells in zip(readout.right_now.variations, *columns.values(), strict=True):
             table.add_row(Text(name), *(_with_note(cell.text, cell.share) for cell in cells))
         yield table
@@ -114,7 +124,10 @@ def _provisional_values(readout: BaseReadout) -> Iterator[RenderableType]:
     has_values_to_come = any(metric.counts_from or not metric.variations for metric in readout.provisional)
     adds_information = has_values_to_come or not live_words.has_counted_values(readout)
     if any(readout.units.values()) and readout.provisional and adds_information:
-        yield _provisional_table(readout)
+        has_values = live_words.has_provisional_values(readout)
+        yield (
+            _provisional_table(readout) if has_values else Text(safe_text(live_words.describe_missing_values(readout)))
+        )
     if hints := live_words.source_hints(readout):
         yield Text("\n".join(map(safe_text, hints)))
 

@@ -86,11 +86,13 @@ def how_to_stop(readout: BaseReadout) -> str | None:
     """Return the flag file's instructions for stopping the harm; None if nothing is left to stop."""
     rollback = leading_rollback(readout)
     is_rolled_back = rollback is not None and rollback.status != "still_exposed"
-    needs_stop = readout.proposal in {"pause", "roll_back"} and not readout.imported
-    if not needs_stop or is_rolled_back or manual_stop(readout) or readout.ended:
+    failing = readout.right_now.outages.keys() if readout.right_now else set()
+    fails_alone = bool(failing) and failing <= readout.next_steps.keys()  # only candidates fail
+    is_proposed = readout.proposal in {"pause", "roll_back"} and not (readout.imported or readout.ended)
+    if not (is_proposed or fails_alone) or is_rolled_back or manual_stop(readout):
         return None
 
-    if readout.next_step == "exclude_segment" and readout.decision.scoped:
+    if readout.next_step == "exclude_segment" and readout.decision.scoped and not fails_alone:
         return readout.decision.scoped
     return readout.decision.stop or "The flag file does not say how (rollbackAction.immediate)"
 
@@ -165,20 +167,35 @@ def _describe_source_problems(readout: FullReadout) -> list[str]:
     ]
 
 
+def describe_passed_proofs(readout: FullReadout) -> str:
+    """Name the proofs that have found no problem for any candidate."""
+    unpassed = {proof.name for proof in readout.proofs if proof.status != "shown"}
+    names = [title.lower() for name, title in PROOF_NAMES.items() if name not in unpassed]
+    return f"No problem found in {join_names(names) if names else 'the other checks'}"
+
+
 def has_segments(readout: FullReadout) -> bool:
     """Return whether segments are compared."""
-    is_compared = bool(readout.segments) and has_counted_values(readout)
+    is_compared = bool(readout.segments or readout.segments_by_metric) and has_counted_values(readout)
     return is_compared and readout.compared_state != "internal" and not is_guessed(readout)
+
+
+def harmed_segments(readout: FullReadout) -> list[tuple[str, str, str]]:
+    """Return the attribute, value and variation of each segment that is worse on the first metric, or is objected to.
+
+    A guardrail metric that is worse for all units is also worse in most segments, which says nothing about them.
+    """
+    harmed = [(row.attribute, row.value, row.variation) for row in readout.segments if row.verdict == "worse"]
+    harmed += [(harm.attribute or "", harm.value, harm.variation) for harm in readout.harms if harm.kind == "segment"]
+    return harmed
 
 
 def describe_segments(readout: FullReadout) -> str:
     """Say in which segments a variation is worse than control, or that no segment is."""
-    harmed = [(row.attribute, row.value, row.variation) for row in readout.segments if row.verdict == "worse"]
-    harmed += [(harm.attribute or "", harm.value, harm.variation) for harm in readout.harms if harm.kind == "segment"]
     has_several_candidates = len(readout.proposals) > 1
     names = [
         f"{attribute} {value} with {variation}" if has_several_candidates else f"{attribute} {value}"
-        for attribute, value, variation in harmed
+        for attribute, value, variation in harmed_segments(readout)
     ]
     if names:
         return f"Harmed: {join_names(dict.fromkeys(names))}"

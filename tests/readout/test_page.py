@@ -47,7 +47,7 @@ def test_the_first_screen_has_the_action_and_the_metrics_and_no_label_is_cut_off
     first_row = shown.locator("#metrics tbody tr").first.bounding_box()
     assert first_row["y"] + first_row["height"] < 800
 
-    labels = [each.bounding_box() for each in shown.locator(".frame").first.locator(".x").all()]
+    labels = [each.bounding_box() for each in shown.locator(".frame").first.locator(".x:visible").all()]
     edges = [edge for box in labels for edge in (box["x"], box["x"] + box["width"])]
     assert len(labels) > 1
     assert edges == sorted(edges)

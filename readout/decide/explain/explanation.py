@@ -235,7 +235,8 @@ def _describe_step_without_comparison(readout: BaseReadout) -> str:
     if readout.next_step == "start_internal":
         return f"Start internal traffic for {join_names(readout.next_steps)}"
     if readout.next_step == "pause":
-        return "Pause the rollout"
+        has_not_begun = readout.release and not readout.release.steps
+        return "Do not start the release yet" if has_not_begun else "Pause the rollout"
     if readout.next_step == "continue" and readout.state in _CONTINUED:
         return f"Continue {_CONTINUED[readout.state]}"
     if readout.next_step and readout.next_step in _HEADLINES:

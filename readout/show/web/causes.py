@@ -24,9 +24,9 @@ _SUBJECTS: Final[Mapping[ReasonCode, str]] = {
 def causes(readout: BaseReadout) -> Iterator[str]:
     """Yield the subjects of the charts that could explain the next step, the most relevant first.
 
-    These are the subjects of open signals, then those of the step's reasons, and then all metrics.
+    These are the subjects of signals, then those of the step's reasons, and then all metrics.
     """
-    yield from (signal.subject for signal in readout.signals if signal.holds_release and signal.subject)
+    yield from signalled_subjects(readout)
     if not isinstance(readout, FullReadout):
         return
     for reason in readout.reasons:
@@ -34,3 +34,10 @@ def causes(readout: BaseReadout) -> Iterator[str]:
         if subject and readout.next_steps[reason.variation] == readout.next_step:
             yield subject
     yield from (row.name for row in readout.metrics)
+
+
+def signalled_subjects(readout: BaseReadout) -> list[str]:
+    """Return the subjects of the signals that are open, or whose rollback is still in effect."""
+    rolled_back = {rollback.signal_id for rollback in readout.rollbacks}
+    signals = [signal for signal in readout.signals if signal.holds_release or signal.id in rolled_back]
+    return [signal.subject for signal in signals if signal.subject]

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from markupsafe import Markup
 
 from readout.live_result import ModelHealth, RecentActivity, UsualFigure
+from readout.show import live_words
 from readout.show.health_words import MEASURES, Measure
 from readout.show.web.axes import PlotLine, PlotPoint, TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
@@ -24,9 +25,8 @@ class _MeasureRow(NamedTuple):
 
 def health_section(health: ModelHealth, activity: RecentActivity, now: datetime) -> Markup:
     """Return the HTML that takes the place of "Right now". The server refreshes it in the same way."""
-    html = render(
-        "model_health.html", "", health=health, activity=activity, now=now, rows=[*_rows(health, activity, now)]
-    )
+    rows = [*_rows(health, activity, now)]
+    html = render("model_health.html", "", health=health, activity=activity, now=now, rows=rows, words=live_words)
     return Markup(html)  # noqa: S704 - the template escapes
 
 

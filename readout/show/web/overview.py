@@ -11,6 +11,7 @@ from readout.decide.explain import explanation
 from readout.decide.explain.rollbacks import leading_rollback
 from readout.decide.explain.undecided import far_worse
 from readout.result import BaseReadout
+from readout.show.headline import ongoing_harm
 from readout.show.health_words import health_verdict
 from readout.show.incident_words import describe_rules
 from readout.show.web.site import render
@@ -73,11 +74,13 @@ class FlagRow:
     health: str | None = None
     """Between tests: whether the model's last hour is `usual`, `unusual` or `unknown`."""
     health_headline: str | None = None
+    is_harmful: bool = False
+    """Whether the headline reports harm that goes on."""
 
     @property
     def has_unstopped_harm(self) -> bool:
         """Whether an incident, a proposal or far worse values show harm that no verified rollback has stopped."""
-        if self.incidents:
+        if self.incidents or self.is_harmful:
             return True
         if self.rollback:
             return self.rollback.status != "rolled_back"
@@ -87,7 +90,7 @@ class FlagRow:
     @property
     def needs_decision(self) -> bool:
         """Whether a person should look at the flag: it shows harm, cannot be read, or has a step other than waiting."""
-        shows_harm = bool(self.signals or self.incidents or self.rollback or self.far_worse)
+        shows_harm = bool(self.signals or self.incidents or self.rollback or self.far_worse or self.is_harmful)
         has_step = (self.proposal or self.next_step) not in {"continue", None}
         return shows_harm or has_step or self.status == "unreadable"
 
@@ -95,11 +98,12 @@ class FlagRow:
 def summarize(readout: BaseReadout) -> FlagRow:
     """Return a flag's row in the overview. Its signals and dead letters are added later."""
     verdict = health_verdict(readout)
+    harm = ongoing_harm(readout)
     return FlagRow(
         flag_key=readout.flag_key,
         status="ready",
-        headline=explanation.headline(readout),
-        reason=explanation.brief(readout),
+        headline=harm.title if harm else explanation.headline(readout),
+        reason=(harm and harm.text) or explanation.brief(readout),
         as_of=readout.as_of,
         proposal="pause" if explanation.unapproved_traffic(readout) else readout.proposal,
         next_step=readout.next_step,
@@ -112,6 +116,7 @@ def summarize(readout: BaseReadout) -> FlagRow:
         far_worse=[*dict.fromkeys(metric for metric, _ in far_worse(readout))],
         health=verdict.status if verdict else None,
         health_headline=verdict.headline if verdict else None,
+        is_harmful=harm is not None,
     )
 
 

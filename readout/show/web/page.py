@@ -16,6 +16,7 @@ from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
 from readout.show import evidence_words, lineup, live_words, metric_words, release_words, undecided_words, words
+from readout.show.headline import headline, ongoing_harm, step_headline
 from readout.show.health_words import health_verdict, is_between_tests, is_stopped
 from readout.show.interval_bars import MarginScale
 from readout.show.web.axes import TimePlot, colors_of
@@ -40,13 +41,16 @@ def page(
     `home` is the address of the list of all flags, and `trace_url` the pattern for the address of a trace.
     `kept_readouts` has the figures of each release of the flag's plan.
     """
-    why, advice = words.advice(readout)
     plots = ReleasePlots(readout) if readout.timeline.days else None
+    shows_test = compares or not is_between_tests(readout)
     variables: dict[str, object] = {
+        **_header_variables(readout, shows_test=shows_test),
+        **_live_sections(readout, shows_test=shows_test),
         "readout": readout,
         "root": home,
         "trace_url": trace_url,
         "kept_readouts": kept_readouts,
+        "release_rows": _release_rows(readout),
         "earlier": _earlier_releases(readout, kept_readouts),
         "evidence_words": evidence_words,
         "words": words,
@@ -57,21 +61,16 @@ def page(
         "rollbacks": rollbacks,
         "live_words": live_words,
         "release_words": release_words,
-        "right_now": right_now_section(readout.right_now, readout.as_of, readout.units) if readout.right_now else "",
         "linked": partial(with_links, flag_key=readout.flag_key, home=home),
         "lineup": lineup.entries(readout),
         "colors": colors_of([*readout.units, *(row.name for row in readout.variations)]),
-        "why": why,
-        "advice": advice,
         "plots": plots,
         "gate_words": gate_words,
         "gates": [(result, MarginScale(result.scores, result.scores)) for result in readout.gates],
     }
     if isinstance(readout, FullReadout):
         variables |= _comparison_variables(readout, plots)
-    if is_between_tests(readout) and not compares:
-        return from_template("between_tests.html", **variables | _health_variables(readout))
-    return from_template("page.html", **variables)
+    return from_template("page.html" if shows_test else "between_tests.html", **variables)
 
 
 def from_template(template: str, **values: object) -> str:
@@ -97,22 +96,55 @@ def _read_resource(name: str) -> str:
     return files(__package__).joinpath(name).read_text("utf-8")
 
 
-def _health_variables(readout: BaseReadout) -> dict[str, object]:
-    """Return the variables of the page between tests. All signals of a stopped variation are one incident."""
-    verdict = health_verdict(readout)
-    has_other_news = verdict and (verdict.status == "unusual" or readout.ended)
-    leads_with_stop = is_stopped(readout) and not has_other_news
-    stopped = rollbacks.stopped_variations(readout)
-
-    variables: dict[str, object] = {
-        "verdict": verdict,
-        "leads_with_stop": leads_with_stop,
-        "headline": verdict.headline if verdict and not leads_with_stop else explanation.headline(readout),
-        "other_signals": [signal for _, signal in words.recent_signals(readout) if signal.variation not in stopped],
+def _header_variables(readout: BaseReadout, *, shows_test: bool) -> dict[str, object]:
+    """Return the variables of `header.html`."""
+    why, advice = words.advice(readout)
+    harm = ongoing_harm(readout)
+    has_nothing_to_stop = not shows_test and harm and readout.next_steps.keys().isdisjoint(harm.variations)
+    return {
+        "shows_test": shows_test,
+        "headline": headline(readout),
+        "step": step_headline(readout),
+        "harm": harm,
+        "health": health_verdict(readout),
+        "action": None if has_nothing_to_stop else words.how_to_stop(readout),
+        "why": why,
+        "advice": advice,
     }
-    if verdict and readout.model_health and readout.right_now:
-        variables["right_now"] = health_section(readout.model_health, readout.right_now, readout.as_of)
-    return variables
+
+
+def _live_sections(readout: BaseReadout, *, shows_test: bool) -> dict[str, object]:
+    """Return the sections about the last hour, and about the hour before a rollback."""
+    activity, incident = readout.right_now, readout.before_rollback
+    sections: dict[str, object] = {"right_now": "", "before_rollback": "", "shows_rollback": is_stopped(readout)}
+    if activity and readout.model_health and health_verdict(readout) and not shows_test:
+        sections["right_now"] = health_section(readout.model_health, activity, readout.as_of)
+    elif activity:
+        sections["right_now"] = right_now_section(activity, readout.as_of, readout.units)
+
+    if incident and incident.last_request:
+        sections["before_rollback"] = right_now_section(incident, incident.last_request, readout.units, is_live=False)
+    return sections
+
+
+def _release_rows(readout: BaseReadout) -> tuple[list[tuple[str, str]], list[tuple[str, str]]]:
+    """Return the titles and texts about a release plan: those that need attention, and those that open on request.
+
+    What the header has said about the next step is not repeated.
+    """
+    if readout.release is None:
+        return [], []
+    traffic = readout.release.traffic
+    routine = set() if traffic and traffic.status == "differs" else {"Planned", "Observed"}
+    said = explanation.summary(readout)
+    shown_rows: list[tuple[str, str]] = []
+    routine_rows: list[tuple[str, str]] = []
+    for title, text in release_words.summary(readout.flag_key, readout.release):
+        reasons, _, later_step = text.partition(" After that: ")
+        is_repeated = later_step and reasons.removeprefix(f"{explanation.headline(readout)}. ") == said
+        rows = routine_rows if title in routine else shown_rows
+        rows.append(("Later", later_step) if is_repeated else (title, text))
+    return shown_rows, routine_rows
 
 
 def _earlier_releases(readout: BaseReadout, kept: Sequence[FullReadout | None]) -> evidence_words.ReleaseOverview:
@@ -131,7 +163,8 @@ def _comparison_variables(readout: FullReadout, plots: ReleasePlots | None) -> d
         "several": len(readout.proposals) > 1,
         "metrics": [[*rows] for _, rows in groupby(readout.metrics, key=lambda row: row.name)],
         "scale": MarginScale(readout.metrics, readout.metrics),
-        "segment_scale": MarginScale(readout.metrics, readout.segments),
+        "segments": [[*rows] for _, rows in groupby(readout.segments_by_metric, key=lambda row: row.name)],
+        "segment_scale": MarginScale(readout.metrics, readout.segments_by_metric),
         "effects": [*_effect_plots(readout, plots)] if plots and readout.compared_state != "internal" else [],
         "unequal": [words.CHECKS[check.name].lower() for check in unequal_incidents],
         "changed_verdict": next(_verdicts_changed_by_incidents(readout), None),

@@ -10,7 +10,7 @@ from readout.format import format_value, is_percentage, label, moment, with_unit
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.show.incidents import incidents_in
 from readout.show.web.axes import BarSection, PlotLine, PlotPoint, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
-from readout.show.web.causes import INCIDENT_TITLES, TRAFFIC, causes
+from readout.show.web.causes import INCIDENT_TITLES, TRAFFIC, causes, signalled_subjects
 
 _PIN_WIDTH: Final = 7  # percent, on a phone
 _MIN_HALF_RANGE: Final = 0.1  # of a value axis, as a share of its middle value
@@ -74,6 +74,10 @@ class ReleasePlots:
         plots = {TRAFFIC: self._traffic_plot(), **dict(self._metric_plots()), **dict(self._incident_plots())}
         first = next((subject for subject in causes(self._readout) if subject in plots), TRAFFIC)
         return [plots.pop(first), *plots.values()]
+
+    def shows_signalled_metric(self) -> bool:
+        """Return whether a signal is about a metric that has a chart. An hour of requests cannot show such harm."""
+        return not dict(self._metric_plots()).keys().isdisjoint(signalled_subjects(self._readout))
 
     def _metric_plots(self) -> Iterator[tuple[str, TimePlot]]:
         """Yield the name and the daily chart of each metric that has values. Provisional values are dashed."""

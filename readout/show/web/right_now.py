@@ -12,6 +12,7 @@ from markupsafe import Markup
 from contracts.formatting import digits, share
 from readout.live_result import RecentActivity, RequestSummary
 from readout.show import live_words as words
+from readout.show.headline import describe_outages
 from readout.show.web.axes import TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
@@ -31,12 +32,26 @@ _MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions
 _MIN_SHARE_AXIS: Final = 0.1  # so that a single failure looks small
 
 
-def right_now_section(activity: RecentActivity, now: datetime, variations: Iterable[str]) -> Markup:
-    """Return the HTML of the section. `variations` are in the order of their colours in the page's other charts."""
+def right_now_section(
+    activity: RecentActivity, now: datetime, variations: Iterable[str], *, is_live: bool = True
+) -> Markup:
+    """Return the HTML of the section. `variations` are in the order of their colours in the page's other charts.
+
+    Unless it `is_live`, the section shows the hour before a rollback at the time `now`.
+    """
     time = TimeAxis([step.at for step in activity.steps], activity.step, [*variations, *activity.variations])
     plots = [*_request_plot(activity, time), *_share_plots(activity, time), *_measure_plots(activity, time)]
-    html = render("right_now.html", "", activity=activity, now=now, time=time, plots=plots, words=words)
+    html = render(
+        "right_now.html", "", activity=activity, now=now, time=time, plots=plots, words=words, is_live=is_live
+    )
     return Markup(html)  # noqa: S704 - the template escapes
+
+
+def pending_page(flag_key: str, began: datetime, activity: RecentActivity | None, now: datetime) -> str:
+    """Return the page of a flag while its readout is computed. It has only the last hour, and any outage."""
+    section = right_now_section(activity, now, ()) if activity else ""
+    harm = describe_outages(activity.outages, now) if activity and activity.outages else None
+    return render("pending.html", "./", flag_key=flag_key, began=began, now=now, right_now=section, harm=harm)
 
 
 def replace_right_now(page: str, section: str) -> str:
