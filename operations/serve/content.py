@@ -14,7 +14,7 @@ from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
 from pipeline.flags_in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
-from readout.live_result import ModelHealth
+from readout.live_result import ModelHealth, RecentActivity
 from readout.observe.step_readouts import read_release_readouts
 from readout.observe.unit.path import read_unit_path
 from readout.result import BaseReadout, FullReadout
@@ -134,6 +134,8 @@ class RenderedReadout:
     health: ModelHealth | None = None
     """Set if the page shows a model's health in place of "Right now"."""
     source: "ReadoutSource | None" = None
+    awaits_units: bool = False
+    """Whether a live stage has had no unit yet, which the first events make wrong."""
 
     def corrected_source(self, guard: FlagGuard) -> "ReadoutSource | None":
         """Return the source with the flag's present problem, if this readout was computed without any.
@@ -171,7 +173,14 @@ class ReadoutSource:
             variations=[*result.units],
             health=result.model_health if shows_health else None,
             source=self,
+            awaits_units=result.state in {"internal", "canary", "ab"} and not any(result.units.values()),
         )
+
+    def with_outages_of(self, activity: RecentActivity) -> "ReadoutSource | None":
+        """Return the source with newer activity, if its outages differ, since they make the headline."""
+        if self.result.right_now is None or self.result.right_now.outages == activity.outages:
+            return None
+        return replace(self, result=msgspec.structs.replace(self.result, right_now=activity))
 
 
 def render_readout(settings: Settings, flag_key: str, experiment: str | None) -> RenderedReadout:

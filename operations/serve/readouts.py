@@ -52,6 +52,14 @@ class CachedReadout(CachedResult[RenderedReadout]):
         """Return whether more than the flag's data has changed since the value was computed, such as its signals."""
         return bool(inputs and self._inputs_of_value and inputs.state != self._inputs_of_value.state)
 
+    def is_overtaken(self, inputs: ReadoutInputs | None) -> bool:
+        """Return whether the value says that no unit has come, although records have come since its computation.
+
+        After a failed refresh it is not, so that the usual pause applies, and the page shows the error.
+        """
+        awaits_units = self.value is not None and self.value.awaits_units and self.error is None
+        return awaits_units and inputs is not None and inputs.outdate(self._inputs_of_value)
+
     def is_stale(self, fresh_s: float) -> bool:
         """Return whether the pause since the last refresh has passed. It is longer after a slow one, failed or not."""
         return self.staleness > fresh_s * max(self.attempt_s / SLOW_READOUT_S, 1)
@@ -59,6 +67,8 @@ class CachedReadout(CachedResult[RenderedReadout]):
     def is_due(self, inputs: ReadoutInputs | None, fresh_s: float) -> bool:
         """Return whether the readout needs a refresh although nobody has opened it."""
         if self.inputs and inputs and self.inputs.state != inputs.state:  # such as a new signal, which must not wait
+            return True
+        if self.is_overtaken(inputs):
             return True
         lacks_result = self.error is not None or self.value is None
         may_have_changed = inputs is None or inputs.outdate(self.inputs)
@@ -110,12 +120,13 @@ class ReadoutCache:
     async def view(self, flag_key: str, experiment: str | None, timeout_s: float | None) -> CachedReadout:
         """Return the entry of an opened readout, and start a refresh if it is stale.
 
-        Without a result, wait until the refresh has ended or is `timeout_s` old.
+        Without a result, or with one that is overtaken, wait until the refresh has ended or is `timeout_s` old.
         """
         entry = self.entry(flag_key, experiment)
-        if entry.is_stale(self._fresh_s):
+        is_overtaken = entry.is_overtaken(self._catalog.result().inputs.get(flag_key))
+        if entry.is_stale(self._fresh_s) or is_overtaken:
             refreshed = self._refresh(entry, SharedReads())
-            if entry.value is None:
+            if entry.value is None or is_overtaken:
                 remaining_s = None if timeout_s is None else max(timeout_s - entry.refreshing_s, 0)
                 await asyncio.wait([refreshed], timeout=remaining_s)
         return entry

@@ -24,7 +24,7 @@ from readout.show.web.manual import manual_page, manual_pages
 from readout.show.web.model_health import health_section
 from readout.show.web.overview import FlagRow, by_urgency, overview_page, summarize, with_dead_letters
 from readout.show.web.pipeline import pipeline_page
-from readout.show.web.right_now import replace_right_now, right_now_section
+from readout.show.web.right_now import pending_page, replace_right_now, right_now_section
 from readout.show.web.signals import incident_page, incidents_page
 from readout.show.web.site import PageAge, path_segment, render, with_age, with_pipeline_problem, with_refresh
 from signals.explanation import explain_incident
@@ -128,15 +128,14 @@ class SiteRoutes:
 
         experiment = request.query.get("experiment") or None
         entry = await self._site.readout(flag_key, experiment, _FIRST_READOUT_S)
-        activity = await self._site.recent_activity(flag_key)
+        activity = await self._site.recent_activity(flag_key, not_before=entry.computed_at)
         now = datetime.now(UTC)
-        if entry.is_pending:
-            section = right_now_section(activity, now, ()) if activity and not experiment else ""
-            values = {"flag_key": flag_key, "began": entry.requested_at, "now": now, "right_now": section}
-            page = with_refresh(render("pending.html", root, **values), min(self._site.live_s, _FIRST_READOUT_S))
-            return _html_response(page, HTTPStatus.ACCEPTED)
+        catalog = await self._site.current_catalog()
+        if entry.is_pending or (entry.is_refreshing and entry.is_overtaken(catalog.inputs.get(flag_key))):
+            page = pending_page(flag_key, entry.requested_at, None if experiment else activity, now)
+            return _html_response(with_refresh(page, min(self._site.live_s, _FIRST_READOUT_S)), HTTPStatus.ACCEPTED)
 
-        rendered = await self._site.as_guarded_now(entry)
+        rendered = await self._site.as_it_is_now(entry, activity)
         page = rendered.html
         if activity and rendered.health:
             page = replace_right_now(page, health_section(rendered.health, activity, now))
@@ -146,13 +145,12 @@ class SiteRoutes:
         # The page says if its last hour is newer than the rest, and if the flag's state has changed since the readout.
         is_readout_old = (now - entry.computed_at).total_seconds() > self._site.fresh_s
         is_live = is_readout_old and page != rendered.html and self._site.catalog.error is None
-        catalog = await self._site.current_catalog()
         has_old_state = entry.has_old_state(catalog.inputs.get(flag_key))
         return self._live_html(page, entry.age._replace(has_live_section=is_live, has_old_state=has_old_state))
 
     async def _readout_json(self, request: web.Request) -> web.Response:
         entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
-        rendered = await self._site.as_guarded_now(entry)
+        rendered = await self._site.as_it_is_now(entry)
         return _json_response(rendered.json, entry)
 
     async def _incidents(self, _: web.Request) -> web.Response:

@@ -5,6 +5,7 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
+from datetime import datetime
 from typing import Any, Final, TypeVar
 
 from contracts.durations import DAY
@@ -105,16 +106,25 @@ class SiteContent:
     async def readout(self, flag_key: str, experiment: str | None, timeout_s: float | None = None) -> CachedReadout:
         """Return the cache entry of a readout. Waits up to `timeout_s` for its first result. Raises UnknownFlag."""
         await self.check_known(flag_key, experiment)
+        cached = self._readouts.entry(flag_key, experiment).value
+        if cached and cached.awaits_units:  # the first events may have come since the last catalog
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self.newest_catalog(), _RETRY_S)
         return await self._readouts.view(flag_key, experiment, timeout_s)
 
-    async def as_guarded_now(self, entry: CachedReadout) -> RenderedReadout:
-        """Return a cached readout, rendered again if its flag has become unguarded since."""
+    async def as_it_is_now(self, entry: CachedReadout, activity: RecentActivity | None = None) -> RenderedReadout:
+        """Return a cached readout, rendered again if its flag has become unguarded, or `activity` has other outages."""
         rendered = entry.result()
         source = rendered.corrected_source(self.health().guard_of(entry.flag_key))
+        if activity and (known := source or rendered.source):
+            source = known.with_outages_of(activity) or source
         return await asyncio.to_thread(source.render) if source else rendered
 
-    async def recent_activity(self, flag_key: str) -> RecentActivity | None:
-        """Return a known flag's requests of the last hour; None if they cannot be read within a second."""
+    async def recent_activity(self, flag_key: str, not_before: datetime) -> RecentActivity | None:
+        """Return a known flag's requests of the last hour, unless they were read before a time.
+
+        Waits up to a second for a newer result.
+        """
         contract = (await self.current_catalog()).contracts[flag_key]
         key = ("activity", contract.version)
         if key not in self._details:
@@ -122,9 +132,9 @@ class SiteContent:
             self._details[key] = CachedResult(lambda: reader.read(Clock().now()))
 
         entry: CachedResult[RecentActivity] = self._details[key]
-        if entry.staleness > self.live_s:
+        if entry.staleness > self.live_s or entry.computed_at < not_before:
             await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
-        return entry.value
+        return entry.value if entry.computed_at >= not_before else None
 
     async def all_readouts(self, timeout_s: float) -> list[CachedReadout]:
         """Return each flag's cache entry. The first requests wait up to `timeout_s` for all readouts."""

@@ -15,6 +15,7 @@ from tests.support.readout.lakes import BEGIN, joined
 from tests.support.readout.releases import MINUTE, Play
 from tests.support.signals.example import SIGNAL
 from tests.support.signals.incidents import CONTRACT, replayed, written
+from tests.support.waiting import until
 from tests.support.web_server import computed, get, login, served
 
 pytestmark = pytest.mark.slow
@@ -78,6 +79,18 @@ def test_dead_letters_and_acknowledgements_are_shown_as_text(phone, tmp_path: Pa
         assert "<b>a drill" in follow(phone, "tbody a")
 
 
+def test_a_first_visit_after_the_first_exposures_shows_them_in_all_sections(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 600)
+    start = (datetime.now(UTC) - BEGIN) / timedelta(days=1) - 3 * MINUTE
+    play = Play(tmp_path)
+    with served(tmp_path) as address:
+        assert "No exposures have come yet" in computed(f"{address}route").text
+        play.traffic(start, start + MINUTE, 20)
+        play.work()
+        until(lambda: "No exposures have come yet" not in get(f"{address}route").text, 30, "the exposures")
+        assert "no request from the last hour" not in computed(f"{address}route").text
+
+
 def test_an_open_readout_shows_new_requests_and_keeps_its_open_sections(phone, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.3)
     start = (datetime.now(UTC) - BEGIN) / timedelta(days=1) - 3 * MINUTE
@@ -91,4 +104,9 @@ def test_an_open_readout_shows_new_requests_and_keeps_its_open_sections(phone, t
         play.work()
         phone.wait_for_selector("#right-now td:text('$0.042')")
         assert phone.is_visible("td:text('gpt-4.1')")
+
+        for number in range(30):
+            play.expose(start + 2 * MINUTE, f"failed {number}", "candidate", failed=True)
+        play.work()
+        phone.wait_for_selector("h1:text('candidate is failing 100% of requests')", timeout=30_000)
         phone.goto("about:blank")

@@ -36,6 +36,7 @@ class Readouts:
     def __init__(self) -> None:
         self.calls = []
         self.error = None
+        self.awaits_units = False
         self.durations = {}  # by flag; if there are any, only these flags are held up
         self.may_finish = Event()
         self.may_finish.set()
@@ -48,7 +49,8 @@ class Readouts:
             raise self.error
         html = f'<!-- age -->computation {len(self.calls)}.<section id="right-now"></section>'
         row, duration_s = FlagRow(flag_key, "ready", "Go on"), self.durations.get(flag_key, 0)
-        return RenderedReadout(html, json.dumps([flag_key, experiment]).encode(), row, (), duration_s)
+        as_json = json.dumps([flag_key, experiment]).encode()
+        return RenderedReadout(html, as_json, row, (), duration_s, awaits_units=self.awaits_units)
 
 
 @pytest.fixture(autouse=True)
@@ -184,6 +186,26 @@ def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, mo
         if at_once == 1:
             until(lambda: get(address + "small") and "small" in readouts.calls, 30, "the small flag")
         readouts.may_finish.set()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("awaits_units", "status"), [(True, 202), (False, 200)])
+def test_a_readout_without_units_is_not_shown_once_records_have_come(lake, readouts, monkeypatch, awaits_units, status):
+    monkeypatch.setattr("operations.serve.routes._FIRST_READOUT_S", 0.05)
+    monkeypatch.setattr("operations.serve.site._RETRY_S", 0.05)
+    readouts.awaits_units = awaits_units
+    with served(lake) as address:
+        assert "computation 1." in computed(address + "answers").text
+        readouts.may_finish.clear()
+        lab = Lab(contracts=(load_contract(FLAG, "answers.yaml"),))
+        lab.publish("exposures", exposure("a", 0).replace(b'"route"', b'"answers"'))
+        writer = lab.writer(LocalStorage(lake))
+        lab.read(writer, "exposures", most=2, at_end=True)
+        lab.checkpoint(writer, close=False)
+
+        until(lambda: get(address + "answers").status == status, 5, "the page")  # long before the next refresh
+        readouts.may_finish.set()
+        assert f"computation {1 + awaits_units}." in computed(address + "answers").text
 
 
 def test_a_page_outlives_an_aborted_refresh(lake: Path, readouts: Readouts, monkeypatch) -> None:
