@@ -1,7 +1,7 @@
 """The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -41,8 +41,11 @@ class _FirstUse(NamedTuple):
     model: str
 
 
-def read_timeline(population: ExperimentPopulation, now: int) -> ReleaseTimeline:
-    """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago."""
+def read_timeline(population: ExperimentPopulation, planned: Collection[str], now: int) -> ReleaseTimeline:
+    """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago.
+
+    `planned` are the versions of the flag file whose states follow from the steps of a release plan.
+    """
     history = population.history
     traffic = population.history.traffic
     used = traffic.extent(history.span.intersection(history.covered).contains(traffic.first))
@@ -51,7 +54,7 @@ def read_timeline(population: ExperimentPopulation, now: int) -> ReleaseTimeline
 
     step = next(step for step, longest in _STEPS.items() if used.length <= longest)
     spans = [TimeSpan(start, start + step) for start in range(used.since // step * step, used.until, step)]
-    milestones = [*_edits(history, now), *_model_changes(history)]
+    milestones = [*_edits(history, planned, now), *_model_changes(history)]
     return ReleaseTimeline(
         step=step / 1_000_000,
         days=read_steps(population, spans),
@@ -109,7 +112,7 @@ def _complete_span(used: TimeSpan | None, declared: TimeSpan, covered: TimeSpan)
     return TimeSpan(since, until)
 
 
-def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:
+def _edits(history: ExperimentHistory, planned: Collection[str], now: int) -> Iterator[TimelineMilestone]:
     """Yield the edits of the flag file, each at the time of the last call before it.
 
     An edit that no call has followed yet is shown at `now`. Edits before the first call are left out.
@@ -124,7 +127,11 @@ def _edits(history: ExperimentHistory, now: int) -> Iterator[TimelineMilestone]:
 
         has_later_calls = any(version.used for version in versions[position:])
         time = to_second(to_datetime(last_call if has_later_calls else now))
-        is_correction = _changes_the_past(before.contract, after.contract, last_call)
+        is_by_hand = after.contract.version not in planned
+        changes_exclusions = set(before.contract.exclusions) != set(after.contract.exclusions)
+        is_correction = changes_exclusions or (
+            is_by_hand and _changes_the_past(before.contract, after.contract, last_call)
+        )
         yield TimelineMilestone(time, "correction" if is_correction else "edit", text)
 
 
@@ -147,7 +154,7 @@ def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterat
 
 
 def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
-    """Return whether an edit is retroactive: it changes the exclusions, or a state from over an hour earlier."""
+    """Return whether an edit changes a state from over an hour earlier."""
     state_starts = {since for contract in (before, after) for _, since in contract.states}
     past_starts = [since for since in state_starts if since < time - HOUR]
     for since in past_starts:
@@ -155,7 +162,7 @@ def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
         new_state = after.state_at(since) or "offline"
         if old_state != new_state:
             return True
-    return set(before.exclusions) != set(after.exclusions)
+    return False
 
 
 def _model_changes(history: ExperimentHistory) -> Iterator[TimelineMilestone]:

@@ -99,7 +99,12 @@ class LakeRecords(LakeSource):
                     yield selection, events
 
     def read_duplicates(self, *selections: RecordSelection) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
-        """Like `read`, for the events that it leaves out because the join has found them to be duplicates."""
+        """Like `read`, for the events that it leaves out because the join has found them to be duplicates.
+
+        Yields nothing if the snapshot has events without checksums, since a true copy cannot be recognised then.
+        """
+        if self._may_lack_keys():
+            return
         columns = {name for selection in selections for name in selection.stored_columns("event_time")}
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
             duplicates = filter_batch(rows, _is_duplicate(rows))

@@ -6,6 +6,7 @@ from contracts.durations import HOUR
 from readout.decide.explain import explanation
 from readout.observe.step_readouts import read_release_readouts
 from readout.show import release_words as words
+from readout.show.web.page import page
 from responder.release.approvals import StepNotPossible
 from signals.signal import Evidence
 from signals.store import SignalStore
@@ -162,6 +163,7 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         assert (result.next_step, result.metrics[0].verdict, kept.compared_state) == ("make_default", "better", "ab")
         assert result.metrics[0] == verdict
         assert result.release.finish.status == "ready"
+        assert "retroactively" not in page(result)
 
         release.advance(to="finish")
         release.respond()
