@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
+from contracts.flags import Contract
 from contracts.formatting import count_of
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
@@ -40,6 +41,8 @@ class _Assignments:
         unit = np.array([unit_numbers.setdefault(event.unit, len(unit_numbers)) for event in events])
         variation = _encode(event.variation for event in events)
         targeted = [trait for trait in _traits(events) if _predicts(trait, variation)]
+        if events and _is_randomised(flag.contract, events[0].time):  # then only an effect can tell the variation
+            targeted = [trait for trait in targeted if not _names_variation(trait, variation)]
         stratum = _encode(zip(*targeted, strict=True)) if targeted else np.zeros_like(unit)
         return cls(flag.contract.flag_key, events, unit, variation, stratum)
 
@@ -140,6 +143,16 @@ def _predicts(trait: Integers, variation: Integers) -> bool:
     degrees: int = (counts.shape[0] - 1) * (counts.shape[1] - 1)
     statistic = float(((counts - expected) ** 2 / expected).sum())
     return degrees > 0 and statistic > degrees + _MIN_TARGETING_SCORE * math.sqrt(2 * degrees)
+
+
+def _is_randomised(contract: Contract, time: int) -> bool:
+    """Return whether the flag file says that units get their variations at random."""
+    return bool(contract.allocation) and (not contract.states or contract.state_at(time) in {"canary", "ab"})
+
+
+def _names_variation(trait: Integers, variation: Integers) -> bool:
+    """Return whether a trait alone tells the variation, as the model does. Its strata would hide all."""
+    return len(np.unique(trait * (variation.max() + 1) + variation)) == len(np.unique(trait))
 
 
 def _encode(values: Iterable[Hashable]) -> Integers:

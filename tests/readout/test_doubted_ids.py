@@ -177,6 +177,20 @@ def test_slow_tools_and_approvals_hold_nothing_back(tmp_path, seconds):
     assert (result.next_step, status(result, "evidence")) == ("expand", "shown")
 
 
+def test_an_agent_with_slow_tools_may_win_with_fewer_and_larger_steps(tmp_path):
+    play = started(tmp_path)
+    for day, unit, variation in play.units(0, 2, 400):
+        steps, size, solves = (2, 1.35, 0.8) if variation == "candidate" else (3, 1, 0.5)
+        for step in range(steps):
+            began, call = day + 20 * step * SECOND, f"{unit}-{step}"
+            play.expose(began, unit, variation, eventId=call, userRequestId=f"{unit}-request")
+            latency, cost = (size * usual * play.rng.uniform(0.8, 1.2) for usual in (2_000, 1))
+            values = {"latencyMs": latency, "estimatedCost": cost, "eventId": f"{call}.call"}
+            play.send("outcomes", began + latency / 1_000 * SECOND, unit, variation, event=CALL, **values)
+        play.send("outcomes", day + 60 * SECOND, unit, variation, event="done", solved=bool(play.rng.random() < solves))
+    assert play.read().next_step == "expand"
+
+
 def test_a_shared_trace_confirms_that_slow_steps_are_one_request(tmp_path):
     def traced(unit, call):
         return session_id(unit, call) | {"traceId": f"{unit}-trace-{call // 2}"}

@@ -49,10 +49,11 @@ def doubts_of(attempts):
     ("attempts", "doubted", "requests"),
     [
         pytest.param([attempt(0), attempt(6)], 0, 1, id="a quick step"),
-        pytest.param([attempt(0), attempt(6.1), attempt(60)], 1, 3, id="a conversation"),
+        pytest.param([attempt(0), attempt(6.1), attempt(60)], 1, 1, id="a conversation, or slow tools"),
+        pytest.param([attempt(0), attempt(9, failed=True), attempt(60)], 1, 2, id="a failure in a conversation"),
         pytest.param([attempt(0, latency=90_000.0), attempt(92)], 0, 1, id="a slow answer"),
         pytest.param([attempt(0, latency=np.nan), attempt(60)], 0, 1, id="a minute without a latency"),
-        pytest.param([attempt(0, latency=np.nan), attempt(61)], 1, 2, id="over a minute without a latency"),
+        pytest.param([attempt(0, latency=np.nan), attempt(61)], 1, 1, id="over a minute without a latency"),
         pytest.param([attempt(0, failed=True), attempt(600)], 0, 1, id="a backoff"),
         pytest.param([attempt(0), attempt(2), attempt(3_602)], 0, 1, id="an agent with a slow tool"),
         pytest.param([attempt(0), attempt(2), attempt(3_603)], 1, 2, id="an agent that rests for an hour"),
@@ -62,13 +63,24 @@ def doubts_of(attempts):
         pytest.param([attempt(0), attempt(2), attempt(600), attempt(9, OTHER_REQUEST, unit=1)], 0, 2, id="two units"),
         pytest.param([attempt(0, trace=1), attempt(600, trace=1)], 0, 1, id="confirmed by a trace"),
         pytest.param([attempt(0, trace=1), attempt(3_601, trace=1)], 1, 2, id="a trace does not confirm an hour"),
-        pytest.param([attempt(0, trace=1), attempt(2, trace=1), attempt(60, trace=2)], 1, 2, id="a trace per turn"),
+        pytest.param([attempt(0, trace=1), attempt(2, trace=1), attempt(60, trace=2)], 1, 1, id="a trace per turn"),
         pytest.param([attempt(0, TRACE), attempt(7_200, TRACE)], 0, 1, id="a trace that is split anyway"),
         pytest.param([attempt(0, TRACE, failed=True), attempt(600, TRACE)], 0, 1, id="a backoff in a trace"),
         pytest.param([attempt(0, TRACE, failed=True), attempt(7_200, TRACE)], 1, 2, id="a trace that rests"),
     ],
 )
-def test_a_doubted_request_is_split_at_its_pauses(attempts, doubted, requests):
+def test_a_recount_splits_a_request_whose_id_is_contradicted(attempts, doubted, requests):
     for order in (attempts, attempts[::-1]):
         doubts = doubts_of(order)
         assert (doubts.is_doubted.sum(), len({*doubts.split_keys})) == (doubted, requests)
+
+
+def test_a_recount_leaves_out_the_pauses_of_what_may_be_slow_tools():
+    attempts = [
+        attempt(0),
+        attempt(11),
+        attempt(32),
+        attempt(0, OTHER_REQUEST, unit=1),
+        attempt(8, OTHER_REQUEST, unit=1),
+    ]
+    assert (doubts_of(attempts).skipped_time / SECOND).tolist() == [0, 10, 30, 0, 7]

@@ -78,17 +78,18 @@ def ending_of(calls, *, is_named=True):
         ((0.5, 3), (0.5, 5), "failed"),
         ((0.5, 3), (0.55, None), "failed"),
         ((0.5, None), (0.55, 0.5), "usable"),
-        # Clocks may differ by a second, by half of the failed attempt, and by the length of the retry.
-        ((0.5, 3), (2.5, 2), "usable"),
-        ((0.5, 3), (2.49, 2), "failed"),
-        ((0.5, 0.2), (0.6, 2), "usable"),
-        ((0.5, 0.2), (0.59, 2), "failed"),
+        # Clocks may differ by a second, by a tenth of the failed attempt, and by the length of the retry.
+        ((0.5, 30), (29.5, 2), "usable"),
+        ((0.5, 30), (29.49, 2), "failed"),
+        ((0.5, 0.2), (0.68, 2), "usable"),
+        ((0.5, 0.2), (0.67, 2), "failed"),
+        ((0.5, 0.09), (0.55, 0.5), "failed"),
         ((0.5, 3), (3.25, 0.25), "usable"),
         ((0.5, 3), (3.25, 0.24), "failed"),
         # A time in whole seconds may be up to a second early.
         ((0, 0.9), (0, 2), "usable"),
-        ((0, 3.9), (2, 2), "usable"),
-        ((0, 4), (2, 2), "failed"),
+        ((0, 3.3), (2, 2), "usable"),
+        ((0, 3.4), (2, 2), "failed"),
     ],
 )
 def test_only_a_later_attempt_repairs_a_failure(failure, answer, ending):

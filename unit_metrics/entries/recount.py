@@ -1,7 +1,7 @@
 """Checks the IDs of calls and readings, and prepares these rows for a recount.
 
 Entries take each ID at its word, and only note which units have a doubted ID. If any unit has one, a readout reads the
-entries again, as a *recount*: different events with one `eventId` all count, and doubted requests are split at their
+entries again, as a *recount*: different events with one `eventId` all count, and doubted requests lose their
 pauses. A recount decides nothing by itself. It shows whether a verdict rests on these IDs.
 """
 
@@ -99,11 +99,13 @@ class CheckedRequests(NamedTuple):
     calls: UnitEvents
     is_doubted: Booleans
     split_keys: Integers
-    """These two columns are as in `RequestDoubts`, but for each call."""
+    skipped_time: Integers
+    """These three columns are as in `RequestDoubts`, but for each call."""
 
     @classmethod
     def of(cls, calls: UnitEvents, readings: UnitEvents) -> Self:
-        checked = cls(calls, np.zeros(len(calls.rows), bool), calls["request_key"].copy())
+        count = len(calls.rows)
+        checked = cls(calls, np.zeros(count, bool), calls["request_key"].copy(), np.zeros(count, np.int64))
         if not checked.split_keys.any():
             return checked
 
@@ -114,10 +116,11 @@ class CheckedRequests(NamedTuple):
             doubts = RequestDoubts.of(attempts, outcomes, calls["trace"][is_attempt])
             checked.is_doubted[is_attempt] = doubts.is_doubted
             checked.split_keys[is_attempt] = doubts.split_keys
+            checked.skipped_time[is_attempt] = doubts.skipped_time
         return checked
 
     def split(self) -> UnitEvents:
-        """Return the calls, with each doubted request split at its pauses."""
+        """Return the calls, with the request keys of a recount."""
         table = self.calls.table
         keys = table["request_key"].to_numpy().copy()
         keys[self.calls.rows] = self.split_keys

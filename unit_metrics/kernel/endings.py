@@ -45,8 +45,8 @@ def find_final_attempts(
     is_well_paired = ~np.isnan(duration[last]) & (_rounding(attempts.time[last]) == 0)
     known_duration = np.where(is_well_paired, duration, named_duration)
 
-    # Skew explains no overlap of more than half the failed attempt, or of more than the whole retry.
-    skew = np.fmin(np.fmin(known_duration / 2, duration[last]), MAX_SKEW)
+    # Skew explains no overlap of more than a tenth of the failed attempt, or more than the whole retry.
+    skew = np.fmin(np.fmin(known_duration / 10, duration[last]), MAX_SKEW)
     outlasts_retry = attempts.time + known_duration > _latest_start(attempts)[last] + skew
 
     went_wrong = CallMark.FAILED.is_in(attempts.marks) | has_met_deadline

@@ -7,6 +7,9 @@ A request is *doubted* if it goes on after a pause, and one of these holds:
 - The pause follows an answer, and other units have the same ID, so it was not made for one request.
 - The pause follows an answer, and no answer is followed by a quick step. That is how a conversation looks.
 
+The first three contradict the ID. The last may as well be an agent with slow tools, whose steps are no requests. So a
+recount splits only the first three at each pause. Of the last, it leaves out the time of the pauses after answers.
+
 A `traceId` that two attempts share besides their `userRequestId` confirms the step between them, unless it takes an
 hour. A doubt is no proof, because a slow tool or a wait for approval can look the same. So it regroups no request.
 """
@@ -34,12 +37,14 @@ class RequestDoubts:
     is_doubted: Booleans
     """True for one attempt of each doubted request: the first attempt that may begin another request."""
     split_keys: Integers
-    """The request keys with which each doubted request is split at its pauses."""
+    """The request keys with which a recount splits the doubted requests."""
+    skipped_time: Integers
+    """The length of the pauses that a recount leaves out before the attempt, in µs."""
 
     @classmethod
     def of(cls, attempts: Attempts, outcomes: TimedOutcomes, traces: Codes) -> Self:
         """Check attempts and call outcomes without duplicates. `traces` has a hash of each attempt's trace, or 0."""
-        doubts = cls(np.zeros(len(attempts), bool), attempts.request_key.copy())
+        doubts = cls(np.zeros(len(attempts), bool), attempts.request_key.copy(), np.zeros(len(attempts), np.int64))
         rows = find_shared_keys(attempts)
         if not len(rows):
             return doubts
@@ -57,11 +62,14 @@ class RequestDoubts:
         is_retried_late = has_long_rest & ~has_rest
         is_doubted = np.where(gaps.attempts.has_request_id, is_contradicted | is_conversation, is_retried_late)
 
-        splits = np.flatnonzero(is_doubted & (gaps.is_pause | gaps.is_long_rest))
-        first_splits = splits[is_run_start(gaps.key[splits])]
-        doubts.is_doubted[rows[first_splits]] = True
+        is_pause = is_doubted & (gaps.is_pause | gaps.is_long_rest)
+        pauses = np.flatnonzero(is_pause)
+        doubts.is_doubted[rows[pauses[is_run_start(gaps.key[pauses])]]] = True
 
-        part = np.searchsorted(splits, np.flatnonzero(is_doubted), "right")
+        is_skipped = is_pause & gaps.is_rest & ~is_contradicted
+        doubts.skipped_time[rows] = gaps.total_in_key(gaps.length * is_skipped)
+
+        part = np.cumsum(is_pause & ~is_skipped)[is_doubted]
         doubted = rows[is_doubted]
         doubts.split_keys[doubted] = hash_rows(attempts.request_key[doubted], part) | IS_REQUEST_ID
         return doubts
@@ -75,7 +83,7 @@ class _Gaps:
         self.key: Integers = np.cumsum(starts_key) - 1
         busy_until = np.maximum.accumulate(unit_time_keys(self.key, attempts.time + durations(latency))).imag
         self._idle_since = np.where(starts_key, attempts.time, np.roll(busy_until, 1)).astype(np.int64)
-        length = attempts.time - self._idle_since
+        self.length = length = attempts.time - self._idle_since
 
         is_confirmed = attempts.has_request_id & (traces != NO_KEY) & (traces == np.roll(traces, 1))
         is_open = ~starts_key & ~is_confirmed
@@ -91,6 +99,12 @@ class _Gaps:
     def in_same_key(self, is_marked: Booleans) -> Booleans:
         """Return for each attempt whether any attempt with its key is marked."""
         return np.asarray(np.bincount(self.key, is_marked)[self.key] > 0)
+
+    def total_in_key(self, values: Integers) -> Integers:
+        """Return for each attempt the sum of the values up to it, among the attempts with its key."""
+        total = np.cumsum(values)
+        before_key = (total - values)[is_run_start(self.key)]
+        return np.asarray(total - before_key[self.key])
 
     def find_overtaken(self, all_attempts: Attempts) -> Booleans:
         """Return the rests during which their unit has begun another attempt."""

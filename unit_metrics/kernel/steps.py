@@ -40,14 +40,19 @@ class Steps:
         return cls(np.full(count, NO_STEP), np.zeros(count))
 
     @classmethod
-    def of(cls, exposures: Attempts, outcomes: TimedOutcomes) -> Self:
-        """Find the steps, given exposures and call outcomes without duplicates."""
+    def of(cls, exposures: Attempts, outcomes: TimedOutcomes, skipped_time: Integers | int = 0) -> Self:
+        """Find the steps, given exposures and call outcomes without duplicates.
+
+        `skipped_time` is as in `RequestDoubts`, and does not count towards a step's delay.
+        """
         steps = cls.none(len(outcomes))
         units = exposures.unit[find_shared_keys(exposures)]
         if not len(units):
             return steps
 
-        attempts = _without_evaluations(exposures.at(np.isin(exposures.unit, units)))
+        kept = np.flatnonzero(np.isin(exposures.unit, units))
+        kept = kept[~_find_evaluations(exposures.at(kept))]
+        attempts = exposures.at(kept)
         rows = np.flatnonzero(np.isin(outcomes.unit, units))
         attempt = outcomes.at(rows).find_attempts(attempts)
         rows = rows[attempt >= 0]
@@ -56,7 +61,8 @@ class Steps:
         groups = AttemptGroups.of(attempts, max_by_group(outcomes.latency[rows], attempt, len(attempts)))
         first = groups.first[attempt]
         steps.request[rows] = np.where(first == groups.last[attempt], NO_STEP, first)
-        steps.delay[rows] = (attempts.time[attempt] - attempts.time[first]) / 1_000
+        start = (exposures.time - skipped_time)[kept]
+        steps.delay[rows] = (start[attempt] - start[first]) / 1_000
         return steps
 
     @property
@@ -104,11 +110,11 @@ class Steps:
         return combined
 
 
-def _without_evaluations(exposures: Attempts) -> Attempts:
-    """Leave out flag evaluations: they report neither a route nor an incident, while their unit reports routes.
+def _find_evaluations(exposures: Attempts) -> Booleans:
+    """Return which exposures are flag evaluations: they report no route or incident, in a unit that has routes.
 
     Unlike `find_evaluations`, this looks at one unit at a time, because a fact must not depend on other units.
     """
     owner = hash_rows(exposures.unit, exposures.variation)
     reports_routes = np.isin(owner, owner[CallMark.NAMES_ROUTE.is_in(exposures.marks)])
-    return exposures.at((CallMark.NAMES_ROUTE | CallMark.INCIDENT).is_in(exposures.marks) | ~reports_routes)
+    return np.asarray(reports_routes & ~(CallMark.NAMES_ROUTE | CallMark.INCIDENT).is_in(exposures.marks))

@@ -42,7 +42,8 @@ def find_way_back(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPla
     """Return the way back of a stopped winner; None if it needs a test."""
     win = flag.history.win
     reasons = readout.reasons if isinstance(readout, FullReadout) else ()
-    has_worse_metric = any(reason.rule == "worse" for reason in reasons)
+    # A second outage also spoils the metrics of a canary on the way back. The next canary judges them anew.
+    has_worse_metric = any(reason.rule == "worse" for reason in reasons) and not flag.history.is_return
     if win is None or observed.outage is None or has_worse_metric:
         return None
     return WayBack(

@@ -20,14 +20,14 @@ def event(kind, flag, unit, variation, at, **fields):
     return Sent(kind, unit, body | fields, at, unit.encode())
 
 
-def report_on(sent):
+def report_on(sent, flag=FLAG):
     keys = sorted({one.body["flagKey"] for one in sent})
-    contracts = [load_contract(FLAG.replace("KEY", key), f"{key}.yaml") for key in keys]
+    contracts = [load_contract(flag.replace("KEY", key), f"{key}.yaml") for key in keys]
     return examined(topics_of(sent, 1), contracts, now=BEGIN + HOUR)
 
 
-def details_of(finding_id, sent):
-    findings = report_on(sent).findings
+def details_of(finding_id, sent, flag=FLAG):
+    findings = report_on(sent, flag).findings
     return [detail.seen for finding in findings if finding.id == finding_id for detail in finding.details]
 
 
@@ -133,6 +133,25 @@ def test_flags_with_their_own_salts_are_quiet_whoever_they_target(among):
     report = report_on(assigned({"route": hashed(1, 0.8, among), "summary": hashed(2, 0.8, among)}))
     assert "dependent_flags" not in [finding.id for finding in report.findings]
     assert "no flag's assignments are seen to depend on another flag's" in report.texts_of(PassedCheck)
+
+
+def in_state(state):
+    states = f"[{{state: {state}, from: '2020-01-01T00:00:00Z'}}]"
+    return f"{FLAG}\nexperiment: {{key: KEY_test, allocation: {{control: 0.5, candidate: 0.5}}, states: {states}}}"
+
+
+def test_an_attribute_that_follows_the_variation_hides_no_dependence():
+    def with_model(user, traits):
+        is_candidate = bucket(1, user) < 0.5
+        traits["attributes"]["model"] = "new" if is_candidate else "old"
+        return is_candidate
+
+    [detail] = details_of("dependent_flags", assigned({"route": with_model, "summary": hashed(1)}), in_state("ab"))
+    assert detail.startswith("route and summary: all ")
+
+
+def test_flags_whose_internal_users_are_the_same_are_quiet():
+    assert details_of("dependent_flags", assigned({"route": is_pro, "summary": is_pro}), in_state("internal")) == []
 
 
 def test_a_flag_with_one_variation_for_everybody_depends_on_no_flag():

@@ -168,3 +168,25 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         release.advance(to="finish")
         release.respond()
         assert (release.readout().state, release.readout().metrics[0].verdict) == ("cleanup", "better")
+
+
+def test_a_second_outage_may_spoil_the_metrics_of_the_canary(tmp_path):
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag, "canary: 20%, test: 14d")
+        release.serve(0.1, 10)
+        for _ in ("canary", "ab", "expand"):
+            release.advance(why="The test is about the way back")
+            release.respond(2)
+
+        for solves in (0.6, 0):
+            release.serve(3, 400, lambda variation, _, solves=solves: solves if variation == "candidate" else 0.6)
+            outage = release.raise_signal(rule=f"rule {release.now}", kind="failures")
+            release.respond(1)
+            release.serve(0.2, 50)
+            release.end_signal(outage)
+            release.respond(2)
+            result = release.readout()
+            release.advance()
+            release.respond(2)
+        assert "worse" in [reason.rule for reason in result.reasons]
+        assert release.desk.read().next_stage == "expand"

@@ -21,7 +21,7 @@ OVERLAPS = {  # the start, seconds and ending of each attempt; which of them say
     "title beside a failed answer": ([(0, 4, "failed"), (0.25, 1, "usable")], 0),
     "title beside a quick failure": ([(0, 1, "failed"), (0.25, 2, "usable")], 0),
     "title, and a retry of the answer": ([(0, 4, "failed"), (0.25, 1, "usable"), (4.5, 2, "usable")], 2),
-    "retry on a clock that is behind": ([(0, 4, "failed"), (3.5, 2, "usable")], 1),
+    "retry on a clock that is behind": ([(0, 4, "failed"), (3.75, 2, "usable")], 1),
     "cancelled hedge": ([(0, 4, "usable"), (2.5, 1.5, "cancelled")], 0),
     "successful hedge": ([(0, 4, "cancelled"), (2.5, 1.5, "usable")], 1),
 }
