@@ -339,14 +339,19 @@ def _find_quiet_bound(detector: Detector[Any], history: BacktestEvents, *, has_f
     """Return the strictest threshold at which the rule would not have fired. Durations are in µs."""
     bounds = detector.scale().bounds
     observations, time_range = history.input_of(detector)
+    search_range = time_range._replace(max_looks=_SEARCH_LOOKS)
 
     def is_quiet(bound: float) -> bool:
         if bound == detector.bound:
             return not has_fired
         variant = detector.with_rule(**{detector.bound_field: bound})
-        return not any(
-            series.fires.any() for series in variant.watch(observations, time_range._replace(max_looks=_SEARCH_LOOKS))
-        )
+        return not any(series.fires.any() for series in variant.watch(observations, search_range))
 
     index = bisect_left(bounds, True, key=is_quiet)  # noqa: FBT003
-    return bounds[index] if index < len(bounds) else None
+    if index == len(bounds):
+        return None
+
+    # A rule that never has enough units is quiet too, but guards nothing.
+    all_series = detector.with_rule(**{detector.bound_field: bounds[index]}).watch(observations, search_range)
+    most_units = max((series.units.max(initial=0) for series in all_series), default=0)
+    return bounds[index] if most_units >= detector.scale().units else None

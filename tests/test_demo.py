@@ -197,7 +197,7 @@ def test_the_interval_of_the_readout_contains_the_planted_difference(demo: tuple
     assert resolved.low < RESOLVED["candidate"] - RESOLVED["control"] < resolved.high
     assert [check.name for check in found.checks if not check.ok] == ["fallback"]
     [page] = re.findall("The same as a page: (.+)", output.replace("\n", ""))
-    assert "<h1>" in (terminal.directory / page).read_text()
+    assert "</h1>" in (terminal.directory / page).read_text()
 
 
 def test_the_lake_has_the_whole_release(demo: tuple[Terminal, str]) -> None:

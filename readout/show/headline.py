@@ -73,7 +73,7 @@ def describe_outages(outages: Mapping[str, Outage], now: datetime, name_of: Call
     subject = f"{join_names(map(name_of, outages))} {'is' if len(outages) == 1 else 'are'}"
     sentences = [
         f"Since {clock_time(outage.since, now)} UTC, {outage.without_answer:,} of {name}'s {outage.requests:,} "
-        "requests have got no answer."
+        "requests have got no usable answer."
         for name, outage in outages.items()
     ]
     return OngoingHarm(f"{subject} failing {share(lost / requests)} of requests", [*outages], " ".join(sentences))

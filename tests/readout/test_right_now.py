@@ -87,7 +87,7 @@ def test_a_sudden_slowdown_is_shown_as_it_is(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("ending", "units", "is_outage"), [("failed", 5, True), ("failed", 4, False), ("cancelled", 10, False)]
+    ("ending", "units", "is_outage"), [("failed", 10, True), ("failed", 2, True), ("cancelled", 10, False)]
 )
 def test_a_minute_without_answers_is_shown_as_it_is_until_it_ends(tmp_path, ending, units, is_outage):
     play = Play(tmp_path)
@@ -110,6 +110,24 @@ def test_an_outage_needs_most_requests(tmp_path, failed, is_outage):
     for number in range(20):
         play.expose(MINUTE, f"u{number}", "candidate", failed=number < failed)
     assert bool(read(play).outages) == is_outage
+
+
+@pytest.mark.parametrize(("failed", "is_outage"), [(4, False), (5, True)])
+def test_an_outage_needs_five_requests(tmp_path, failed, is_outage):
+    play = Play(tmp_path)
+    for number in range(failed):
+        play.expose(number * MINUTE, f"u{number}", "candidate", failed=True)
+    assert bool(read(play).outages) == is_outage
+
+
+@pytest.mark.parametrize(("failing_units", "segments"), [(1, []), (60, ["testers"])], ids=["a bot", "excluded testers"])
+def test_an_outage_needs_most_of_the_eligible_units(tmp_path, failing_units, segments):
+    play = Play(tmp_path, exclusions=["testers"])
+    for number in range(60):
+        play.expose(MINUTE, f"failing {number % failing_units}", "candidate", failed=True, segments=segments)
+    for number in range(5):
+        play.expose(MINUTE, f"u{number}", "candidate")
+    assert read(play).outages == {}
 
 
 def test_a_variation_that_was_switched_off_has_no_outage(tmp_path):

@@ -167,7 +167,7 @@ def test_the_five_questions_of_the_manual_work_for_the_flag_of_evidence_init_and
 
     own_names = {
         "support_answer_model_route": "answer",
-        "(cost, weight) / weighted_avg(resolved": "(total_cost, weight) / weighted_avg(solved_tasks",
+        "* cost) / sum(weight * resolved": "* total_cost) / sum(weight * solved_tasks",
         "resolved": "solved",
         "locale": "attributes['locale']",
         "'control'": "'v1'",

@@ -14,10 +14,12 @@ from readout.live_result import ActivityStep, RecentActivity, RequestSummary
 from readout.observe.live.changes import end_times, find_outage, harm_since, split_since
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from sinks.committing.lineage import newest_manifests
+from sinks.formats.arrays import Integers
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
+from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded
 from unit_metrics.kernel.requests import Requests
 from unit_metrics.kernel.spans import ALL_TIME
 
@@ -36,29 +38,39 @@ class ActivityReader:
         self._contract = contract
         self._positions: dict[int, ReadPosition] = {}
         self._events = CallEvents.empty(contract)
+        self._is_excluded = np.zeros(0, bool)
+        """For each of these events, whether the flag file leaves its exposure out of the test."""
 
     def read(self, now: int) -> RecentActivity:
         """Read the events that are new since the last call, and return the activity of the hour before `now` (µs)."""
         since = (now - HOUR) // MINUTE * MINUTE + MINUTE  # the first whole minute
         flag_key = self._contract.flag_key
-        event_filter = EventFilter(since, CALL_COLUMNS, [flag_key], {flag_key: self._contract.window_us}, self._until)
+        columns = {*CALL_COLUMNS, "segments", *exclusion_columns(self._contract)}
+        event_filter = EventFilter(since, columns, [flag_key], {flag_key: self._contract.window_us}, self._until)
         new_events = NewEvents(self._storage, event_filter, dict(self._positions))
 
-        parts = []
+        is_recent = self._events.time >= since
+        parts = [self._events.at(is_recent)]
+        exclusions = [self._is_excluded[is_recent]]
         for source, events in new_events.read(newest_manifests(self._storage)):
             if source != UNIT_EVENTS_SOURCE:
-                calls = CallEvents.of(self._contract, events.filter(pc.equal(events["flag_key"], flag_key)))
+                of_flag = events.filter(pc.equal(events["flag_key"], flag_key))
+                calls = CallEvents.of(self._contract, of_flag)
                 parts.append(calls.at(calls.is_needed))
-        self._events = self._events.at(self._events.time >= since).followed_by(*parts)
+                exclusions.append((calls.is_exposure & is_excluded(self._contract, of_flag))[calls.is_needed])
+        self._events = CallEvents.followed_by(*parts)
+        self._is_excluded = np.concatenate(exclusions)
         self._positions = new_events.positions
 
-        return _summarise_hour(self._contract, self._events.at(self._events.time <= now).requests(since), now)
+        requests = self._events.at(self._events.time <= now).requests(since)
+        return _summarise_hour(self._contract, requests, self._events.unit[self._is_excluded], now)
 
 
-def _summarise_hour(contract: Contract, requests: Requests, now: int) -> RecentActivity:
+def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Integers, now: int) -> RecentActivity:
     """Summarise the requests by variation: in each time step, in the whole hour, and since the last change.
 
-    A step is a minute, or ten seconds if the traffic is less than five minutes old.
+    A step is a minute, or ten seconds if the traffic is less than five minutes old. Excluded units, such as
+    testers who provoke refusals, cause no outage.
     """
     if not len(requests.start):
         return RecentActivity()
@@ -81,7 +93,8 @@ def _summarise_hour(contract: Contract, requests: Requests, now: int) -> RecentA
     since = harm_time or split_time
 
     served = dict(_by_variation(contract, in_split))
-    outages = {name: find_outage(own) for name, own in _by_variation(contract, requests) if name in served}
+    eligible = requests.at(~np.isin(requests.unit, excluded_units))
+    outages = {name: find_outage(own) for name, own in _by_variation(contract, eligible) if name in served}
     return RecentActivity(
         step=step / 1_000_000,
         steps=steps,

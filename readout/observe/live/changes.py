@@ -24,7 +24,7 @@ _MIN_EVIDENCE: Final = 10
 _HARM_FACTOR: Final = 2
 """A harm has changed if its odds have doubled or halved. A request is slow or expensive at twice the median."""
 
-_MIN_OUTAGE_UNITS: Final = 5
+_MIN_OUTAGE_REQUESTS: Final = 5
 
 _OUTAGE_ENDINGS: Final = (Ending.FAILED, Ending.REFUSED, Ending.FILTERED, Ending.EMPTY)
 """Some healthy features cancel or truncate most of their requests, so those endings show no outage."""
@@ -67,13 +67,14 @@ def harm_since(requests: Requests) -> int:
 
 
 def find_outage(requests: Requests) -> Outage | None:
-    """Return the outage of one variation, if most of its newest requests got no answer, and so did several units."""
+    """Return the outage of one variation, if most of its newest requests, and most of their units, got no answer."""
     times = end_times(requests)
     is_unanswered = np.isin(requests.ending, _OUTAGE_ENDINGS)
     change = last_change(times, is_unanswered, _HARM_FACTOR)
     is_present = times >= change.time
     is_lost = is_present & is_unanswered
-    if 2 * change.share <= 1 or len(np.unique(requests.unit[is_lost])) < _MIN_OUTAGE_UNITS:
+    lost_units, units = (len(np.unique(requests.unit[rows])) for rows in (is_lost, is_present))
+    if 2 * change.share <= 1 or 2 * lost_units <= units or is_lost.sum() < _MIN_OUTAGE_REQUESTS:
         return None
     since = int(times[is_present].min()) // SECOND * SECOND
     return Outage(to_datetime(since), requests=int(is_present.sum()), without_answer=int(is_lost.sum()))

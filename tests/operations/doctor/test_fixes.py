@@ -25,7 +25,7 @@ from pipeline.runtime.kafka.topic_checks import TopicDescription, topic_problems
 from pipeline.runtime.kafka.topic_reader import OffsetSpan
 from pipeline.runtime.settings import Settings
 from sinks.storage import open_storage
-from tests.operations.doctor.test_findings import FAULTS, lost, no_false, renamed, to
+from tests.support.doctor_faults import FAULTS, lost, no_false, renamed, to
 from tests.support.doctor_traffic import (
     BEGIN,
     CONTRACT,

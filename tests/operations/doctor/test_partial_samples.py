@@ -7,7 +7,7 @@ import pytest
 from contracts.flags import load_contract
 from contracts.times import format_time
 from operations.doctor.findings import NotChecked, PassedCheck
-from tests.operations.doctor.test_findings import renamed, to, without_flag
+from tests.support.doctor_faults import renamed, to, without_flag
 from tests.support.doctor_traffic import (
     BEGIN,
     CONTRACT,

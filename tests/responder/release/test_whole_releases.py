@@ -4,10 +4,13 @@ import re
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.times import to_datetime
 from readout.decide.gate.results import judge
+from readout.decide.release.proposal import with_release
 from readout.observe.gate_results import record_result
+from readout.result import ExclusionAdvice
 from readout.show.web.page import page
 from responder.release.approvals import StepNotPossible
 from responder.release.next_file import NextRelease, next_flag_file
@@ -71,6 +74,10 @@ def test_a_candidate_that_harms_a_segment_reaches_everyone_else(release):
     advice = page(release.readout())
     assert "evidence release exclude" in advice
     assert "flag.assignment" not in advice
+    of_named_segment = replace(release.readout(), release=None, exclude=ExclusionAdvice(["vip"], "exclusions: [vip]"))
+    advice = page(with_release(of_named_segment, release.observed.plan))  # no step can exclude that
+    assert "evidence release exclude" not in advice
+    assert "flag.assignment" in advice
     release.respond(2)
     assert release.steps[-1] == ("exclude", "applied")
     release.serve(4, 400, solves)
