@@ -81,7 +81,8 @@ def extend_closures(
             starts = np.flatnonzero(has_closed & (windows > last.until))
             if not len(starts):
                 return tuple(closures)
-            closures.append(Closure(int(windows[starts[0]]) - half_span * STEP, NEVER, int(usual[starts[0]])))
+            since = int(windows[starts[0]]) - half_span * STEP
+            closures.append(Closure(since, until=NEVER, usual_events=int(usual[starts[0]])))
 
 
 def usual_closures(closures: Closures, span: int) -> Iterator[UsualClosure]:

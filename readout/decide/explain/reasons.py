@@ -52,7 +52,7 @@ def variation_reasons(readout: FullReadout, name: str) -> list[str]:
     if is_too_early or are_metrics_in_headline or is_paused_by_proof:
         return objections
 
-    if step == "exclude_segment" and readout.release and readout.release.harmed_segments:
+    if step == "exclude_segment" and readout.release and readout.decision.scoped:
         return [*objections, f"To exclude it from the flag and the analysis, run: {readout.decision.scoped}"]
     if step == "exclude_segment":
         scoped = [f"Scoped action: {readout.decision.scoped.rstrip('.')}."] if readout.decision.scoped else []

@@ -35,10 +35,12 @@ def with_release(readout: BaseReadout, observed: ObservedPlan, unexplained: Sequ
     )
     if flag.rollback_target == flag.candidate:
         decision = replace(decision, stop=f"Change the flag by hand: {flag.control} is retired", scoped=None)
-    progress = release_progress(flag, readout, observed, unexplained)
-    if readout.next_step == "exclude_segment" and not progress.harmed_segments:  # no step can exclude that segment
+    if readout.next_step == "exclude_segment" and not _harmed_segments(readout):  # no step can exclude that segment
         decision = replace(decision, scoped=None)
-    return replace(without_orders(readout, progress), release=progress, variations=variations, decision=decision)
+
+    readout = replace(readout, variations=variations, decision=decision)
+    progress = release_progress(flag, readout, observed, unexplained)
+    return replace(without_orders(readout, progress), release=progress)
 
 
 def release_progress(
