@@ -1,7 +1,7 @@
 """Plays one release, day by day: traffic, a checkpoint, the readout, and what the owner does about it."""
 
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,7 +50,12 @@ def prepare(scenario: Scenario, tails: Values | None = None) -> tuple[Plan, Serv
     return plan, Services(scenario, plan, draw_calls(scenario, rng, tails))
 
 
-def play(scenario: Scenario, worker: Worker, tails: Values | None = None) -> History:
+def play(
+    scenario: Scenario,
+    worker: Worker,
+    tails: Values | None = None,
+    on_morning: Callable[[Morning], None] = lambda _: None,
+) -> History:
     """Play a release until the day after its ending, whose readout shows whether the result still stands."""
     plan, services = prepare(scenario, tails)
     owner = Owner(scenario, plan)
@@ -71,6 +76,7 @@ def play(scenario: Scenario, worker: Worker, tails: Values | None = None) -> His
 
         result = msgspec.to_builtins(readout(observe(worker.lake, FLAG_KEY, time_of(day))))
         mornings.append(Morning(day, owner.rollouts[-1], result))
+        on_morning(mornings[-1])
         if owner.ending:
             break
 
