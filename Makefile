@@ -16,7 +16,7 @@ COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-ver
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock release
+.PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock compare release
 .PHONY: test-unleash smoke bench-small dist try-dist
 
 help: ## list these recipes
@@ -104,6 +104,10 @@ lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --upgrade --all-extras pyproject.toml client/pyproject.toml --output-file requirements-dev.txt
 	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra dask --extra delta --extra msk --extra notify --extra readout --extra registry pyproject.toml --output-file requirements.txt
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
+
+compare: venv ## make compare COMMIT=v1.2.2: give that commit and the checkout the same inputs, and list the results that differ
+	$(if $(COMMIT),,$(error no commit is named; run: make compare COMMIT=v1.2.2))
+	$(BIN)/python -m benchmarks.versions $(COMMIT)
 
 release: venv ## make release VERSION=1.2.3: set the version, record the interface and a lake, build and try the packages
 	$(BIN)/python .ci/set_version.py $(VERSION)

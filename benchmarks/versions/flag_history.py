@@ -52,11 +52,15 @@ LOSS: Final = Release(
     {"v1": "old", "v2": "better", "v3": "worse"},
     [Change(-42, "canary", 0.1), Change(-41, "ab", 0.5), Change(-34, "stop", 0), Change(-33, "finish", 0)],
 )
-RUNNING: Final = Release("third", {"v1": "old", "v2": "better", "v3": "best"}, [Change(-12, "ab", 0.5)])
+RUNNING: Final = Release(
+    "third",
+    {"v1": "old", "v2": "better", "v3": "best"},
+    [Change(-13, "canary", 0.1), Change(-12, "ab", 0.5)],
+)
 RELEASES: Final = (WIN, LOSS, RUNNING)
 
 _SOLVES: Final = {"old": 0.5, "better": 0.65, "worse": 0.45, "best": 0.8}
-_LATE_DEPLOY: Final = (-12, -9)
+_LATE_DEPLOY: Final = (-13, -9)
 """On these days, `v3` still runs the loser."""
 _PAUSE: Final = (-38, -37)
 """On this day, the second test's candidate gets nobody."""
@@ -112,8 +116,7 @@ class FlagHistory:
         experiment = _EXPERIMENT | {"key": release.key, "control": release.control}
         experiment["allocation"] = dict.fromkeys(roles, 0.5)
         if self.has_plan:
-            has_canary = release.changes[0].kind == "canary"
-            experiment["release"] = {"canary": "10%", "test": "7d"} if has_canary else {"test": "14d"}
+            experiment["release"] = {"canary": "10%", "test": "14d" if release is RUNNING else "7d"}
         else:
             changes = [change for change in release.changes if change.day < until]
             experiment["states"] = [{"state": _STATES[kind], "from": self.time_of(day)} for day, kind, _ in changes]
@@ -168,7 +171,7 @@ class _Request(NamedTuple):
 
     def answer(self, draw: random.Random) -> Iterator[SyntheticMessage]:
         yield self._exposure()
-        size = draw.lognormvariate(0, 0.35)
+        size = draw.lognormvariate(0, 0.15)
         usage = {"latencyMs": round(800 * size), "estimatedCost": round(0.003 * size, 6), "modelCalls": 1}
         usage |= dict.fromkeys(["refused", "filtered", "truncated", "empty"], False)
         yield self.message("outcome", 1, event="ai_model_call", **usage)

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import time
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
@@ -10,7 +11,7 @@ from benchmarks.versions.differences import Results
 from benchmarks.versions.flag_history import FLAG, RELEASES, FlagHistory, Release
 from benchmarks.versions.session import Session
 
-_VISITS: Final = (-62, -54, -42, -34, -12, -6, 0)
+_VISITS: Final = (-62, -54, -42, -34, -13, -6, 0)
 """The days on which the worker reads what has come since the last such day. Each release begins on one."""
 
 _WORK: Final = "evidence worker --stop-at-end"
@@ -34,7 +35,7 @@ _ANALYSIS: Final = (
 _REPAIRS: Final = (
     "evidence dlq ls --json",
     "evidence dlq replay --reason no_exposure --shift 5h --json",
-    "evidence dlq dismiss --reason unknown_variation --json",
+    "evidence dlq dismiss --reason unknown_variation",
     _WORK,
     _UNITS,
     _READOUT,
@@ -42,21 +43,21 @@ _REPAIRS: Final = (
 _ON_CALL: Final = (_WORK, "evidence signals --json", "evidence status --json", _READOUT, "evidence verify --json")
 
 
-def compare_history(session: Session, history: FlagHistory) -> Iterator[Results]:
+def compare_history(session: Session, *, has_plan: bool) -> Iterator[Results]:
     """Yield the results of each command. The session is left with an open incident and dead letters."""
-    mode = "by a plan" if history.has_plan else "by hand"
+    history = FlagHistory(int(time.time()), has_plan)
 
     def ask(when: str, *commands: str) -> Iterator[Results]:
         for command in commands:
-            yield session.run(command, f"{mode}, {when}", subject=command.split()[1])
+            yield session.run(command, when, subject=command.split()[1])
 
-    yield from ask("at the start", "evidence topics create --partitions 2")
     steps = 0
     for since, until in pairwise(_VISITS):
         release = [release for release in RELEASES if release.changes[0].day <= since][-1]
         session.write(f"flags/{FLAG}.yaml", history.flag_file(release, until))
         if history.has_plan:
             steps = _write_steps(session, history, release, range(since, until), steps)
+        yield from ask(f"day {since}", "evidence topics create --partitions 2")
         session.publish([*history.traffic(release, since, until)])
         yield from ask(f"day {until}", _WORK, _READOUT)
 

@@ -51,7 +51,7 @@ class _RecordingWorker(LocalWorker):
 def compare_releases(earlier: Installation, seeds: range) -> Iterator[Results]:
     """Yield both versions' readouts of each day of these releases. It uses all cores."""
     if not (earlier.sources / "benchmarks" / "releases").exists():
-        raise SystemExit("that commit cannot simulate releases, which came with 0.2.0; add --only history manual")
+        raise SystemExit("that commit cannot simulate releases, which came with 0.2.0; add --only commands")
 
     batches = [seeds[start : start + _BATCH] for start in range(0, len(seeds), _BATCH)]
     with multiprocessing.get_context("spawn").Pool() as pool:  # a fork would lose the threads of DuckDB and Arrow
