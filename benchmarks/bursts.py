@@ -1,6 +1,6 @@
 """Measures both errors of the rule `unanswered_requests` if a provider fails in bursts, and if users often cancel.
 
-`python -m benchmarks.bursts` prints the table in benchmarks/README.md.
+`python -m benchmarks.bursts` prints the table in benchmarks/error-rates.md.
 """
 
 import argparse

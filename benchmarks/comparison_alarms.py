@@ -1,6 +1,6 @@
 """Simulates rules that compare with control: how often they roll back wrongly, and how soon they find harm.
 
-`python -m benchmarks.comparison_alarms` prints the tables in benchmarks/README.md; takes about half an hour.
+`python -m benchmarks.comparison_alarms` prints the tables in benchmarks/error-rates.md; takes about half an hour.
 """
 
 import argparse

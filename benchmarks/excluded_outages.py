@@ -1,6 +1,6 @@
 """Measures both errors of the warning about excluded customers, with the rule `unanswered_requests` of `evidence init`.
 
-`python -m benchmarks.excluded_outages` prints the table in benchmarks/README.md.
+`python -m benchmarks.excluded_outages` prints the table in benchmarks/error-rates.md.
 """
 
 import argparse

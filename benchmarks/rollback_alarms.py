@@ -1,6 +1,6 @@
 """Simulates how often healthy experiments raise a rollback signal, and how soon harm is reported.
 
-`python -m benchmarks.rollback_alarms` prints the tables in benchmarks/README.md.
+`python -m benchmarks.rollback_alarms` prints the tables in benchmarks/error-rates.md.
 """
 
 import argparse

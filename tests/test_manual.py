@@ -15,8 +15,12 @@ from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, e
 from tests.support.readout.answer_lake import flag_file, write_lake
 
 PATHS: Final = [re.findall(r"\(([\w-]+)\.md\)", steps) for steps in re.findall(r"(?:\n\d\. .+)+", docs("README"))]
-RELEASED_LINKS: Final = (ROOT / "tests" / "public_interface" / "links.txt").read_text().partition("\n\n")[2].split()
 PICTURE: Final = re.compile(r'[("/]([\w-]+\.(?:svg|png))[)"]')
+
+
+def released(name: str) -> list[str]:
+    """Return the entries of a list in tests/public_interface."""
+    return (ROOT / "tests" / "public_interface" / name).read_text().partition("\n\n")[2].split()
 
 
 def test_each_page_of_a_path_leads_to_the_next() -> None:
@@ -93,10 +97,21 @@ def test_served_pages_contain_their_pictures(page: str) -> None:
 
 
 def test_the_links_of_all_releases_work_on_github_and_in_served_pages() -> None:
-    assert len(RELEASED_LINKS) > 50
-    for link in RELEASED_LINKS:
+    links = released("links.txt")
+    assert len(links) > 50
+    for link in links:
         page, _, anchor = link.partition("#")
         served = manual_page(page.removesuffix(".md"))
         if anchor:
             assert anchor in anchors(ROOT / "docs" / page), link
             assert f'id="{anchor}"' in served, link
+
+
+def test_released_anchors_of_the_benchmarks_lead_to_their_sections() -> None:
+    folder = ROOT / "benchmarks"
+    forwarded = dict(re.findall(r'<a id="([\w-]+)"></a>\[.+?\]\((.+?)\)', (folder / "README.md").read_text()))
+
+    for anchor in released("benchmark_anchors.txt"):
+        page, _, section = forwarded[anchor].partition("#")
+        assert section == anchor
+        assert section in anchors(folder / page), anchor

@@ -39,6 +39,8 @@ PAGES: Final = (
     "CONTRIBUTING.md",
     "SECURITY.md",
     "benchmarks/README.md",
+    "benchmarks/speed.md",
+    "benchmarks/error-rates.md",
     "tests/README.md",
     "tests/chaos/README.md",
     *(f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md"))),

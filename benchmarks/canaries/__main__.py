@@ -1,6 +1,6 @@
 """Prints the scorecard of the default rollback rules, and their false alarms over two weeks.
 
-`python -m benchmarks.canaries` prints the tables in benchmarks/README.md.
+`python -m benchmarks.canaries` prints the tables in benchmarks/error-rates.md.
 """
 
 import argparse

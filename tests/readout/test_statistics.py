@@ -238,7 +238,7 @@ def test_the_interval_of_a_quantile_covers_the_true_quantile() -> None:
 @pytest.mark.parametrize("split", SPLITS.values())
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 def test_healthy_experiments_raise_few_false_alarms(kind, split: float) -> None:  # type: ignore[no-untyped-def]
-    """For the full table, see benchmarks/README.md."""
+    """For the full table, see benchmarks/error-rates.md."""
     experiments = 300 if split == 0.5 and kind in (KINDS["mean, heavy tail"], KINDS["p95"]) else 60
     assert false_verdicts(kind, split, experiments=experiments, units=4_000, looks=20) <= 0.05
 
