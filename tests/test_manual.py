@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from contracts.flags import load_contract
+from readout.show.release_words import TITLES
 from readout.show.web.manual import manual_page, manual_pages
 from tests.support.commands_page import commands_page
 from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
@@ -53,13 +54,27 @@ def test_the_suggested_edits_of_that_flag_file_are_valid() -> None:
     content = yaml.safe_load(flag_file())
     [prompts] = blocks("Variations", "yaml", docs("flag-files"))
     [automatic] = blocks("A release that runs itself", "yaml", docs("release-plans"))
-    further_rules = re.findall(r"\| `(\w+: \{.+\})` \|", docs("signals"))
-    assert len(further_rules) == 4
 
     content["flag"] |= yaml.safe_load(prompts.text)
     content["experiment"] |= yaml.safe_load(automatic.text)["experiment"]
-    content["experiment"]["rollbackWhen"] |= yaml.safe_load("\n".join(further_rules))
     load_contract(yaml.safe_dump(content), "answer.yaml")
+
+
+def test_the_further_rules_can_be_pasted_into_that_flag_file() -> None:
+    """Edits the text as a reader does, because a parsed file would hide a duplicate key."""
+    added = re.findall(r"\| `(\w+: \{.+\})` \|", docs("signals"))
+    [(old_line, new_line)] = re.findall(r"replace the line `(.+)` with\s`(.+)`", docs("signals"))
+    assert len(added) == 3
+    assert old_line in flag_file()
+
+    text = flag_file().replace(old_line, new_line)
+    text = text.replace("  rollbackWhen:\n", "  rollbackWhen:\n" + "".join(f"    {line}\n" for line in added))
+    load_contract(text, "answer.yaml", is_new=True)
+    assert all(line in text for line in added)
+
+
+def test_the_page_on_plans_has_the_title_of_each_step() -> None:
+    assert dict(re.findall(r"^\| `(\w+)` \| (.+?) \|", docs("release-plans"), re.MULTILINE)) == TITLES
 
 
 def test_the_states_of_a_release_by_hand_are_valid() -> None:

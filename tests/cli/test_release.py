@@ -11,6 +11,7 @@ from contracts.errors import EvidenceError
 from contracts.flags import load_contract
 from contracts.times import to_datetime
 from tests.support.flag_services.splits import FlagdFlag
+from tests.support.pages import docs
 from tests.support.rehearsal import Rehearsal
 
 pytestmark = pytest.mark.slow
@@ -72,6 +73,17 @@ def test_the_status_has_each_step_with_its_approver_and_reason(release):
     assert "plan enterprise: 0 of 80 units (0%). That fits the split." in status
     assert re.search(r"Next +Continue the canary\.", status)
     assert [step["kind"] for step in json.loads(run(release, "status", "--json"))["steps"]] == ["canary", "exclude"]
+
+
+def test_the_status_names_a_step_as_the_manual_says(release):
+    [title] = re.findall(r"^\| `ab` \| (.+?) \|", docs("release-plans"), re.MULTILINE)
+    run(release, "advance", "--yes")
+    release.respond(2)
+    release.serve(1, 200)
+    run(release, "advance", "--to", "ab", "--yes", "--why", "a trial")
+
+    assert f"2. {title} " in run(release, "status")
+    assert json.loads(run(release, "status", "--json"))["steps"][-1]["kind"] == "ab"
 
 
 def test_freezing_leaves_a_file_with_states_that_means_the_same(release):
