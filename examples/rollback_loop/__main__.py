@@ -1,7 +1,8 @@
 """From a model call to a verified rollback, all on this machine: `python examples/rollback_loop [FAULT]`.
 
-Starts a broker, a worker, `evidence respond`, a model server and a chat channel. A service calls the model server with
-the OpenAI SDK. Then the candidate's model starts to misbehave, and the loop runs until the chat gets its notification.
+Starts a broker, a worker, `evidence respond`, a model server and a chat channel. The service, in service.py, gets its
+model from flagd's file through OpenFeature, and calls it with the OpenAI SDK. Then the candidate's model starts to
+misbehave, and the loop runs until the chat gets its notification.
 """
 
 import argparse
@@ -21,7 +22,8 @@ from pathlib import Path
 
 from model_server import FAULTS, model_server
 from openai import AsyncOpenAI
-from service import assign, handle_request
+from openfeature import api
+from service import connect_flags, handle_request
 
 from evidence_client import Evidence, KafkaPublisher
 
@@ -77,12 +79,12 @@ def start_pipeline(stack: ExitStack, broker: str, flagd_file: Path, *, hurry: bo
         stack.callback(process.terminate)
 
 
-async def serve(evidence: Evidence, model_url: str, flagd_file: Path, seconds: float) -> None:
+async def serve(evidence: Evidence, model_url: str, seconds: float) -> None:
     """Answer new conversations for some time, or until the chat gets a notification."""
     end = time.monotonic() + seconds
     async with AsyncOpenAI(base_url=model_url, api_key="none", max_retries=0) as openai, asyncio.TaskGroup() as tasks:
         while time.monotonic() < end and not notifications:
-            tasks.create_task(handle_request(evidence, openai, assign(flagd_file, uuid.uuid4().hex)))
+            tasks.create_task(handle_request(evidence, openai, uuid.uuid4().hex))
             await asyncio.sleep(1 / CALLS_PER_SECOND)
 
 
@@ -94,12 +96,14 @@ def main(fault: str, *, hurry: bool) -> None:
         model_url = stack.enter_context(model_server(faults))
         evidence = Evidence(KafkaPublisher({"bootstrap.servers": broker}))
         stack.callback(evidence.close)
+        connect_flags(evidence, flagd_file)
+        stack.callback(api.shutdown)
 
-        asyncio.run(serve(evidence, model_url, flagd_file, HEALTHY_S))
+        asyncio.run(serve(evidence, model_url, HEALTHY_S))
         print(f"The candidate's model now has the fault '{fault}'. This takes a few minutes.", flush=True)
         faults["gpt-4.1"] = fault
         began = time.monotonic()
-        asyncio.run(serve(evidence, model_url, flagd_file, LONGEST_S))
+        asyncio.run(serve(evidence, model_url, LONGEST_S))
         took = time.monotonic() - began
 
     if not notifications:

@@ -1,24 +1,41 @@
-"""The service of the example: it answers with the model that a flag chooses."""
+"""The service of the example: it answers with the model that a flag chooses, through OpenFeature and flagd."""
 
 import asyncio
-import json
-import random
 from contextlib import suppress
 from pathlib import Path
 
 from openai import APIError, AsyncOpenAI
+from openfeature import api
+from openfeature.contrib.provider.flagd import FlagdProvider
+from openfeature.contrib.provider.flagd.config import ResolverType
+from openfeature.evaluation_context import EvaluationContext
 
-from evidence_client import Assignment, Evidence, Route
+from evidence_client import Assignments, Evidence
+from evidence_client.openfeature import EvidenceProvider
 
 FLAG = "answer_model"
+DEFAULT_MODEL = "gpt-4o"  # answers if the flag cannot be evaluated
 DEADLINE_S = 5
 
+assignments = Assignments({FLAG: "conversation"})
 
-async def answer(evidence: Evidence, openai: AsyncOpenAI, assignment: Assignment) -> str:
-    """Call the model. `evidence.run` and `run.answered` are the whole integration."""
-    async with evidence.run(assignment) as run:
+
+def connect_flags(evidence: Evidence, flagd_file: Path) -> None:
+    """Let OpenFeature evaluate flagd's file in this process, and store each evaluation in `assignments`.
+
+    The provider reloads the file when the responder changes it. For a flagd server, use `FlagdProvider(host, port)`.
+    """
+    provider = FlagdProvider(resolver_type=ResolverType.FILE, offline_flag_source_path=str(flagd_file))
+    api.set_provider_and_wait(EvidenceProvider(provider, evidence, assignments))
+
+
+async def answer(evidence: Evidence, openai: AsyncOpenAI, conversation_id: str) -> str:
+    """Evaluate the flag, and call its model. `evidence.run` and `run.answered` record the request."""
+    model = api.get_client().get_string_value(FLAG, DEFAULT_MODEL, EvaluationContext(conversation_id))
+
+    async with evidence.run(assignments.of(FLAG, conversation_id)) as run:
         stream = await openai.chat.completions.create(
-            model=run.promised.model_route,
+            model=model,
             messages=[{"role": "user", "content": "Where is my order?"}],
             stream=True,
             stream_options={"include_usage": True},
@@ -26,16 +43,6 @@ async def answer(evidence: Evidence, openai: AsyncOpenAI, assignment: Assignment
         return "".join([chunk.choices[0].delta.content or "" async for chunk in run.answered(stream) if chunk.choices])
 
 
-async def handle_request(evidence: Evidence, openai: AsyncOpenAI, assignment: Assignment) -> None:
+async def handle_request(evidence: Evidence, openai: AsyncOpenAI, conversation_id: str) -> None:
     with suppress(APIError, TimeoutError):  # a real service would show an error page
-        await asyncio.wait_for(answer(evidence, openai, assignment), DEADLINE_S)
-
-
-def assign(flagd_file: Path, conversation: str) -> Assignment:
-    """Evaluate the flag. A real service uses OpenFeature's flagd provider, as client/README.md describes."""
-    flag = json.loads(flagd_file.read_text())["flags"][FLAG]
-    variation = flag["defaultVariant"]
-    if "targeting" in flag:
-        weights = dict(flag["targeting"]["fractional"])
-        [variation] = random.Random(conversation).choices([*weights], [*weights.values()])  # noqa: S311 - no secret
-    return Assignment(FLAG, conversation, variation, "conversation", promised=Route(flag["variants"][variation]))
+        await asyncio.wait_for(answer(evidence, openai, conversation_id), DEADLINE_S)
