@@ -122,11 +122,15 @@ def test_the_links_of_all_releases_work_on_github_and_in_served_pages() -> None:
             assert f'id="{anchor}"' in served, link
 
 
-def test_released_anchors_of_the_benchmarks_lead_to_their_sections() -> None:
-    folder = ROOT / "benchmarks"
-    forwarded = dict(re.findall(r'<a id="([\w-]+)"></a>\[.+?\]\((.+?)\)', (folder / "README.md").read_text()))
+def test_released_anchors_of_moved_sections_lead_to_those_sections() -> None:
+    for link in released("moved_sections.txt"):
+        name, _, anchor = link.partition("#")
+        readme = ROOT / name
+        [target] = re.findall(rf'<a id="{anchor}"></a>\[.+?\]\((.+?)\)', readme.read_text())
 
-    for anchor in released("benchmark_anchors.txt"):
-        page, _, section = forwarded[anchor].partition("#")
-        assert section == anchor
-        assert section in anchors(folder / page), anchor
+        page, _, section = target.partition("#")
+        if section:
+            assert section == anchor, link
+            assert section in anchors(readme.parent / page), link
+        else:  # the section has become a page
+            assert (readme.parent / page).is_file(), link

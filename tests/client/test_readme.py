@@ -1,4 +1,4 @@
-"""The client's README is correct: its code runs, and its tables are complete."""
+"""The client's README and reference pages are correct: their code runs, and their tables are complete."""
 
 import inspect
 import json
@@ -15,23 +15,25 @@ from unittest.mock import ANY
 import pytest
 from growthbook import GrowthBook
 from openfeature import api
-from openfeature.evaluation_context import EvaluationContext
-from openfeature.provider.in_memory_provider import InMemoryFlag, InMemoryProvider
-from openfeature.track import TrackingEventDetails
 from yggdrasil_engine.engine import UnleashEngine
 
 from evidence_client import Assignment, DropReason, Evidence, KafkaPublisher, MemoryPublisher, Run, SkipReason
 from evidence_client.events import MAX_VALUE_BYTES
 from evidence_client.kafka import DEFAULTS
-from examples.rollback_loop.model_server import chat
+from examples.rollback_loop.model_server import DATED, chat, model_server
 from tests.support.client.flag_sdks import core, optimizely_sdk, statsig_core, statsig_specs
 from tests.support.flag_services.sdks import UNLEASH_STRATEGY
-from tests.support.pages import blocks
+from tests.support.pages import blocks, docs
 
 
 @pytest.fixture
 def readme(checkout: Path) -> str:
     return (checkout / "client" / "README.md").read_text()
+
+
+@pytest.fixture
+def reference() -> str:
+    return docs("python-calls", "python-flags", "python-client")
 
 
 @pytest.fixture
@@ -48,9 +50,34 @@ def unleash_sdk() -> SimpleNamespace:
     return SimpleNamespace(get_variant=lambda *arguments: asdict(engine.get_variant(*arguments).variant))
 
 
-def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("chapter", ["Record a request", "With OpenFeature and flagd"])
+def test_each_example_of_the_readme_runs_alone(chapter: str, readme: str, tmp_path, monkeypatch) -> None:
+    published = MemoryPublisher()
+    monkeypatch.setattr("evidence_client.KafkaPublisher", lambda _: published)
+    monkeypatch.chdir(tmp_path)
+    for flag in blocks(chapter, "json", readme):
+        Path("flagd.json").write_text(flag.text)
+    [example] = blocks(chapter, "python", readme)
+
+    with model_server({}) as url:
+        monkeypatch.setenv("OPENAI_BASE_URL", url)
+        monkeypatch.setenv("OPENAI_API_KEY", "none")
+        try:
+            exec(example.text, {})  # noqa: S102  # our own page
+        finally:
+            api.shutdown()
+
+    [exposure] = published.exposures
+    model = {"v1": "gpt-4o", "v2": "gpt-4.1"}[exposure["variation"]]
+    assert (exposure["flagKey"], exposure["unitId"], exposure["modelRoute"]) == ("answer", "ada", DATED[model])
+    call, task = published.outcomes
+    assert (call["event"], call["estimatedCost"] > 0) == ("ai_model_call", True)
+    assert (task["event"], task["solved"]) == ("task_done", True)
+
+
+def test_the_code_publishes_what_the_text_says(reference: str, flag_sdks) -> None:
     """All blocks run in their order, with a MemoryPublisher in place of the one for Kafka."""
-    monkeypatch.setattr("evidence_client.KafkaPublisher", lambda _: MemoryPublisher())
     calls: list[Any] = []
 
     def call_model(*arguments: object) -> str:
@@ -67,16 +94,15 @@ def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypat
         "call_model": call_model,
         "stream_model": lambda _: iter(["It left", " our warehouse"]),
         "openai": SimpleNamespace(chat=SimpleNamespace(completions=SimpleNamespace(create=complete))),
-        "api": api,
-        "EvaluationContext": EvaluationContext,
-        "TrackingEventDetails": TrackingEventDetails,
-        "provider": InMemoryProvider({"support_answer_model_route": InMemoryFlag("candidate", {"candidate": {}})}),
+        "Assignment": Assignment,
+        "Evidence": Evidence,
+        "KafkaPublisher": lambda _: MemoryPublisher(),
         "GrowthBook": GrowthBook,
         "features": {},
         "unleash": unleash_sdk(),
         **flag_sdks,
     }
-    for block in re.findall(r"^( *)```python\n(.*?)^ *```$", readme, re.MULTILINE | re.DOTALL):
+    for block in re.findall(r"^( *)```python\n(.*?)^ *```$", reference, re.MULTILINE | re.DOTALL):
         exec(textwrap.dedent(block[1]), names)  # noqa: S102  # our own page
         if "def ticket_closed" in block[1]:
             published: MemoryPublisher = names["evidence"]._publisher  # noqa: SLF001  # the page does not keep it
@@ -85,7 +111,7 @@ def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypat
             names["ticket_closed"](assignment.to_json(), resolved=True, wrong=False)
             [exposure] = published.exposures
             assert (exposure["fallbackUsed"], exposure["modelRoute"]) == (True, "support_model_a")
-            assert len(published.outcomes) == 2
+            assert [each["event"] for each in published.outcomes].count("support_conversation_outcome") == 2
             assert published.guardrails[0]["confirmed"] is True
             reading = names["stream"](
                 "Where?", Assignment("support_answer_model_route", "conv_2", "control", "conversation")
@@ -108,7 +134,7 @@ def test_the_code_publishes_what_the_text_says(readme: str, flag_sdks, monkeypat
     assert set(names["evidence"].counts().skipped) == set()
 
 
-def test_a_run_publishes_the_two_events_that_are_shown(readme: str) -> None:
+def test_a_run_publishes_the_two_events_that_are_shown(reference: str) -> None:
     seconds = [0.0]
     start = datetime(2026, 6, 7, 10, tzinfo=UTC).timestamp()
     published = MemoryPublisher()
@@ -118,31 +144,31 @@ def test_a_run_publishes_the_two_events_that_are_shown(readme: str) -> None:
         seconds[0] = 1.5
         run.answered(chat("gpt-4.1")[0])
 
-    exposure, outcome = (json.loads(block.text) for block in blocks("Measuring a call", "json", readme))
+    exposure, outcome = (json.loads(block.text) for block in blocks("Measuring a call", "json", reference))
     assert published.exposures == [exposure]
     assert published.outcomes == [outcome | {"latencyMs": ANY}]
 
 
-def test_every_reason_is_documented(readme: str) -> None:
+def test_every_reason_is_documented(reference: str) -> None:
     def reasons(header: str) -> list[str]:
-        table = readme.partition(header)[2].partition("\n\n")[0]
+        table = reference.partition(header)[2].partition("\n\n")[0]
         return re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
 
     assert reasons("| dropped as |") == list(get_args(DropReason))
     assert sorted(reasons("| skipped as |")) == sorted(get_args(SkipReason))
 
 
-def test_the_numbers_in_the_readme_match_the_code(readme: str) -> None:
+def test_the_numbers_in_the_reference_match_the_code(reference: str) -> None:
     publisher, evidence = inspect.signature(KafkaPublisher), inspect.signature(Evidence)
-    assert f"over {MAX_VALUE_BYTES:,} bytes" in readme
-    assert f"`exit_timeout` ({publisher.parameters['exit_timeout'].default:.0f} s)" in readme
-    assert f"`repeat_s` ({evidence.parameters['repeat_s'].default:.0f} s)" in readme
-    assert f"`message.timeout.ms` ({DEFAULTS['message.timeout.ms'] // 60_000} min)" in readme
+    assert f"over {MAX_VALUE_BYTES:,} bytes" in reference
+    assert f"`exit_timeout` ({publisher.parameters['exit_timeout'].default:.0f} s)" in reference
+    assert f"`repeat_s` ({evidence.parameters['repeat_s'].default:.0f} s)" in reference
+    assert f"`message.timeout.ms` ({DEFAULTS['message.timeout.ms'] // 60_000} min)" in reference
 
 
-def test_the_readme_and_the_docstring_have_the_same_table_of_runs(readme: str) -> None:
+def test_the_reference_and_the_docstring_have_the_same_table_of_runs(reference: str) -> None:
     row = re.compile(r"^\| (?:no method|`\w+`.*?) \| (.+) \| (.+) \|$", re.MULTILINE)
     coded = row.findall(str(inspect.getdoc(Run)))
     assert len(coded) == 3
-    documented = row.findall(readme)[: len(coded)]
+    documented = row.findall(reference)[: len(coded)]
     assert documented == coded
