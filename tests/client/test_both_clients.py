@@ -13,9 +13,12 @@ from benchmarks.outages.play import Plan, play
 from contracts.columns import KINDS
 from contracts.events import Exposure, Outcome
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
+from examples.rollback_loop.model_server import model_server as example_model_server
 from tests.support import ROOT
 from tests.support.client.scenarios import MODEL, SCENARIOS, model_server
+from tests.support.client.topics import Topics
 from tests.support.deployment.deployment import Deployment
+from tests.support.pages import blocks
 from tests.support.web_server import get
 
 PACKAGE = ROOT / "client-ts"
@@ -157,6 +160,30 @@ def test_the_examples_in_the_typescript_readme_compile(node, tmp_path):
     project = {"extends": str(PACKAGE / "tsconfig.json"), "compilerOptions": options, "include": ["example.mts"]}
     (tmp_path / "tsconfig.json").write_text(json.dumps(project))
     run(PACKAGE / "node_modules/.bin/tsc", cwd=tmp_path)
+
+
+def test_the_first_example_in_the_typescript_readme_runs(node, apache, settings_for, tmp_path, monkeypatch):
+    topics = Topics(settings_for(apache.bootstrap))
+    example, *_ = blocks("", "ts", (PACKAGE / "README.md").read_text())
+    code = example.text.replace("127.0.0.1:19092", apache.bootstrap)
+    code = code.replace('"evidence-client"', json.dumps(str(PACKAGE / "src/index.ts")))
+    code = code.replace("(producer)", f"(producer, {json.dumps({'topics': topics.names})})")
+    code = code.replace("openai(", "openai.chat(")  # the stand-in's Responses API lacks fields that the AI SDK needs
+    (tmp_path / "example.mts").write_text(code)
+    (tmp_path / "node_modules").symlink_to(PACKAGE / "node_modules")
+    [flagd] = blocks("With OpenFeature and flagd", "json", (ROOT / "client/README.md").read_text())
+    (tmp_path / "flagd.json").write_text(flagd.text)
+
+    with example_model_server({}) as url:
+        monkeypatch.setenv("OPENAI_BASE_URL", url)
+        monkeypatch.setenv("OPENAI_API_KEY", "none")
+        run("node", "example.mts", cwd=tmp_path)
+
+    events = {event["event"]: event for _, _, event in topics.read(4)}
+    assert events.keys() == {"ai_model_route_exposure", "ai_model_call", "task_done", "ai_guardrail"}
+    exposure = events["ai_model_route_exposure"]
+    assert exposure["modelRoute"].startswith({"v1": "gpt-4o", "v2": "gpt-4.1"}[exposure["variation"]])
+    assert not exposure.get("failed")
 
 
 @pytest.mark.slow
