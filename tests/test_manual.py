@@ -8,7 +8,9 @@ from typing import Final
 import pytest
 import yaml
 
+from contracts.durations import parse_duration
 from contracts.flags import load_contract
+from pipeline.runtime.settings import Settings
 from readout.show.release_words import TITLES
 from readout.show.web.manual import manual_page, manual_pages
 from tests.support.commands_page import commands_page
@@ -75,6 +77,24 @@ def test_the_further_rules_can_be_pasted_into_that_flag_file() -> None:
 
 def test_the_page_on_plans_has_the_title_of_each_step() -> None:
     assert dict(re.findall(r"^\| `(\w+)` \| (.+?) \|", docs("release-plans"), re.MULTILINE)) == TITLES
+
+
+def test_the_flag_file_of_a_short_trial_is_valid_and_takes_minutes() -> None:
+    [file] = blocks("", "yaml", docs("short-trial"))
+    contract = load_contract(file.text, "answer.yaml", is_new=True)
+
+    plan = contract.plan
+    assert plan.canary_time + plan.test + plan.finish_after <= parse_duration("15m")
+    assert {*plan.automatic} == {*plan.stages, "finish"}
+    assert [*contract.variations] == [*yaml.safe_load(flag_file())["flag"]["variations"]]
+
+
+def test_the_intervals_of_a_short_trial_are_settings_with_these_defaults() -> None:
+    rows = re.findall(r"\| `EVIDENCE_(\w+)` \| `(\w+)` \| `(\w+)` \|", docs("short-trial"))
+    assert len(rows) == 4
+    for name, default, _ in rows:
+        assert f"| `EVIDENCE_{name}` | `{default}` |" in docs("settings")
+    Settings.model_validate({name.lower(): value for name, _, value in rows})
 
 
 def test_the_states_of_a_release_by_hand_are_valid() -> None:
