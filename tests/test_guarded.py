@@ -6,9 +6,13 @@ tests/chaos/test_guarded.py plays the same table with real processes.
 import io
 from itertools import product
 
+import numpy as np
 import pytest
 from rich.console import Console
 
+from benchmarks.canaries.play import play
+from benchmarks.canaries.scenarios import HARMS
+from benchmarks.canaries.traffic import Service
 from cli.status import render_status
 from contracts.durations import HOUR, MINUTE, SECOND
 from readout.show.live_words import describe_protection
@@ -181,3 +185,12 @@ def test_an_upgrade_from_workers_that_report_no_rules_pages_nobody(tmp_path, mon
     deployment.worker, deployment.responder = SimulatedWorker(deployment), deployment.new_responder()
     run_unnoticed(deployment, GUARANTEE)
     assert deployment.readout().protection.rules
+
+
+@pytest.mark.parametrize("share", [0.05, 0.5, 1])
+def test_ten_requests_per_minute_suffice_for_the_guarantee(share):
+    """The README and docs/operating.md name this traffic. A minute is left for the checkpoint and the responder."""
+    service = Service(per_second=10 / 60 / share, candidate_share=share)
+    for seed in range(10):
+        rollback = play(HARMS["all requests fail"], service, np.random.default_rng(seed), 600)
+        assert rollback.seconds * SECOND < GUARANTEE - MINUTE
