@@ -8,15 +8,22 @@ from typing import Final
 import pytest
 import yaml
 
+from contracts.durations import parse_duration
 from contracts.flags import load_contract
+from pipeline.runtime.settings import Settings
+from readout.show.release_words import TITLES
 from readout.show.web.manual import manual_page, manual_pages
 from tests.support.commands_page import commands_page
 from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
 from tests.support.readout.answer_lake import flag_file, write_lake
 
 PATHS: Final = [re.findall(r"\(([\w-]+)\.md\)", steps) for steps in re.findall(r"(?:\n\d\. .+)+", docs("README"))]
-RELEASED_LINKS: Final = (ROOT / "tests" / "public_interface" / "links.txt").read_text().partition("\n\n")[2].split()
 PICTURE: Final = re.compile(r'[("/]([\w-]+\.(?:svg|png))[)"]')
+
+
+def released(name: str) -> list[str]:
+    """Return the entries of a list in tests/public_interface."""
+    return (ROOT / "tests" / "public_interface" / name).read_text().partition("\n\n")[2].split()
 
 
 def test_each_page_of_a_path_leads_to_the_next() -> None:
@@ -49,13 +56,45 @@ def test_the_suggested_edits_of_that_flag_file_are_valid() -> None:
     content = yaml.safe_load(flag_file())
     [prompts] = blocks("Variations", "yaml", docs("flag-files"))
     [automatic] = blocks("A release that runs itself", "yaml", docs("release-plans"))
-    further_rules = re.findall(r"\| `(\w+: \{.+\})` \|", docs("signals"))
-    assert len(further_rules) == 4
 
     content["flag"] |= yaml.safe_load(prompts.text)
     content["experiment"] |= yaml.safe_load(automatic.text)["experiment"]
-    content["experiment"]["rollbackWhen"] |= yaml.safe_load("\n".join(further_rules))
     load_contract(yaml.safe_dump(content), "answer.yaml")
+
+
+def test_the_further_rules_can_be_pasted_into_that_flag_file() -> None:
+    """Edits the text as a reader does, because a parsed file would hide a duplicate key."""
+    added = re.findall(r"\| `(\w+: \{.+\})` \|", docs("signals"))
+    [(old_line, new_line)] = re.findall(r"replace the line `(.+)` with\s`(.+)`", docs("signals"))
+    assert len(added) == 3
+    assert old_line in flag_file()
+
+    text = flag_file().replace(old_line, new_line)
+    text = text.replace("  rollbackWhen:\n", "  rollbackWhen:\n" + "".join(f"    {line}\n" for line in added))
+    load_contract(text, "answer.yaml", is_new=True)
+    assert all(line in text for line in added)
+
+
+def test_the_page_on_plans_has_the_title_of_each_step() -> None:
+    assert dict(re.findall(r"^\| `(\w+)` \| (.+?) \|", docs("release-plans"), re.MULTILINE)) == TITLES
+
+
+def test_the_flag_file_of_a_short_trial_is_valid_and_takes_minutes() -> None:
+    [file] = blocks("", "yaml", docs("short-trial"))
+    contract = load_contract(file.text, "answer.yaml", is_new=True)
+
+    plan = contract.plan
+    assert plan.canary_time + plan.test + plan.finish_after <= parse_duration("15m")
+    assert {*plan.automatic} == {*plan.stages, "finish"}
+    assert [*contract.variations] == [*yaml.safe_load(flag_file())["flag"]["variations"]]
+
+
+def test_the_intervals_of_a_short_trial_are_settings_with_these_defaults() -> None:
+    rows = re.findall(r"\| `EVIDENCE_(\w+)` \| `(\w+)` \| `(\w+)` \|", docs("short-trial"))
+    assert len(rows) == 4
+    for name, default, _ in rows:
+        assert f"| `EVIDENCE_{name}` | `{default}` |" in docs("settings")
+    Settings.model_validate({name.lower(): value for name, _, value in rows})
 
 
 def test_the_states_of_a_release_by_hand_are_valid() -> None:
@@ -93,10 +132,25 @@ def test_served_pages_contain_their_pictures(page: str) -> None:
 
 
 def test_the_links_of_all_releases_work_on_github_and_in_served_pages() -> None:
-    assert len(RELEASED_LINKS) > 50
-    for link in RELEASED_LINKS:
+    links = released("links.txt")
+    assert len(links) > 50
+    for link in links:
         page, _, anchor = link.partition("#")
         served = manual_page(page.removesuffix(".md"))
         if anchor:
             assert anchor in anchors(ROOT / "docs" / page), link
             assert f'id="{anchor}"' in served, link
+
+
+def test_released_anchors_of_moved_sections_lead_to_those_sections() -> None:
+    for link in released("moved_sections.txt"):
+        name, _, anchor = link.partition("#")
+        readme = ROOT / name
+        [target] = re.findall(rf'<a id="{anchor}"></a>\[.+?\]\((.+?)\)', readme.read_text())
+
+        page, _, section = target.partition("#")
+        if section:
+            assert section == anchor, link
+            assert section in anchors(readme.parent / page), link
+        else:  # the section has become a page
+            assert (readme.parent / page).is_file(), link
