@@ -70,7 +70,7 @@ lint: venv ## ruff, mypy, import-linter
 docs: venv ## regenerate docs/commands.md from the help texts
 	$(BIN)/python -m tests.support.commands_page
 
-bench: venv ## measure speed and memory for benchmarks/README.md; run it on an idle machine
+bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.live 200 2000
 	$(BIN)/python -m benchmarks.outages
 	$(BIN)/python -m benchmarks.backlogs users

@@ -4,6 +4,7 @@ import difflib
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 ABSENT: Final = "(absent)"
@@ -30,8 +31,9 @@ class Difference:
     """One value that differs."""
 
     input: str
+    subject: str
     field: str
-    """Such as `readout.metrics[cost].verdict`."""
+    """Such as `.metrics[cost].verdict`."""
     before: Any
     after: Any
     is_new_field: bool = False
@@ -40,22 +42,25 @@ class Difference:
 
 def differences(results: Results) -> Iterator[Difference]:
     """Yield each innermost value that differs. Of a text, those are the runs of changed lines."""
-    name, field, before, after = results
-    if isinstance(before, dict) and isinstance(after, dict):
-        for key in before | after:
-            if key in before:
-                yield from differences(Results(name, f"{field}.{key}", before[key], after.get(key, ABSENT)))
-            else:
-                yield Difference(name, f"{field}.{key}", ABSENT, after[key], is_new_field=True)
-    elif isinstance(before, list) and isinstance(after, list):
-        old, new = _by_label(before, after)
-        for label in old | new:
-            yield from differences(Results(name, f"{field}[{label}]", old.get(label, ABSENT), new.get(label, ABSENT)))
-    elif isinstance(before, str) and isinstance(after, str):
-        for removed, added in _changed_lines(before, after):
-            yield Difference(name, field, removed, added)
-    elif not _is_same(before, after):
-        yield Difference(name, field, before, after)
+    difference = partial(Difference, results.input, results.subject)
+
+    def compare(field: str, before: Any, after: Any) -> Iterator[Difference]:
+        if isinstance(before, dict) and isinstance(after, dict):
+            for key in before:
+                yield from compare(f"{field}.{key}", before[key], after.get(key, ABSENT))
+            for key in [key for key in after if key not in before]:
+                yield difference(f"{field}.{key}", ABSENT, after[key], is_new_field=True)
+        elif isinstance(before, list) and isinstance(after, list):
+            old, new = _by_label(before, after)
+            for label in {**old, **new}:
+                yield from compare(f"{field}[{label}]", old.get(label, ABSENT), new.get(label, ABSENT))
+        elif isinstance(before, str) and isinstance(after, str):
+            for removed, added in _changed_lines(before, after):
+                yield difference(field, removed, added)
+        elif not _is_same(before, after):
+            yield difference(field, before, after)
+
+    return compare("", results.before, results.after)
 
 
 def _by_label(before: Sequence[Any], after: Sequence[Any]) -> tuple[Mapping[Any, Any], Mapping[Any, Any]]:

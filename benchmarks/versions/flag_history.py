@@ -132,7 +132,7 @@ class FlagHistory:
                 yield from self._visit(draw, release, user, day + (number + 0.5) / (_USERS_PER_DAY + 5))
 
     def outage(self) -> Iterator[SyntheticMessage]:
-        """Yield a busy last quarter of an hour, in which the candidate fails, and gives an unsafe answer."""
+        """Yield a busy last 15 minutes, in which the candidate fails. They end with a severe issue and a typo."""
         draw = random.Random(0)
         for second in range(-_OUTAGE_S, -10, 2):
             variation = draw.choice([RUNNING.control, RUNNING.candidate])
@@ -143,6 +143,7 @@ class FlagHistory:
         yield from request.answer(draw)
         issue = {"guardrail": "unsafe_answer", "value": 1, "severity": "severe", "confirmed": True}
         yield request.message("guardrail", 2, event="checked", **issue)
+        yield request.message("outcome", 3, event="task_done", solved=True, variation="w3")
 
     def _visit(self, draw: random.Random, release: Release, user: str, day: float) -> Iterator[SyntheticMessage]:
         share = [change.share for change in release.changes if change.day <= day][-1] * (not _is_in(_PAUSE, day))
@@ -158,8 +159,6 @@ class FlagHistory:
         task = {"event": "task_done", "solved": draw.random() < _SOLVES[model]}
         if _is_in(_WRONG_CLOCK, day):
             task["timestamp"] = _iso(request.second + 3 - 5 * 3_600)
-        if release is RUNNING and draw.random() < 0.002:
-            task["variation"] = variation.replace("v", "w")
         yield request.message("outcome", 3, **task)
 
 

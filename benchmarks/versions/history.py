@@ -1,4 +1,5 @@
 """Plays the flag of `flag_history.py` through both versions' workers, and asks what its people would ask."""
+# ruff: noqa: S608 - the queries have no input
 
 import hashlib
 import json
@@ -25,7 +26,6 @@ _FACTS: Final = """evidence query --json "
 
 _ANALYSIS: Final = (
     *(f"{_READOUT} --experiment {release.key}" for release in RELEASES[:-1]),
-    f"evidence release status {FLAG} --json",
     f"evidence backtest {FLAG} --since 70d --json",
     "evidence unit regular_1 --json",
     "evidence doctor --json",
@@ -35,7 +35,6 @@ _ANALYSIS: Final = (
 _REPAIRS: Final = (
     "evidence dlq ls --json",
     "evidence dlq replay --reason no_exposure --shift 5h --json",
-    "evidence dlq dismiss --reason unknown_variation",
     _WORK,
     _UNITS,
     _READOUT,
@@ -57,14 +56,17 @@ def compare_history(session: Session, *, has_plan: bool) -> Iterator[Results]:
         session.write(f"flags/{FLAG}.yaml", history.flag_file(release, until))
         if history.has_plan:
             steps = _write_steps(session, history, release, range(since, until), steps)
-        yield from ask(f"day {since}", "evidence topics create --partitions 2")
+        if since == _VISITS[0]:
+            yield from ask("at the start", "evidence topics create --partitions 2")
         session.publish([*history.traffic(release, since, until)])
         yield from ask(f"day {until}", _WORK, _READOUT)
 
     yield from ask("analysis", *_ANALYSIS)
-    yield from ask("repairs", *_REPAIRS)
+    if has_plan:
+        yield from ask("analysis", f"evidence release status {FLAG} --json", f"evidence release history {FLAG} --json")
     session.publish([*history.outage()])
     yield from ask("outage", *_ON_CALL)
+    yield from ask("repairs", *_REPAIRS)
 
 
 def _write_steps(session: Session, history: FlagHistory, release: Release, days: range, steps: int) -> int:

@@ -1,4 +1,5 @@
 """A version of the project, with the dependencies of its own lock files."""
+# ruff: noqa: S607 - git, tar and make are those of the developer
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The differences between two versions as text, with one example for each field."""
+"""The differences between two versions as text, with one example for each group of fields."""
 
 import json
 import re
@@ -36,29 +36,45 @@ class Report:
     def lines(self) -> Iterator[str]:
         """Yield the changed fields, the names of the new fields, and the commands that were refused."""
         yield f"# {self.title}: {_count_inputs(self.changes):,} of {self.inputs:,} results differ"
-        for name, alike in _by_field(self.changes).items():
+        for section, alike in _by_section(self.changes).items():
+            yield f"\n## {section}, in {_count_inputs(alike):,}"
+            if inner_fields := _innermost_names(alike):
+                yield from textwrap.wrap(f"Fields: {', '.join(inner_fields)}", _WIDTH)
             example = alike[0]
-            yield f"\n{name}, in {_count_inputs(alike):,}. Example: {textwrap.shorten(example.input, _WIDTH)}"
+            yield textwrap.shorten(f"Example: {example.field.lstrip('.')} of {example.input}", _WIDTH)
             yield from _lines("-", example.before)
             yield from _lines("+", example.after)
 
         if self.new_fields:
-            yield "\n" + textwrap.fill(f"New fields: {', '.join(_by_field(self.new_fields))}", _WIDTH)
+            names = {".".join(_path(difference)): None for difference in self.new_fields}
+            yield "\n## New fields"
+            yield from textwrap.wrap(", ".join(names), _WIDTH)
         if self.shared_errors:
-            yield "\nBoth versions refuse these commands:"
-            yield from (f"  {textwrap.shorten(command, _WIDTH)}" for command in self.shared_errors)
+            yield "\n## Commands that both versions refuse"
+            yield from (textwrap.shorten(command, _WIDTH) for command in self.shared_errors)
 
 
 def _count_inputs(found: Iterable[Difference]) -> int:
     return len({difference.input for difference in found})
 
 
-def _by_field(found: Iterable[Difference]) -> dict[str, list[Difference]]:
-    """Group the differences. The positions in a list count as one field."""
+def _by_section(found: Iterable[Difference]) -> dict[str, list[Difference]]:
+    """Group the differences by their outermost field, such as `readout.metrics`: one cause changes many values."""
     groups = defaultdict(list)
     for difference in found:
-        groups[re.sub(r"\[[^]]*\d[^]]*\]", "[]", difference.field)].append(difference)
+        subject, *path = _path(difference)
+        groups[".".join([subject, *path[:1]])].append(difference)
     return groups
+
+
+def _innermost_names(found: Iterable[Difference]) -> list[str]:
+    return [*{path[-1]: None for path in map(_path, found) if len(path) > 2}]
+
+
+def _path(difference: Difference) -> list[str]:
+    """Return the subject and the names of the fields, without the positions in lists."""
+    names = re.sub(r"\[.*?\]", "", difference.field).split(".")
+    return [difference.subject, *(name for name in names if name not in {"", "output"})]
 
 
 def _lines(sign: str, value: Any) -> Iterator[str]:

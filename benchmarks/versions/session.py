@@ -28,8 +28,8 @@ _TIMEOUT_S: Final = 600
 _LOCAL_ADDRESS: Final = re.compile(r"(localhost|127\.0\.0\.1):\d+")
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|\+00:00)")
 _AGE: Final = re.compile(r"\b[\d.]+ (s|min|seconds?|minutes?) ago\b")
-_CLOCK_FIELD: Final = re.compile(r"^(id|seconds|version|pipeline_version|lake_id)$|_(age|ago)(_s|_seconds)?$")
-"""The names of JSON fields whose values are random, or depend on when a command runs."""
+_VARYING_FIELDS: Final = frozenset({"lake_id", "workers", "state_bytes"})
+"""These have random IDs, or a size that depends on such IDs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class Shell:
     broker: str
     variables: Mapping[str, str]
     began: float
-    """Later times are the clock's, not those of the inputs, and so are not compared."""
+    """When the session began, in seconds since the epoch. All events are older."""
 
     def run(self, command: str) -> dict[str, Any]:
         """Return a command's exit code and output. The output is parsed if it is JSON. Errors count if it fails."""
@@ -55,27 +55,30 @@ class Shell:
                 os.killpg(shell.pid, signal.SIGKILL)  # also the programs that the shell has started
                 raise
 
-        with suppress(ValueError):
-            output = json.loads(output)
         last_error = "".join(errors.splitlines()[-1:]) if shell.returncode else ""
-        return self._comparable({"exit_code": shell.returncode, "output": output, "error": last_error})
+        return self._comparable({"exit_code": shell.returncode, "output": _parse(output), "error": last_error})
 
     def _comparable(self, value: Any) -> Any:
         """Return the value with placeholders for what differs between two runs of one version."""
         if isinstance(value, dict):
-            return {key: "<varies>" if _CLOCK_FIELD.search(key) else self._comparable(value[key]) for key in value}
+            return {key: "<varies>" if key in _VARYING_FIELDS else self._comparable(value[key]) for key in value}
         if isinstance(value, list):
             return [*map(self._comparable, value)]
+        if isinstance(value, int):
+            return "<now>" if self.began <= value / 1e6 <= time.time() else value
         if not isinstance(value, str):
             return value
 
         text = value.replace(str(self.folder), "<folder>").replace(self.broker, "<broker>")
-        text = _TIME.sub(lambda at: "<now>" if self._is_of_the_clock(at[0]) else at[0], text)
-        text = _AGE.sub("<ago>", text)
-        return without_variations(text) if "\n" in text else text
+        text = _TIME.sub(self._comparable_time, text)
+        return without_variations(_AGE.sub("<ago>", text))
 
-    def _is_of_the_clock(self, text: str) -> bool:
-        return self.began - 1 <= datetime.fromisoformat(text).timestamp() <= time.time()
+    def _comparable_time(self, match: re.Match[str]) -> str:
+        """Keep a time of the inputs. Of an estimate for the future, which moves with the clock, keep the date."""
+        at = datetime.fromisoformat(match[0])
+        if at.timestamp() < int(self.began):
+            return match[0]
+        return "<now>" if at.timestamp() <= time.time() else at.date().isoformat()
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,3 +138,12 @@ def new_session(earlier: Installation, later: Installation) -> Iterator[Session]
             }
             shells.append(Shell(folder, broker, inherited | variables, time.time()))
         yield Session(*shells)
+
+
+def _parse(output: str) -> Any:
+    """Return the value of JSON, the values of JSON Lines, or else the text."""
+    with suppress(ValueError):
+        return json.loads(output)
+    with suppress(ValueError):
+        return [json.loads(line) for line in output.splitlines()] or output
+    return output

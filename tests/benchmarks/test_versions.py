@@ -33,17 +33,17 @@ def lines_of(*results):
     [
         pytest.param({"value": 0.3}, {"value": 0.1 + 0.2}, [], id="rounding"),
         pytest.param({"value": 2}, {"value": 2.0}, [], id="a whole number"),
-        pytest.param({"value": 0.3}, {"value": 0.30001}, [("r.value", 0.3, 0.30001)], id="a figure"),
-        pytest.param({"units": 10**8}, {"units": 10**8 + 1}, [("r.units", 10**8, 10**8 + 1)], id="a count"),
-        pytest.param({"fired": False}, {"fired": 0}, [("r.fired", False, 0)], id="a type"),
-        pytest.param({"step": None}, {}, [("r.step", None, ABSENT)], id="a lost field"),
-        pytest.param({"step": ""}, {"step": "pause"}, [("r.step", "", "pause")], id="an empty text"),
-        pytest.param({"notes": []}, {"notes": ["late"]}, [("r.notes[0]", ABSENT, "late")], id="a further item"),
-        pytest.param("a\nb\nc", "a\nB\nc", [("r", "b", "B")], id="a line"),
+        pytest.param({"value": 0.3}, {"value": 0.30001}, [(".value", 0.3, 0.30001)], id="a figure"),
+        pytest.param({"units": 10**8}, {"units": 10**8 + 1}, [(".units", 10**8, 10**8 + 1)], id="a count"),
+        pytest.param({"fired": False}, {"fired": 0}, [(".fired", False, 0)], id="a type"),
+        pytest.param({"step": None}, {}, [(".step", None, ABSENT)], id="a lost field"),
+        pytest.param({"step": ""}, {"step": "pause"}, [(".step", "", "pause")], id="an empty text"),
+        pytest.param({"notes": []}, {"notes": ["late"]}, [(".notes[0]", ABSENT, "late")], id="a further item"),
+        pytest.param("a\nb\nc", "a\nB\nc", [("", "b", "B")], id="a line"),
         pytest.param(
             [{"name": "cost", "verdict": "open"}],
             [{"name": "new"}, {"name": "cost", "verdict": "worse"}],
-            [("r[cost].verdict", "open", "worse"), ("r[new]", ABSENT, {"name": "new"})],
+            [("[cost].verdict", "open", "worse"), ("[new]", ABSENT, {"name": "new"})],
             id="named items",
         ),
     ],
@@ -54,25 +54,28 @@ def test_the_innermost_changed_values_are_found(before, after, expected):
 
 def test_a_report_counts_the_inputs_of_each_field_and_lists_new_fields_apart():
     text = lines_of(
-        ({"days": [1, 2]}, {"days": [3, 4], "since": 0}),
-        ({"days": [1]}, {"days": [2]}),
+        ({"days": [{"low": 1, "high": 2}]}, {"days": [{"low": 3, "high": 4}], "since": 0}),
+        ({"days": [{"low": 1}]}, {"days": [{"low": 2}]}),
         ({"days": []}, {"days": [], "since": 0}),
     )
     assert text.splitlines() == [
         "# Readouts: 2 of 3 results differ",
         "",
-        "readout.days[], in 2. Example: day 0",
+        "## readout.days, in 2",
+        "Fields: low, high",
+        "Example: days[0].low of day 0",
         "  - 1",
         "  + 3",
         "",
-        "New fields: readout.since",
+        "## New fields",
+        "readout.since",
     ]
 
 
 def test_a_command_that_both_versions_refuse_is_not_passed_over_in_silence():
     refused = {"exit_code": 2, "output": "", "error": "no lake"}
     unhealthy = {"exit_code": 1, "output": {"problems": 1}, "error": ""}
-    assert lines_of((unhealthy, unhealthy), (refused, refused)).endswith("Both versions refuse these commands:\n  day 1")
+    assert lines_of((unhealthy, unhealthy), (refused, refused)).endswith("both versions refuse\nday 1")
 
 
 def test_a_shell_hides_its_folder_and_its_clock_but_not_the_times_of_events(tmp_path):
@@ -117,7 +120,7 @@ def test_a_version_with_another_next_step_differs_in_that_step_and_in_no_figure(
     found = [(change.input, change.field, change.after) for pair in results for change in differences(pair)]
     assert len(results) > len(found)
     assert found == [
-        ("seed 3, day 1", "readout.next_step", "start_canary"),
-        ("seed 3, day 2", "readout.next_step", "continue"),
-        ("seed 3, day 3", "readout.next_step", "start_test"),
+        ("seed 3, day 1", ".next_step", "start_canary"),
+        ("seed 3, day 2", ".next_step", "continue"),
+        ("seed 3, day 3", ".next_step", "start_test"),
     ]

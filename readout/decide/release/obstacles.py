@@ -3,10 +3,12 @@
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
+from contracts.formatting import noun_for
 from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import Stage
 from readout.decide.explain import explanation, gate_words
 from readout.decide.explain.release_steps import WITHDRAWN, describe_traffic
+from readout.format import join_names
 from readout.release_result import ObservedPlan, SplitTraffic
 from readout.result import STOP_STEPS, BaseReadout, NextStep
 
@@ -24,10 +26,16 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
     """Yield what the next stage waits for."""
     if observed.is_withdrawn:
         yield Obstacle("blocked", WITHDRAWN)
-    for signal in readout.signals:
-        # While a signal is open, its rule raises no second signal, so new harm would go unnoticed.
-        if signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}:
-            yield Obstacle("blocked", f"The signal {signal.id[:8]} must end first.")
+    # While a signal is open, its rule raises no second signal, so new harm would go unnoticed.
+    open_signals = [
+        signal.id[:8]
+        for signal in readout.signals
+        if signal.severity == "severe" and signal.ended is None and signal.variation in {flag.candidate, None}
+    ]
+    if open_signals:
+        yield Obstacle(
+            "blocked", f"The {noun_for(len(open_signals), 'signal')} {join_names(open_signals)} must end first."
+        )
 
     if not flag.history.split.serves_candidate or flag.history.is_stopped:
         yield from _before_start(flag, readout)

@@ -87,6 +87,15 @@ def test_a_candidate_that_harms_a_segment_reaches_everyone_else(release):
     assert (len(release.flag.served(**CUSTOMER)), release.flag.served(plan="enterprise")) == (400, set())
 
 
+def test_the_open_signals_of_an_incident_share_one_sentence(release):
+    reach_the_test(release)
+    release.raise_signal()
+    release.raise_signal(id="second", rule="second_rule")
+    release.respond(1)
+    with pytest.raises(StepNotPossible, match=r"The signals \w+ and \w+ must end first"):
+        release.advance()
+
+
 def test_a_candidate_that_breaks_is_rolled_back_and_restarted_by_one_approval(release):
     reach_the_test(release)
     release.serve(3, 600, lambda variation, _: 0.6 * (variation == "control"))
