@@ -25,6 +25,11 @@ class Results(NamedTuple):
     before: Any
     after: Any
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether this is a command that has failed in both versions, without any output."""
+        return all(result.get("exit_code") and not result["output"] for result in (self.before, self.after))
+
 
 @dataclass(frozen=True, slots=True)
 class Difference:

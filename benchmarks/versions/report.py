@@ -30,7 +30,7 @@ class Report:
         self.inputs += 1
         for difference in differences(results):
             (self.new_fields if difference.is_new_field else self.changes).append(difference)
-        if all(result.get("exit_code") and not result["output"] for result in (results.before, results.after)):
+        if results.is_refused:
             self.shared_errors.append(results.input)
 
     def lines(self) -> Iterator[str]:

@@ -92,11 +92,12 @@ class Session:
     def shells(self) -> tuple[Shell, Shell]:
         return self.earlier, self.later
 
-    def run(self, command: str, when: str, subject: str = "") -> Results:
-        """Run a command in both shells. `subject` names it in the report, and defaults to the command itself."""
+    def run(self, command: str, when: str, subject: str) -> Results:
+        """Run a command in both shells. The report groups its differences by `subject`."""
         with ThreadPoolExecutor() as pool:
             before, after = pool.map(lambda shell: shell.run(command), self.shells)
-        return Results(f"{when}: {' '.join(command.split())}", subject or command, before, after)
+        without_exports = re.sub(r"export [^;]+; ", "", command)
+        return Results(f"{when}: {' '.join(without_exports.split())}", subject, before, after)
 
     def write(self, name: str, text: str) -> None:
         for shell in self.shells:
