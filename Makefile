@@ -33,8 +33,9 @@ test: venv ## lint and the quick tests; needs only Python, and takes four to six
 quick: venv ## the tests of `make test`, without lint
 	HYPOTHESIS_PROFILE=ci $(BIN)/pytest -n 2 $(BY_FILE) --quiet -m "not slow"
 
-test-slow: venv ## all other tests: Apache Kafka, a browser, Node.js, crashes and large lakes
-	$(BIN)/pytest $(IN_PARALLEL) -m slow
+test-slow: PART := # only the command line may narrow the run, not the environment
+test-slow: venv ## all other tests, or only those of PART=compute, PART=brokers or PART=programs
+	$(BIN)/pytest $(IN_PARALLEL) -m '$(if $(PART),part(name="$(PART)"),slow)'
 
 test-unleash: venv ## the tests of flag services on the real Unleash at TEST_UNLEASH_URL, with the admin token TEST_UNLEASH_TOKEN
 	$(if $(and $(TEST_UNLEASH_URL),$(TEST_UNLEASH_TOKEN)),,$(error no Unleash is named; set TEST_UNLEASH_URL and TEST_UNLEASH_TOKEN))

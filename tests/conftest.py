@@ -23,16 +23,10 @@ from pipeline.runtime.settings import PREFIX, Settings
 from tests.support import ROOT
 from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
+from tests.support.parts import Part, is_slow_file, part_of, uses_broker
 from tests.support.requirements import CI, missing
 
 pytest_plugins = ["tests.support.durations", "tests.support.lake.declared_folders"]
-
-BROKER_MARKS = {"embedded", "kafka"}
-TOOL_FIXTURES = {"browser", "node", "start_apache"}
-"""A test with one of these marks or fixtures is slow: it waits for a broker, or needs more than Python."""
-
-SLOW_FILE = re.compile(r"^pytestmark = \[?pytest\.mark\.slow\b", re.MULTILINE)
-"""Matches the line that marks all tests of a file as slow."""
 
 LONG_FILES = (
     "tests/chaos/test_killed.py",
@@ -59,26 +53,25 @@ hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if CI
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not import files of slow tests for a quick run. Some need large SDKs: Anthropic's has 3,800 modules."""
     is_quick_run = config.getoption("markexpr") == "not slow"
-    if is_quick_run and collection_path.match("test_*.py") and SLOW_FILE.search(collection_path.read_text("utf-8")):
+    if is_quick_run and collection_path.match("test_*.py") and is_slow_file(collection_path):
         return True
     return None  # other plugins decide
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark tests by their fixtures. Long files run first, then tests with a broker, which mostly wait."""
+    """Mark tests by their fixtures and their part. Long files run first, then tests with a broker, which wait."""
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         if {"apache", "own_apache", "bootstrap"} & {*fixtures}:
             item.add_marker(pytest.mark.kafka)
         if "embedded" in fixtures:
             item.add_marker(pytest.mark.embedded)
-        if uses_broker(item) or TOOL_FIXTURES.intersection(fixtures):
+
+        part = part_of(item)
+        item.add_marker(pytest.mark.part(name=part.value))
+        if part is not Part.QUICK:
             item.add_marker(pytest.mark.slow)
     items.sort(key=lambda item: (not item.nodeid.startswith(LONG_FILES), not uses_broker(item)))
-
-
-def uses_broker(item: pytest.Item) -> bool:
-    return any(mark.name in BROKER_MARKS for mark in item.iter_markers())
 
 
 @pytest.hookimpl(wrapper=True)

@@ -12,11 +12,18 @@ jobs:
   tests:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [quick, compute, brokers, programs]
     steps:
       - uses: actions/checkout@v7.0.1
       - uses: ./.github/actions/tools
-      - run: sudo apt-get update && sudo apt-get install --yes prometheus # for promtool
-      - run: .ci/run
+        with:
+          programs: "" # .ci/run installs those that the part needs
+      - if: matrix.part == 'programs' # .ci/run does not use sudo
+        run: sudo apt-get update && sudo apt-get install --yes prometheus
+      - run: .ci/run ${{ matrix.part }}
 
   image:
     runs-on: ubuntu-24.04

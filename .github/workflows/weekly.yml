@@ -56,7 +56,7 @@ jobs:
 
   newest-dependencies:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120 # all parts in one job, so that they test the same locks
     steps:
       - uses: actions/checkout@v7.0.1
       - uses: ./.github/actions/tools
