@@ -41,7 +41,7 @@ test-unleash: venv ## the tests of flag services on the real Unleash at TEST_UNL
 	$(if $(and $(TEST_UNLEASH_URL),$(TEST_UNLEASH_TOKEN)),,$(error no Unleash is named; set TEST_UNLEASH_URL and TEST_UNLEASH_TOKEN))
 	$(BIN)/pytest tests/integration/test_flag_services.py tests/responder/release -k real_unleash
 
-smoke: ## build the image, and check that docker-compose.yml runs a test; needs Docker
+smoke: ## build the image, and check that docker-compose.yml runs a test with results; needs Docker and jq
 	.ci/smoke
 
 newest: venv ## install as a user would, without locks or a compiler, on the newest supported Python, and run the demo
