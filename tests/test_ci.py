@@ -17,6 +17,8 @@ FETCH_KAFKA = "python -m tests.support.kafka.brokers fetch"
 
 @dataclass
 class CollectedTest:
+    """What `part_of` reads from an item of pytest."""
+
     path: Path
     marks: list[str]
     fixturenames: list[str]

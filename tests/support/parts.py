@@ -14,6 +14,8 @@ import pytest
 
 
 class Part(StrEnum):
+    """A part of `.ci/run`. Each slow part has the tools of the slow parts before it."""
+
     QUICK = "quick"
     """The tests of `make test`."""
     COMPUTE = "compute"
