@@ -92,7 +92,8 @@ def _traffic(deployment: Deployment) -> Iterator[list[str]]:
             units.append(f"u{number:05d}")
             yield from pair(units[-1], number / UNITS_PER_HOUR)
 
-    publisher = threading.Thread(target=deployment.publish, args=[messages()])
+    short_queue = {"queue.buffering.max.messages": 100}  # waits for a busy broker; in a long queue, records time out
+    publisher = threading.Thread(target=deployment.publish, args=[messages()], kwargs=short_queue)
     publisher.start()
     try:
         yield units
