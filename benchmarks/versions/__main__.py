@@ -32,7 +32,7 @@ def main() -> None:
         reports.append(_report("Simulated releases", compare_releases(earlier, range(options.releases))))
 
     print(f"All results of both versions are in {FOLDER}/*.jsonl.")
-    sys.exit(any(report.changes for report in reports))
+    sys.exit(any(report.changes or report.additions for report in reports))
 
 
 def _report(title: str, results: Iterable[Results]) -> Report:

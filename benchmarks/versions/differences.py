@@ -41,8 +41,8 @@ class Difference:
     """Such as `.metrics[cost].verdict`."""
     before: Any
     after: Any
-    is_new_field: bool = False
-    """Whether an object has got a further field, which breaks no program. A further item of a list is a change."""
+    is_addition: bool = False
+    """Whether an object has a further key. That is a new field, or a new entry of a map, such as a further reason."""
 
 
 def differences(results: Results) -> Iterator[Difference]:
@@ -54,7 +54,7 @@ def differences(results: Results) -> Iterator[Difference]:
             for key in before:
                 yield from compare(f"{field}.{key}", before[key], after.get(key, ABSENT))
             for key in [key for key in after if key not in before]:
-                yield difference(f"{field}.{key}", ABSENT, after[key], is_new_field=True)
+                yield difference(f"{field}.{key}", ABSENT, after[key], is_addition=True)
         elif isinstance(before, list) and isinstance(after, list):
             old, new = _by_label(before, after)
             for label in {**old, **new}:

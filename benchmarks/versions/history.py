@@ -50,14 +50,18 @@ def compare_history(session: Session, *, has_plan: bool) -> Iterator[Results]:
         for command in commands:
             yield session.run(command, when, subject=command.split()[1])
 
+    session.write(f"flags/{FLAG}.yaml", history.flag_file(RELEASES[0], until=0))
+    [created] = ask("at the start", "evidence topics create --partitions 2")
+    yield created
+    if created.before["exit_code"] or created.after["exit_code"]:  # such as a version that lacks a field of the file
+        return
+
     steps = 0
     for since, until in pairwise(_VISITS):
         release = [release for release in RELEASES if release.changes[0].day <= since][-1]
         session.write(f"flags/{FLAG}.yaml", history.flag_file(release, until))
         if history.has_plan:
             steps = _write_steps(session, history, release, range(since, until), steps)
-        if since == _VISITS[0]:
-            yield from ask("at the start", "evidence topics create --partitions 2")
         session.publish([*history.traffic(release, since, until)])
         yield from ask(f"day {until}", _WORK, _READOUT)
 

@@ -22,21 +22,22 @@ class Report:
     title: str
     inputs: int = 0
     changes: list[Difference] = field(default_factory=list)
-    new_fields: list[Difference] = field(default_factory=list)
+    additions: list[Difference] = field(default_factory=list)
     shared_errors: list[str] = field(default_factory=list)
     """The commands that both versions refuse. They agree, but show nothing about the results."""
 
     def add(self, results: Results) -> None:
         self.inputs += 1
         for difference in differences(results):
-            (self.new_fields if difference.is_new_field else self.changes).append(difference)
+            (self.additions if difference.is_addition else self.changes).append(difference)
         if results.is_refused:
             self.shared_errors.append(results.input)
 
     def lines(self) -> Iterator[str]:
-        """Yield the changed fields, the names of the new fields, and the commands that were refused."""
-        yield f"# {self.title}: {_count_inputs(self.changes):,} of {self.inputs:,} results differ"
-        for section, alike in _by_section(self.changes).items():
+        """Yield the changed fields, the added keys, and the commands that were refused."""
+        changed, added = _count_inputs(self.changes), _count_inputs(self.additions)
+        yield f"# {self.title}: of {self.inputs:,} results, {changed:,} have changed values and {added:,} added keys"
+        for section, alike in _group(self.changes, depth=2).items():
             yield f"\n## {section}, in {_count_inputs(alike):,}"
             if inner_fields := _innermost_names(alike):
                 yield from textwrap.wrap(f"Fields: {', '.join(inner_fields)}", _WIDTH)
@@ -45,10 +46,11 @@ class Report:
             yield from _lines("-", example.before)
             yield from _lines("+", example.after)
 
-        if self.new_fields:
-            names = {".".join(_path(difference)): None for difference in self.new_fields}
-            yield "\n## New fields"
-            yield from textwrap.wrap(", ".join(names), _WIDTH)
+        if self.additions:
+            yield "\n## Added keys, with their longest value"
+        for key, alike in _group(self.additions).items():
+            longest = max((json.dumps(addition.after, ensure_ascii=False) for addition in alike), key=len)
+            yield textwrap.shorten(f"{key}, in {_count_inputs(alike):,}: {longest}", _WIDTH)
         if self.shared_errors:
             yield "\n## Commands that both versions refuse"
             yield from (textwrap.shorten(command, _WIDTH) for command in self.shared_errors)
@@ -58,12 +60,11 @@ def _count_inputs(found: Iterable[Difference]) -> int:
     return len({difference.input for difference in found})
 
 
-def _by_section(found: Iterable[Difference]) -> dict[str, list[Difference]]:
-    """Group the differences by their outermost field, such as `readout.metrics`: one cause changes many values."""
+def _group(found: Iterable[Difference], depth: int | None = None) -> dict[str, list[Difference]]:
+    """Group the differences by their path. The depth 2 gives `readout.metrics`: one cause changes many values."""
     groups = defaultdict(list)
     for difference in found:
-        subject, *path = _path(difference)
-        groups[".".join([subject, *path[:1]])].append(difference)
+        groups[".".join(_path(difference)[:depth])].append(difference)
     return groups
 
 

@@ -22,12 +22,11 @@ from contracts.columns import KINDS
 from operations.demo.broker import embedded_broker
 from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.settings import PREFIX
-from tests.support.pages import without_variations
 
 _TIMEOUT_S: Final = 600
 _LOCAL_ADDRESS: Final = re.compile(r"(localhost|127\.0\.0\.1):\d+")
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|\+00:00)")
-_AGE: Final = re.compile(r"\b[\d.]+ (s|min|seconds?|minutes?) ago\b|\bfor [\d.]+ (seconds|minutes)\b")
+_AGE: Final = re.compile(r"\b[\d.]+ (s|min|seconds?|minutes?) ago\b")
 _VARYING_FIELDS: Final = frozenset({"lake_id", "workers", "state_bytes"})
 """These have random IDs, or a size that depends on such IDs."""
 
@@ -70,8 +69,7 @@ class Shell:
             return value
 
         text = value.replace(str(self.folder), "<folder>").replace(self.broker, "<broker>")
-        text = _TIME.sub(self._comparable_time, text)
-        return without_variations(_AGE.sub("<age>", text))
+        return _AGE.sub("<ago>", _TIME.sub(self._comparable_time, text))
 
     def _comparable_time(self, match: re.Match[str]) -> str:
         """Keep a time of the inputs. Of an estimate for the future, which moves with the clock, keep the date."""

@@ -45,7 +45,7 @@ models = {$control_name: $control, $candidate_name: $candidate}
 
 # For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 with evidence.run(Assignment($flag, unit_id, variation, assignment_unit=$unit)) as run:
-    run.answered(openai.chat.completions.create(model=models[variation], messages=messages))
+    run.answered(openai.chat.completions.create(model=models[variation], messages=messages, timeout=30))
 run.outcome("task_done", {"solved": True})
 """,
     "typescript": """\
@@ -60,7 +60,7 @@ const models = { $control_name: $control, $candidate_name: $candidate };
 // For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 const assignment = { flagKey: $flag, unitId, variation, assignmentUnit: $unit };
 await evidence.run(assignment, (run) =>
-  run.answered(openai.chat.completions.create({ model: models[variation], messages })),
+  run.answered(openai.chat.completions.create({ model: models[variation], messages }, { timeout: 30_000 })),
 );
 evidence.outcome(assignment, "task_done", { solved: true });
 """,

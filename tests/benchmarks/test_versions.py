@@ -52,14 +52,14 @@ def test_the_innermost_changed_values_are_found(before, after, expected):
     assert changes(before, after) == expected
 
 
-def test_a_report_counts_the_inputs_of_each_field_and_lists_new_fields_apart():
+def test_a_report_counts_the_inputs_of_each_field_and_shows_added_keys_apart():
     text = lines_of(
         ({"days": [{"low": 1, "high": 2}]}, {"days": [{"low": 3, "high": 4}], "since": 0}),
         ({"days": [{"low": 1}]}, {"days": [{"low": 2}]}),
-        ({"days": []}, {"days": [], "since": 0}),
+        ({"days": []}, {"days": [], "since": "noon"}),
     )
     assert text.splitlines() == [
-        "# Readouts: 2 of 3 results differ",
+        "# Readouts: of 3 results, 2 have changed values and 2 added keys",
         "",
         "## readout.days, in 2",
         "Fields: low, high",
@@ -67,8 +67,8 @@ def test_a_report_counts_the_inputs_of_each_field_and_lists_new_fields_apart():
         "  - 1",
         "  + 3",
         "",
-        "## New fields",
-        "readout.since",
+        "## Added keys, with their longest value",
+        'readout.since, in 2: "noon"',
     ]
 
 
@@ -90,7 +90,7 @@ def test_a_shell_hides_its_folder_and_its_clock_but_not_the_times_of_events(tmp_
 
 def test_an_example_gets_the_own_broker_instead_of_the_default_address(tmp_path):
     shell = Shell(tmp_path, "127.0.0.1:1", {}, began=time.time())
-    assert shell.run("echo localhost:9092")["output"] == "<broker>"
+    assert shell.run("echo localhost:9092")["output"] == "<broker>\n"
 
 
 @pytest.mark.parametrize("has_plan", [False, True])
