@@ -272,7 +272,8 @@ def test_a_repeated_export_equals_a_first_export(tmp_path):
     play.traffic(10, 11, 4)
     play.work()
     written, calls = export("repeated")
-    assert written[1:-1] == [f"calls/{at(day).date()}.parquet" for day in (2, 9, 10)]  # 9 has closed
+    days = [f"calls/{at(day).date()}.parquet" for day in (2, 9, 10)]  # 9 has closed
+    assert written == ["units.parquet", *days, "segments.parquet", "metrics.parquet"]
     assert calls == export("first")[1]
 
 
