@@ -4,7 +4,7 @@ The median of the hours is *typical*, and their 95th percentile is the *worst or
 mean latency is typically 2 s, and 3.5 s on busy afternoons. The limit is then 7 s, twice the worst ordinary value.
 
 A latency or cost that *recurs* at the same hour, daily or weekly, raises the limit for that hour alone. For example, a
-job has cost five times as much at 02:00 on two nights. On the next night, the limit at that hour is ten times typical.
+job has cost five times as much at 02:00 on three nights. On the fourth, the limit at that hour is ten times typical.
 Unusable answers never recur in this sense: a nightly outage is still an outage.
 """
 
@@ -30,7 +30,10 @@ RECENT: Final = 2 * HOUR
 
 LONGEST_PATTERN: Final = 14 * DAY
 PATTERNS: Final = (range(DAY, HISTORY + 1, DAY), (HISTORY, LONGEST_PATTERN))
-"""How long ago the same hour was, for a daily and for a weekly pattern. A value recurs if two of these hours had it."""
+"""How long ago the same time was, for a daily and for a weekly pattern."""
+
+_REPEATS: Final = (3, 2)
+"""By pattern: how many of those hours must have had a value. In real workloads, two of seven often do by chance."""
 
 QUANTILES: Final = (0.5, 0.9)
 
@@ -41,7 +44,7 @@ _MAX_FACTOR: Final = 8
 """The maximums apply to the typical value. Without them, a long incident would hide its own repeat."""
 
 _BRIEF_JOB_FACTOR: Final = 1.25
-"""A job of 20 minutes is diluted in its hour's mean. Its own mean is close to the hour's 90th percentile."""
+"""A job of 20 minutes is diluted in its hour's mean, but raises its 90th percentile to about the job's own mean."""
 
 
 class Figures(NamedTuple):
@@ -101,10 +104,12 @@ class UsualRange(NamedTuple):
     def limits(self, min_factor: float) -> Figures:
         """Return the latency or cost above which harm is gross. It is at least `min_factor` times the typical value."""
         typical = np.array(self.typical)
-        limits = np.minimum(_FACTOR * np.array(self.worst), _MAX_FACTOR * typical)
-        mean, median, p90 = self.recurring
-        recurring_limits = max(_FACTOR * mean, _BRIEF_JOB_FACTOR * p90), _FACTOR * median, _FACTOR * p90
-        return Figures._make(np.max([limits, min_factor * typical, recurring_limits], axis=0).tolist())
+        from_worst = np.minimum(_FACTOR * np.array(self.worst), _MAX_FACTOR * typical)
+        ordinary = Figures._make(np.maximum(from_worst, min_factor * typical).tolist())
+        mean, median, p90 = np.maximum(ordinary, _FACTOR * np.array(self.recurring)).tolist()
+        if p90 > ordinary.p90:  # the work of a job, not the long tail that every hour has
+            mean = max(mean, _BRIEF_JOB_FACTOR * self.recurring.p90)
+        return Figures(mean, median, p90)
 
 
 class RouteHistory(msgspec.Struct, frozen=True):
@@ -144,9 +149,9 @@ class RouteHistory(msgspec.Struct, frozen=True):
         by_start = {hour.start: hour.figures.get(kind, _NO_FIGURES) for hour in self.hours if hour.start >= since}
         this_hour = time // HOUR * HOUR
 
-        second_highest = [
-            np.sort([by_start.get(start - age, _NO_FIGURES) for age in ages], axis=0)[-2]
-            for ages in PATTERNS
+        recurring = [
+            np.sort([by_start.get(start - age, _NO_FIGURES) for age in ages], axis=0)[-repeats]
+            for ages, repeats in zip(PATTERNS, _REPEATS, strict=True)
             for start in (this_hour, this_hour - HOUR)
         ]
-        return Figures._make(np.max(second_highest, axis=0).tolist())
+        return Figures._make(np.max(recurring, axis=0).tolist())

@@ -12,7 +12,7 @@ from signals.route_histories import read_histories
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.route_traffic import RouteTraffic
-from signals.statistics.usual import RouteHistory
+from signals.statistics.usual import Figures, HourSummary, RouteHistory
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import contract
 from tests.support.signals.winner import DETECTOR, GUARDED, START, WINNER, harmed, signals_of, winner_events
@@ -77,16 +77,27 @@ def days_with_signals(events, days, restarts=()):
 
 
 @pytest.mark.parametrize(
-    ("days", "minutes"), [((1, 2, 3, 4), 60), ((1, 2, 3, 4), 20), ((1, 8, 15), 60)], ids=["daily", "brief", "weekly"]
+    ("days", "minutes", "warned"),
+    [
+        pytest.param((1, 2, 3, 4, 5), 60, [1, 2, 3], id="daily"),
+        pytest.param((1, 2, 3, 4, 5), 20, [1, 2, 3], id="brief"),
+        pytest.param((1, 8, 15), 60, [1, 8], id="weekly"),
+    ],
 )
-def test_a_job_that_recurs_warns_only_twice(days, minutes):
-    assert days_with_signals(repeated(days, minutes, dearer=20), days) == [*days[:2]]
+def test_a_job_that_recurs_warns_only_at_first(days, minutes, warned):
+    assert days_with_signals(repeated(days, minutes, dearer=20), days) == warned
+
+
+def test_a_long_tail_that_every_hour_has_raises_no_limit():
+    hours = [HourSummary(START + hour * HOUR, {"slow": Figures(mean=1, median=0.2, p90=4)}) for hour in range(7 * 24)]
+    usual = RouteHistory(hours).usual_at(START + 7 * DAY, "slow")
+    assert usual.limits(min_factor=3) == pytest.approx((3, 0.6, 12))
 
 
 def test_harm_far_beyond_a_pattern_or_at_another_hour_still_warns():
-    events = repeated((1, 2, 3), dearer=20)
-    night = BEGAN + 3 * DAY
-    assert days_with_signals(harmed(events, night, night + HOUR, dearer=3), [3]) == [3]
+    events = repeated((1, 2, 3, 4), dearer=20)
+    night = BEGAN + 4 * DAY
+    assert days_with_signals(harmed(events, night, night + HOUR, dearer=3), [4]) == [4]
     assert raised(harmed(events, night - 3 * HOUR, night - 2 * HOUR, dearer=20))[-1].time // HOUR == night // HOUR - 3
 
 
@@ -94,10 +105,10 @@ def test_a_nightly_outage_is_never_learned():
     assert days_with_signals(repeated((1, 2, 3, 4), refused=1), [4]) == [4]
 
 
-@pytest.mark.parametrize(("restarted", "warned"), [("expensive", []), (None, [3])], ids=["acknowledged", "new route"])
+@pytest.mark.parametrize(("restarted", "warned"), [("expensive", []), (None, [4])], ids=["acknowledged", "new route"])
 def test_only_a_new_route_erases_a_pattern(restarted, warned):
-    restarts = [(BEGAN + 2 * DAY + 2 * HOUR, restarted)]
-    assert days_with_signals(repeated((1, 2, 3), dearer=20), [3], restarts) == warned
+    restarts = [(BEGAN + 3 * DAY + 2 * HOUR, restarted)]
+    assert days_with_signals(repeated((1, 2, 3, 4), dearer=20), [4], restarts) == warned
 
 
 def test_one_users_batch_job_neither_raises_a_signal_nor_hides_one():
