@@ -20,17 +20,16 @@ from typing import Final
 
 from rich.console import Console
 
-from contracts.columns import KINDS
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, load_contract
 from contracts.times import to_datetime
 from operations.child_processes import child_process
-from operations.demo.broker import broker_program, embedded_broker
+from operations.demo.broker import broker_program, embedded_broker, publish_to_embedded
 from operations.demo.planted import PlantedCounts, PlantedTraffic, generate_traffic
 from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
 from operations.demo.traffic import RESOLVED
-from operations.publishing import SyntheticMessage, publish
+from operations.publishing import SyntheticMessage
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
@@ -43,7 +42,6 @@ EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
 
 _PARTITIONS: Final = 4
 _SEED: Final = 15  # gives observed shares close to the true shares; see tests/operations/demo/test_planted.py
-_UNBATCHED: Final = 100  # messages sent one by one at the end of a topic; enough to reach every partition
 _WORKER_TIMEOUT_S: Final = 600  # a worker takes seconds, but far longer on a busy machine
 _TEST_AGE_DAYS: Final = 4
 _DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTILINE)
@@ -212,7 +210,7 @@ def _run_parts(home: Path, parts: Sequence[_TrafficPart]) -> None:
             if part.edited_at is not None:
                 _edit_flag_file(home / "lake", part.contract, part.edited_at)
             with _progress_step(f"publish part {number}: {len(part.messages):,} events"):
-                _publish(settings, part.messages)
+                publish_to_embedded(settings.librdkafka(), settings.topics, part.messages)
             with _progress_step(f"run the worker on part {number}"):
                 _run_worker(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
 
@@ -224,25 +222,6 @@ def _edit_flag_file(lake: Path, contract: Contract, edited_at: int) -> None:
     """
     Path(contract.file).write_text(contract.text, encoding="utf-8")
     ContractStore(LocalStorage(lake)).backdate(contract, edited_at, f"demo:{contract.file}")
-
-
-def _publish(settings: Settings, messages: Sequence[SyntheticMessage]) -> None:
-    """Publish the messages so that each partition ends with a batch of one record.
-
-    The embedded broker returns the last batch's first offset as the end of a partition.
-    """
-    batched: list[SyntheticMessage] = []
-    unbatched: list[SyntheticMessage] = []
-    for kind in KINDS:
-        of_kind = [message for message in messages if message.kind == kind]
-        batched += of_kind[:-_UNBATCHED]
-        unbatched += of_kind[-_UNBATCHED:]
-
-    names: dict[str, str] = dict(zip(KINDS, settings.topics, strict=True))
-    # With a short queue, no record waits so long on a slow machine that it counts as lost.
-    kafka = {**settings.librdkafka(), "queue.buffering.max.messages": 1_000}
-    publish(kafka, names, batched)
-    publish(kafka | {"batch.num.messages": 1}, names, unbatched)
 
 
 def _run_worker(settings: Settings, group: str, log: Path, options: Sequence[str]) -> None:
