@@ -106,6 +106,16 @@ def test_an_outcome_without_an_id_ends_a_failure_only_if_it_is_well_paired(failu
 
 
 @pytest.mark.parametrize(
+    ("dated", "ending"),
+    [(2.5, Ending.FAILED), (1.5, Ending.FAILED), (0.5, Ending.FAILED), (1.4, Ending.USABLE), (0.4, Ending.USABLE)],
+    ids=["at its end", "a second early", "at its start", "too early", "of an earlier request"],
+)
+def test_an_outcome_without_an_id_ends_a_failure_only_if_its_time_fits(dated, ending):
+    retry = attempt(1.5), outcome(4.5, latencyMs=3_000)
+    assert requests_of(attempt(0.5, failed=True), outcome(dated, latencyMs=2_000), *retry).ending.tolist() == [ending]
+
+
+@pytest.mark.parametrize(
     ("calls", "ending"),
     [
         ([(0, 3, ""), (2.9, 0.1, "cancelled")], "usable"),

@@ -18,7 +18,7 @@ import numpy as np
 from contracts.durations import SECOND
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import Floats, max_by_group
-from unit_metrics.kernel.call_outcomes import CallOutcomes
+from unit_metrics.kernel.call_outcomes import CallOutcomes, durations
 from unit_metrics.kernel.calls import Attempts, CallMark
 from unit_metrics.kernel.grouping import MAX_PAUSE, AttemptGroups
 
@@ -35,7 +35,9 @@ def find_final_attempts(
 
     is_hedged = np.bincount(attempt[outcomes.is_hedged], minlength=len(attempts)) > 0
     is_named = (outcomes.call_id != 0) & (outcomes.call_id == attempts.call_id[attempt])
+    fits = is_named | _fits_start(outcomes, attempts.time[attempt])
     named_duration = _shortest_durations(outcomes.at(is_named), attempt[is_named], len(attempts))
+    fitting_duration = _shortest_durations(outcomes.at(fits), attempt[fits], len(attempts))
     duration = _shortest_durations(outcomes, attempt, len(attempts))
 
     has_lost, has_met_deadline = _judge_races(attempts, groups, duration, is_hedged)
@@ -43,7 +45,7 @@ def find_final_attempts(
 
     # Pairing by time needs exact times. And if the last attempt has no outcome, one outcome may span the whole request.
     is_well_paired = ~np.isnan(duration[last]) & (_rounding(attempts.time[last]) == 0)
-    known_duration = np.where(is_well_paired, duration, named_duration)
+    known_duration = np.where(is_well_paired, fitting_duration, named_duration)
 
     # Skew explains no overlap of more than a tenth of the failed attempt, or more than the whole retry.
     skew = np.fmin(np.fmin(known_duration / 10, duration[last]), MAX_SKEW)
@@ -77,6 +79,12 @@ def _last_in_request(groups: AttemptGroups, is_eligible: Booleans, default: Inte
     by_request = default.copy()
     by_request[groups.first[eligible]] = eligible  # the last assignment to an element stays
     return by_request[groups.first]
+
+
+def _fits_start(outcomes: CallOutcomes, start: Integers) -> Booleans:
+    """Return which outcomes are dated at this start, or their latency after it. Others may be of another request."""
+    age = outcomes.time - start
+    return np.asarray((age == 0) | (np.abs(age - durations(outcomes.latency)) <= MAX_SKEW))
 
 
 def _shortest_durations(outcomes: CallOutcomes, attempt: Integers, count: int) -> Floats:
