@@ -22,7 +22,7 @@ from contracts.schemas import event_schema, flag_file_schema, source_file_schema
 from contracts.source_files import Texts, check_sources, is_source_file
 from contracts.text import safe_text
 from contracts.yaml_lines import read_yaml
-from pipeline.flag_directory import load_contracts, read_flag_texts
+from pipeline.flags.directory import load_contracts, read_flag_texts
 from pipeline.runtime.settings import Settings, load
 from signals.signal import Signal
 

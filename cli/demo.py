@@ -12,7 +12,7 @@ from contracts.errors import SettingsError
 from operations.demo.demo import run_demo
 from operations.demo.publish import run_traffic
 from operations.demo.traffic import HarmName
-from pipeline.flag_directory import read_flag_files
+from pipeline.flags.directory import read_flag_files
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 

@@ -18,7 +18,7 @@ from operations.gate.answers import EvaluationColumns
 from operations.gate.evaluation import read_evaluation
 from operations.gate.labels import VariationLabels
 from operations.importing.choices import ImportChoices, parse_condition
-from pipeline.flag_directory import load_contracts, read_flag_files
+from pipeline.flags.directory import load_contracts, read_flag_files
 from pipeline.runtime.settings import load
 from readout.decide.gate.results import judge
 from readout.format import shortlist

@@ -15,7 +15,7 @@ from contracts.errors import LakeError, SettingsError, UnknownFlag
 from contracts.flags import Contract, load_contract
 from contracts.formatting import amount, count_of, in_unit
 from contracts.margins import Margin
-from pipeline.flag_directory import load_contracts
+from pipeline.flags.directory import load_contracts
 from pipeline.runtime.settings import load
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from contracts.times import format_time
 from operations.topics.adoption import AdoptionPlan
 from operations.topics.checks import find_problems
 from operations.topics.cluster import fit_dead_letter_topics, open_adoption, unfit_dead_letter_topics
-from pipeline.flags_in_use import known_flags
+from pipeline.flags.in_use import known_flags
 from pipeline.runtime.kafka import topics as cluster
 from pipeline.runtime.settings import Settings, load
 from sinks.committing.manifest import Gap

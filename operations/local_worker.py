@@ -10,13 +10,13 @@ from contracts.columns import KINDS, Kind
 from contracts.flags import ContractBook
 from contracts.records import Record, TopicOffsets
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.partition import PartitionOptions, PartitionReader
+from pipeline.partitions.reader import PartitionOptions, PartitionReader
+from pipeline.partitions.suppression import SuppressionRules
 from pipeline.read.continuity import initial_topic_state
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.fetch import FetchPart
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.settings import Settings
-from pipeline.suppression import SuppressionRules
 from pipeline.write.checkpoint import CheckpointWriter, CloseMode, first_manifest
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer

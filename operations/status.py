@@ -12,10 +12,10 @@ from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUna
 from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from contracts.times import to_microseconds
-from pipeline.flag_directory import FlagFiles
-from pipeline.flags_in_use import known_flags
-from pipeline.preflight import known_start_problems
-from pipeline.retention_watch import known_shortfalls
+from pipeline.checks.preflight import known_start_problems
+from pipeline.checks.retention_watch import known_shortfalls
+from pipeline.flags.directory import FlagFiles
+from pipeline.flags.in_use import known_flags
 from pipeline.runtime.kafka.relay_progress import (
     RelayProgress,
     SourceProgress,

@@ -111,7 +111,7 @@ def test_a_person_is_told_once_per_outage_if_the_lake_denies_all_requests(deploy
 
 
 def test_a_person_is_told_if_only_the_topic_of_signals_refuses_writes(deployment, monkeypatch):
-    monkeypatch.setattr("pipeline.signal_publisher.deliver", lambda *_: ([], "Topic authorization failed"))
+    monkeypatch.setattr("pipeline.guard.signal_publisher.deliver", lambda *_: ([], "Topic authorization failed"))
     deployment.candidate_fails = True
     assert deployment.run(GUARANTEE, until=lambda: deployment.pages)
     assert "Topic authorization failed" in assert_that_nothing_looks_healthy(deployment).fix

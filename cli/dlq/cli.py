@@ -30,7 +30,7 @@ from operations.dead_letters.reading import (
 )
 from operations.dead_letters.settled import SettledLetters
 from operations.memory import rare_gc
-from pipeline.flags_in_use import known_flags
+from pipeline.flags.in_use import known_flags
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicReader
 from pipeline.runtime.kafka.topics import offsets_since

@@ -10,7 +10,7 @@ from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
 from operations.readouts.compute import compute_readout
-from pipeline.flag_directory import read_flag_files
+from pipeline.flags.directory import read_flag_files
 from pipeline.runtime.settings import load
 from readout.release_result import ReleaseProgress
 from readout.result import BaseReadout

@@ -18,8 +18,8 @@ from contracts.flags import Contract
 from contracts.formatting import count_of
 from contracts.text import safe_text
 from operations.dead_letters.reading import parse_time_or_age
-from pipeline.flag_directory import read_flag_files
-from pipeline.flags_in_use import with_steps
+from pipeline.flags.directory import read_flag_files
+from pipeline.flags.in_use import with_steps
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history, with_usual_past

@@ -29,8 +29,8 @@ from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.reading import letter_kinds
 from operations.dead_letters.settled import SettledLetters
 from pipeline.decode.decoder import BatchDecoder
+from pipeline.partitions.suppression import SuppressionRules
 from pipeline.runtime.settings import Settings
-from pipeline.suppression import SuppressionRules
 from readout.observe.orphans import POSITION_BLOCKS
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds

@@ -28,8 +28,8 @@ from operations.dev.event_log import EventLog
 from operations.dev.sample_release import SampleRelease
 from operations.dev.starter import StarterFlag
 from operations.publishing import publish
-from pipeline.flag_directory import read_flag_files
-from pipeline.flags_in_use import read_released
+from pipeline.flags.directory import read_flag_files
+from pipeline.flags.in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import BATCH, WAIT_S, new_consumer
 from pipeline.runtime.kafka.topics import create_topics

@@ -18,7 +18,7 @@ from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
 from contracts.release_plan import ReleaseGoal
 from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_rule, save_flag_file
-from pipeline.flag_directory import read_flag_files
+from pipeline.flags.directory import read_flag_files
 
 Language = Literal["python", "typescript"]
 

@@ -29,8 +29,8 @@ from operations.doctor.stalls import check_canary_traffic
 from operations.doctor.units import check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations
 from operations.memory import gc_disabled
-from pipeline.flags_in_use import known_flags
-from pipeline.retention_watch import known_shortfalls
+from pipeline.checks.retention_watch import known_shortfalls
+from pipeline.flags.in_use import known_flags
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.kafka.topics import lossy_settings, offsets_since

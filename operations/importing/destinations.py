@@ -17,7 +17,7 @@ from operations.importing.spool import EventSpool, ImportOverlap
 from operations.local_worker import NO_TOPIC, LocalWorker
 from operations.publishing import SyntheticMessage, publish
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.flags_in_use import FlagsInUse
+from pipeline.flags.in_use import FlagsInUse
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import create_topics, describe_topics
 from pipeline.runtime.settings import Settings

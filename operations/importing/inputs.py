@@ -15,7 +15,7 @@ from contracts.source_files import read_source_file
 from operations.importing.choices import ImportChoices
 from operations.importing.events import EventReader, has_events
 from operations.importing.spool import EventSpool, SkippedRow
-from pipeline.flag_directory import read_flag_texts
+from pipeline.flags.directory import read_flag_texts
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile

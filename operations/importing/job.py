@@ -25,7 +25,7 @@ from operations.importing.inputs import ImportInputs
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
 from operations.importing.starter import generate_starter, has_guesses, is_unedited, save_starter
-from pipeline.flag_directory import load_contracts
+from pipeline.flags.directory import load_contracts
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
 from sinks.imports import ImportFindings, ImportRecord, read_imports, write_import

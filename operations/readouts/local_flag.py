@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from contracts.errors import SettingsError
 from contracts.flags import Contract
-from pipeline.flag_directory import read_flag_files, read_flag_texts
-from pipeline.flags_in_use import with_steps
+from pipeline.flags.directory import read_flag_files, read_flag_texts
+from pipeline.flags.in_use import with_steps
 from sinks.committing.contract_store import ContractStore, releases_of
 from sinks.committing.lineage import read_lake_id
 from sinks.storage import open_storage

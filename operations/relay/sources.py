@@ -11,7 +11,7 @@ from contracts.record_paths import Fields
 from contracts.source_files import SourceFile, Texts, check_sources
 from operations.relay.formats import SourceDecoders, printable
 from operations.relay.framing import UnreadableRecord
-from pipeline.flag_directory import read_flag_texts
+from pipeline.flags.directory import read_flag_texts
 from pipeline.runtime.settings import Settings
 
 _NOTHING: Final = MappedRecord([], None)

@@ -26,7 +26,7 @@ from operations.relay.framing import UnreadableRecord
 from operations.relay.publisher import encode_event
 from operations.relay.sources import RelaySource, load_sources, no_sources_error, source_texts, with_envelope
 from pipeline.decode.validator import RecordValidator
-from pipeline.flag_directory import read_flag_files
+from pipeline.flags.directory import read_flag_files
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of

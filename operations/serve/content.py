@@ -11,7 +11,7 @@ from contracts.errors import DamagedFile
 from contracts.flags import Contract
 from operations.readouts.compute import compute_readout
 from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
-from pipeline.flags_in_use import read_released
+from pipeline.flags.in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.live_result import ModelHealth, RecentActivity

@@ -14,7 +14,7 @@ from contracts.records import TopicOffsets
 from contracts.times import record_time
 from operations.topics.mirrors import MirroredOffsets, MirrorSearch
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.owned_partitions import VERSION
+from pipeline.partitions.owned import VERSION
 from pipeline.read.continuity import initial_topic_state, partition_count
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from sinks.committing.archives import ranges_by_log, read_ranges

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from contracts.errors import EvidenceError, KafkaError
 from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
-from pipeline.preflight import known_start_problems
+from pipeline.checks.preflight import known_start_problems
 from pipeline.read.continuity import committed_topics
 from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topics import assigned_topics, await_brokers, check_topics, offsets_of

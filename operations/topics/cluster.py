@@ -6,9 +6,9 @@ from uuid import uuid4
 from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
 from operations.topics.adoption import TopicAdoption
+from pipeline.checks.preflight import truncated_partitions
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.flags_in_use import known_flags
-from pipeline.preflight import truncated_partitions
+from pipeline.flags.in_use import known_flags
 from pipeline.read.continuity import check_group, partition_count
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader

@@ -20,8 +20,8 @@ from contracts.times import MAX_TIME, record_time
 from operations.audit.scratch import ScratchTables
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_names
+from pipeline.partitions.suppression import SuppressionRules
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
-from pipeline.suppression import SuppressionRules
 from sinks.committing.archives import table_files
 from sinks.committing.commit import detect_fencing
 from sinks.committing.manifest import Manifest, Range

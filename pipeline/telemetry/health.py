@@ -17,7 +17,7 @@ from signals.rule_progress import RuleGroup, RuleProgress
 from sinks.worker_reports import RelayReport
 
 if TYPE_CHECKING:  # commands import this module, too
-    from pipeline.owned_partitions import OwnedPartition
+    from pipeline.partitions.owned import OwnedPartition
 
 MAX_FETCH_SILENCE: Final = 60_000_000
 """The longest time without a fetch, in µs. Topics are fetched twice a second, and a broker failover is shorter."""

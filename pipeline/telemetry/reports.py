@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from contracts.errors import EvidenceError
-from pipeline.owned_partitions import VERSION, OwnedPartition
+from pipeline.partitions.owned import VERSION, OwnedPartition
 from pipeline.telemetry.health import WorkerState, why_not_ready
 from signals.rule_progress import RuleProgress
 from sinks.guard_chain import relay_link, rules_link

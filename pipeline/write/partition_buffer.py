@@ -49,7 +49,7 @@ class PartitionBuffer:
     compacted: Counter[str] = field(default_factory=Counter)
     """By topic: how many of the undelivered offsets had a record that compaction has deleted."""
     suppressed: dict[str, dict[str, list[int]]] = field(default_factory=dict)
-    """By rule and topic: the offsets of records that were dropped; see `pipeline.suppression`."""
+    """By rule and topic: the offsets of records that were dropped; see `pipeline.partitions.suppression`."""
     versions: dict[str, dict[str, tuple[int, int]]] = field(default_factory=dict)
     """By contract version and topic: the first and the last offset that the version validated."""
     since: int | None = None

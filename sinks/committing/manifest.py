@@ -57,7 +57,7 @@ class TopicState(_Part):
     removed: tuple[Range, ...] = ()
     """Offsets whose rows were deleted on purpose; see `sinks.maintenance.rewriting`. Older ranges are archived."""
     backlog_end: NonNegativeInt = 0
-    """Records below this offset may have been placed under another partition count; see `pipeline.backlog`."""
+    """Records below this offset may have been placed under another partition count; see `pipeline.schedule.backlog`."""
 
     def is_topic(self, topic_id: str) -> bool:
         """Return whether a topic with this ID can be the topic that the lake has read."""
@@ -247,7 +247,7 @@ class Manifest(_Part):
     sealed: bool = False
     """Whether this is the last manifest of its generation."""
     awaits_backlog: bool = False
-    """Whether the first close must wait for records that are being rerouted; see `pipeline.backlog`."""
+    """Whether the first close must wait for records that are being rerouted; see `pipeline.schedule.backlog`."""
     earlier_logs: tuple[LogSpan, ...] = ()
     """The offsets that were read in earlier generations."""
     inherited: Inheritance | None = None

@@ -16,10 +16,10 @@ from operations.forget.request import ErasureRequest
 from operations.relay import relay as relay_module
 from operations.relay.retry import RelayRetry
 from operations.relay.trial import try_sources
-from pipeline.relay_loss_recorder import read_letters, waiting_offsets
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters
 from pipeline.runtime.kafka.topics import offsets_of
+from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
 from readout.decide.readout import readout
 from readout.observe.dead_letters import count_relay_letters
 from readout.observe.lake import observe

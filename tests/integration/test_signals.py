@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from contracts.flags import ContractBook
 from pipeline.decode.decoder import BatchDecoder
+from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.runtime.clock import Clock
-from pipeline.signal_publisher import SignalPublisher
 from signals.store import SignalStore
 from sinks.storage import open_storage
 from tests.support.deployment.deployment import Deployment, exposure, guardrail

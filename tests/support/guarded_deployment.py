@@ -18,13 +18,13 @@ from contracts.times import format_time, to_datetime
 from operations import status
 from operations.dev.starter import StarterFlag
 from operations.local_worker import LocalWorker
-from pipeline.background_job import BackgroundJob
-from pipeline.flags_in_use import FlagsInUse
-from pipeline.owned_partitions import OwnedPartition, TopicFetches
-from pipeline.rule_scheduler import RuleScheduler
+from pipeline.flags.in_use import FlagsInUse
+from pipeline.guard.rule_scheduler import RuleScheduler
+from pipeline.guard.signal_publisher import SignalPublisher
+from pipeline.partitions.owned import OwnedPartition, TopicFetches
+from pipeline.runtime.background_job import BackgroundJob
 from pipeline.runtime.kafka.relay_progress import RelayProgress, SourceProgress
 from pipeline.runtime.settings import Settings
-from pipeline.signal_publisher import SignalPublisher
 from pipeline.telemetry.reports import WorkerReporter
 from readout.decide.readout import readout
 from readout.observe.lake import observe
@@ -162,8 +162,8 @@ class GuardedDeployment:
         [self.contract] = FlagsInUse(self.settings.flags, ContractStore(self.storage), self.now).read()
 
         monkeypatch.setattr(BackgroundJob, "start", lambda job, work, mono: mono >= job.due_at and work())
-        monkeypatch.setattr("pipeline.rule_scheduler.topic_offsets", lambda _: self._offsets())
-        monkeypatch.setattr("pipeline.signal_publisher.deliver", self._deliver)
+        monkeypatch.setattr("pipeline.guard.rule_scheduler.topic_offsets", lambda _: self._offsets())
+        monkeypatch.setattr("pipeline.guard.signal_publisher.deliver", self._deliver)
         monkeypatch.setattr(status, "_read_kafka", lambda *_: status._KafkaState((), relay=self.relay_progress()))  # noqa: SLF001
         self.worker, self.responder = SimulatedWorker(self), self.new_responder()
 

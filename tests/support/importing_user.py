@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from operations.importing.choices import ImportChoices, MetricChoice
 from operations.importing.job import ImportDialogue, ImportJob, ImportRequest
 from operations.importing.plan import plan_new_flag
-from pipeline.flag_directory import load_contracts
+from pipeline.flags.directory import load_contracts
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.observe.lake import observe

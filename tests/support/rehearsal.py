@@ -11,7 +11,7 @@ from contracts.durations import HOUR, MINUTE
 from contracts.errors import EvidenceError
 from contracts.times import format_time, to_datetime
 from operations.readouts.compute import ComputedReadout
-from pipeline.flags_in_use import FlagsInUse
+from pipeline.flags.in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from cli.console import ExitCode
 from cli.contracts import check_files, contracts_app
-from pipeline.flag_directory import read_flag_texts
+from pipeline.flags.directory import read_flag_texts
 from tests.support.cli_results import Run, complaint
 from tests.support.pipeline.records import EXAMPLE
 

@@ -20,7 +20,7 @@ from contracts.times import format_time
 from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding
 from operations.doctor.sample import SampleLimits, take_sample
-from pipeline.retention_watch import known_shortfalls
+from pipeline.checks.retention_watch import known_shortfalls
 from pipeline.runtime.kafka.topic_checks import TopicDescription, topic_problems
 from pipeline.runtime.kafka.topic_reader import OffsetSpan
 from pipeline.runtime.settings import Settings

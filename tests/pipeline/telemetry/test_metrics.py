@@ -7,7 +7,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from contracts.flags import ContractBook
-from pipeline.owned_partitions import TopicFetches
+from pipeline.partitions.owned import TopicFetches
 from pipeline.telemetry.health import WorkerState
 from pipeline.telemetry.metrics import METRICS, WorkerMetrics
 from pipeline.write.partition_buffer import PartitionBuffer

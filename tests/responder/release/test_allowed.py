@@ -8,7 +8,7 @@ import pytest
 
 from contracts.durations import DAY, MINUTE
 from contracts.exclusions import AttributeValue
-from pipeline.flags_in_use import FlagsInUse
+from pipeline.flags.in_use import FlagsInUse
 from readout.decide.explain.release_steps import UNAPPROVED
 from responder.flag_services import flag_service
 from responder.release.approvals import StepNotPossible

@@ -9,7 +9,7 @@ from contracts.durations import HOUR, MINUTE
 from contracts.times import to_microseconds
 from operations.readouts.compute import ComputedReadout, compute_in_child
 from operations.readouts.isolation.processes import ReadoutProcesses
-from pipeline.flags_in_use import FlagsInUse
+from pipeline.flags.in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.explain import explanation
 from readout.result import ReasonRow, SignalRow

@@ -23,15 +23,15 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-import pipeline.rule_scheduler
+import pipeline.guard.rule_scheduler
 import pipeline.runtime.kafka.producer
-import pipeline.scheduler
+import pipeline.schedule.scheduler
 import pipeline.worker
 import pipeline.write.checkpoint
 import sinks.storage.local
 from cli.main import command
 from contracts.errors import KafkaUnavailable, StorageUnavailable
-from pipeline.partition import PartitionReader
+from pipeline.partitions.reader import PartitionReader
 from pipeline.read.consumer import WholeFetchConsumer
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
@@ -164,7 +164,7 @@ def _inject_faults() -> None:
     if "CHAOS_RULES" in variables:
         _break_rules(Path(variables["CHAOS_RULES"]))
     if "CHAOS_HURRY" in variables:
-        setattr(pipeline.scheduler, "RETRY_S", RETRY_S)  # noqa: B010  # it is Final
+        setattr(pipeline.schedule.scheduler, "RETRY_S", RETRY_S)  # noqa: B010  # it is Final
         setattr(pipeline.runtime.kafka.producer, "RETRY_S", RETRY_S)  # noqa: B010
         setattr(pipeline.worker, "RECHECK_S", 1.0)  # noqa: B010
         setattr(pipeline.worker, "RELOAD_S", 1.0)  # noqa: B010

@@ -14,11 +14,11 @@ from operations.audit.report import AuditReport
 from operations.audit.topics import AuditedTopics
 from operations.local_worker import LocalWorker
 from operations.topics.adoption import TopicAdoption
-from pipeline.backlog import RepartitionBacklog
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.watermark import END_TTL
 from pipeline.read.continuity import check_continuity, initial_topic_state
 from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.schedule.backlog import RepartitionBacklog
 from pipeline.write.checkpoint import CloseMode, first_manifest
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake

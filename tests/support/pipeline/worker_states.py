@@ -4,8 +4,8 @@ from typing import Any, Final
 
 from contracts.flags import ContractBook
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.owned_partitions import OwnedPartition, TopicFetches
-from pipeline.partition import PartitionOptions, PartitionReader
+from pipeline.partitions.owned import OwnedPartition, TopicFetches
+from pipeline.partitions.reader import PartitionOptions, PartitionReader
 from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.telemetry.health import WorkerState
 from pipeline.write.dead_letters import DeadLetterFactory

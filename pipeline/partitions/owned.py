@@ -1,0 +1,331 @@
+"""The partitions that this worker owns: where each continues, and whether the topics still match the lake.
+
+Kafka assigns partitions, but the lake decides who owns them: the worker that commits the next manifest. A newly
+assigned partition continues from its newest manifest. A revoked one is dropped, and its next owner reads again what was
+not committed.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from importlib.metadata import version
+from typing import Final
+
+import faust
+from faust.types import TP
+
+from contracts.columns import KINDS
+from contracts.errors import KafkaUnavailable, TopicsUnfit
+from contracts.records import TopicOffsets
+from pipeline.decode.decoder import BatchDecoder
+from pipeline.partitions.reader import PartitionOptions, PartitionReader
+from pipeline.partitions.suppression import SuppressionRules
+from pipeline.read.continuity import (
+    adopt_topic_ids,
+    check_continuity,
+    commit_metadata,
+    initial_topic_state,
+    lost_offsets_error,
+    partition_count,
+)
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.fetch import PartitionFetch
+from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.runtime.kafka.relay_progress import RelayProgress
+from pipeline.runtime.kafka.topics import topic_offsets
+from pipeline.runtime.settings import Settings
+from pipeline.write.checkpoint import first_manifest
+from pipeline.write.partition_buffer import PartitionBuffer
+from sinks.committing.archives import ranges_by_log, read_ranges
+from sinks.committing.lineage import lineages
+from sinks.committing.manifest import Manifest
+from sinks.maintenance.compaction import lacks_columns
+from sinks.maintenance.takeover import take_over
+from sinks.maintenance.tombstones import TombstoneStore
+from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
+
+VERSION: Final = version("evidence-pipeline")
+"""The version of this software, as written to manifests and dead letters."""
+
+
+@dataclass(slots=True)
+class TopicFetches:
+    """What fetches say about one topic of a partition. Times are monotonic µs."""
+
+    end: int
+    """The next offset after the last record in Kafka."""
+    fetched_at: int
+    """When the last fetch arrived."""
+    record_time: int | None = None
+    """Time of the newest record read, in µs since the epoch."""
+    first_end: int | None = None
+    """The offset after the last record at the first fetch."""
+    held: int = 0
+    """If reading has reached an open transaction: how many records wait in or behind it."""
+    held_since: int = 0
+    """When reading reached that transaction."""
+
+    def note(self, fetch: PartitionFetch, mono: int) -> None:
+        """Record what a fetch says about the end of the topic."""
+        written = fetch.end + fetch.held
+        self.first_end = written if self.first_end is None else self.first_end
+        self.end = max(self.end, written)
+        if not self.held or fetch.next_offset > fetch.start:
+            self.held_since = mono
+        self.held = fetch.held if fetch.next_offset >= fetch.end else 0
+
+
+@dataclass(slots=True)
+class OwnedPartition:
+    """A partition that this worker owns. Times are monotonic µs."""
+
+    partition: PartitionReader
+    base: Manifest
+    """The newest manifest."""
+    fetches: dict[str, TopicFetches]
+    """The state of fetching, by topic name."""
+    closed_at: int
+    chores_at: int
+    """The earliest time of the next retention or compaction."""
+    close_duration: int = 0
+    running: asyncio.Task[None] | None = None
+    """The checkpoint or compaction that runs now."""
+    unsaved: PartitionBuffer | None = None
+    """The buffer that the running checkpoint is writing."""
+    checkpoint_error: str = ""
+    """Why the running checkpoint fails."""
+
+    @property
+    def buffered(self) -> tuple[int, int]:
+        """Number and bytes of the events in memory."""
+        partition = self.partition
+        unsaved = self.unsaved
+        rows, size = (unsaved.rows, unsaved.size) if unsaved is not None else (0, 0)
+        return partition.unsaved.rows + rows, partition.unsaved.size + size
+
+    @property
+    def is_fetched(self) -> bool:
+        """Whether each topic has answered a fetch, so that its end is known."""
+        return all(topic.first_end is not None for topic in self.fetches.values())
+
+    @property
+    def lag(self) -> int:
+        """The known number of unread records in the three topics."""
+        return sum(max(topic.end - self.partition.next_offsets[name], 0) for name, topic in self.fetches.items())
+
+    def waiting_for(self, mono: int) -> int:
+        """Return how long the oldest record read has waited to be in the lake, in µs; 0 if none waits."""
+        since = None if self.unsaved is None else self.unsaved.since
+        return self.partition.age(mono) if since is None else mono - since
+
+
+@dataclass(slots=True)
+class OwnedPartitions:
+    """Takes partitions over and gives them up as Kafka assigns them."""
+
+    settings: Settings
+    app: faust.App
+    storage: Storage
+    lake_id: str
+    options: PartitionOptions
+    decoder: BatchDecoder
+    """Decodes the records of all partitions."""
+    send: Callable[[OutgoingRecord], None]
+    clock: Clock
+    new_id: Callable[[], str]
+    """Returns a new writer ID, like `CheckpointWriter.new_id`."""
+    owned: dict[int, OwnedPartition] = field(default_factory=dict)
+    """The owned partitions, by partition number."""
+    has_assignment: bool = False
+    """Whether Kafka has sent an assignment yet, even an empty one."""
+    taking_over_since: int | None = None
+    """When the current takeover began, in monotonic µs; None if no takeover is running."""
+    _relay_progress: RelayProgress | None = None
+    _generation: int | None = None
+    _tombstones: TombstoneStore | None = None
+    _assignment_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def set_decoder(self, decoder: BatchDecoder) -> None:
+        """Use a decoder with new flag files for all further records. Decoded events keep their contract version."""
+        self.decoder = decoder
+        for owned in self.owned.values():
+            owned.partition.decoder = decoder
+
+    def set_relay_progress(self, relayed: RelayProgress | None) -> None:
+        """Limit the watermarks to what relays have published; None if there is no relay."""
+        self._relay_progress = relayed
+        for owned in self.owned.values():
+            owned.partition.relay_limit.follow(relayed)
+
+    async def take_over(self, assigned: set[TP]) -> Mapping[TP, int]:
+        """Own exactly the assigned partitions; return the next offset of each.
+
+        Raises TopicsUnfit, OffsetsLost or WrongLake if the topics do not continue what the lake has.
+        """
+        self.taking_over_since = self.clock.mono()
+        try:
+            return await self._take_over(assigned)
+        finally:
+            self.taking_over_since = None
+
+    async def _take_over(self, assigned: set[TP]) -> Mapping[TP, int]:
+        topics = self.settings.topics
+        async with self._assignment_lock:
+            numbers = {tp.partition for tp in assigned if tp.topic in topics}
+            for number in self.owned.keys() - numbers:
+                log.info("partition %d: given up", number)
+                del self.owned[number]
+            states = await self._read_topic_states()
+            partition_count(states)
+            for owned in self.owned.values():  # checked first, because a recreated topic would also fail the next check
+                check_continuity(owned.base, states, self.lake_id)
+            split = {n for n in numbers if any(TP(topic, n) not in assigned for topic in topics)}
+            if split:
+                raise TopicsUnfit(
+                    f"partitions {sorted(split)} of {', '.join(topics)} went to different workers; "
+                    "make sure that all workers of the group run this software"
+                )
+            await self.refresh_tombstones()
+            missing = sorted(numbers)
+            while missing:
+                recoveries = [self._resume_partition(number, states) for number in missing]
+                for error in await asyncio.gather(*recoveries, return_exceptions=True):
+                    if error is not None:  # always the lowest partition's error, so that the message is reproducible
+                        raise error
+                missing = sorted(numbers - self.owned.keys())  # partitions that were fenced during the recovery
+            self.has_assignment = True
+            return {
+                TP(topic, n): offset for n in numbers for topic, offset in self.owned[n].partition.next_offsets.items()
+            }
+
+    async def restart(self, owned: OwnedPartition) -> None:
+        """Drop what was read since the newest manifest, and read it again."""
+        number = owned.partition.number
+        if self.owned.get(number) is not owned:
+            return
+        del self.owned[number]
+        states = await self._read_topic_states()
+        async with self._assignment_lock:
+            if not any(tp.partition == number for tp in self.app.consumer.assignment()):
+                return
+            await self.refresh_tombstones()  # `evidence forget` may have fenced it
+            await self._resume_partition(number, states)
+        await self.rewind(self.owned[number], *self.settings.topics)
+
+    async def rewind(self, owned: OwnedPartition, *topics: str) -> None:
+        """Fetch again from the partition's next offsets in the topics."""
+        partition = owned.partition
+        await self.app.consumer.rewind({TP(topic, partition.number): partition.next_offsets[topic] for topic in topics})
+
+    async def report_offsets(self, owned: OwnedPartition, offsets: Mapping[str, int]) -> None:
+        """Commit offsets to Kafka, for tools that show consumer lag. The authoritative offsets are in the lake."""
+        number = owned.partition.number
+        if self.owned.get(number) is not owned:
+            return
+        try:
+            await self.app.consumer.commit_for_tools(
+                {TP(topic, number): offset for topic, offset in offsets.items()}, commit_metadata(self.lake_id)
+            )
+        except Exception as error:  # noqa: BLE001 - a rebalance or outage; the next checkpoint reports them again
+            log.info("partition %d: offsets not committed to Kafka: %s", number, str(error) or type(error).__name__)
+
+    async def check_offset(self, owned: OwnedPartition, topic: str, missing: int) -> None:
+        """Handle a fetch that failed because the offset `missing` was out of range.
+
+        Raises OffsetsLost if the topic no longer has the partition's next offset. Otherwise the error came from a
+        lagging replica or an outdated fetch, so fetch again.
+        """
+        number = owned.partition.number
+        next_offset = owned.partition.next_offsets[topic]
+        if missing == next_offset:
+            state = (await self._read_topic_states())[topic]
+            first = state.first[number]
+            end = state.end[number]
+            if not first <= next_offset <= end:
+                raise lost_offsets_error(topic, number, next_offset, first, end)
+        await self.rewind(owned, topic)
+
+    async def check_topics(self) -> None:
+        """Raise what `take_over` raises if a topic was recreated, truncated or given more partitions."""
+        try:
+            states = await asyncio.to_thread(topic_offsets, self.settings)
+        except KafkaUnavailable:
+            return  # Kafka is down, and the consumer will reconnect by itself
+        for number, owned in self.owned.items():
+            check_continuity(owned.base, states, self.lake_id)
+            for topic, fetches in owned.fetches.items():  # no fetch updates the end offset while reading is paused
+                fetches.end = max(fetches.end, states[topic].end[number])
+
+    async def refresh_tombstones(self) -> None:
+        """Read the IDs that were forgotten since the last call."""
+        if self._tombstones is None:
+            tombstones = await asyncio.to_thread(TombstoneStore, self.storage, self.lake_id)
+            # Keep the store of a concurrent call, which partitions may already use.
+            self._tombstones = self._tombstones or tombstones
+        else:
+            await asyncio.to_thread(self._tombstones.refresh)
+
+    async def _read_topic_states(self) -> Mapping[str, TopicOffsets]:
+        """Return the offsets of the three topics. Raises KafkaUnavailable if two requests in a row get no answer.
+
+        A request also times out if this process was paused meanwhile, which is when it must recover its partitions. So
+        only a second request shows that the brokers are down.
+        """
+        with suppress(KafkaUnavailable):
+            return await asyncio.to_thread(topic_offsets, self.settings)
+        return await asyncio.to_thread(topic_offsets, self.settings)
+
+    async def _resume_partition(self, number: int, states: Mapping[str, TopicOffsets]) -> None:
+        """Start reading a partition from its newest manifest, unless this worker's state is already up to date."""
+        manifest = await asyncio.to_thread(
+            take_over, self.storage, number, version=VERSION, clock=self.clock.now, new_id=self.new_id
+        )
+        owned = self.owned.get(number)
+        if owned is not None and (manifest is None or manifest.seq <= owned.base.seq or owned.running is not None):
+            return
+        if manifest is None:
+            other = await asyncio.to_thread(self._any_manifest)
+            # Check against another partition's manifest that the topics were not extended or recreated.
+            if other is not None:
+                check_continuity(other, states, self.lake_id)
+            manifest = first_manifest(
+                partition=number,
+                lake_id=self.lake_id,
+                group=self.settings.group,
+                version=VERSION,
+                topics={
+                    kind: initial_topic_state(topic, states[topic], number)
+                    for kind, topic in zip(KINDS, self.settings.topics, strict=True)
+                },
+            )
+        check_continuity(manifest, states, self.lake_id)
+        self._generation = self._generation or manifest.generation
+        if manifest.generation != self._generation or not manifest.topics:
+            raise TopicsUnfit(f"the lake has moved to generation {manifest.generation}; restart this worker")
+        manifest = adopt_topic_ids(manifest, states)
+        mirrored = ranges_by_log(await asyncio.to_thread(read_ranges, self.storage, manifest, "mirrored"))
+        suppression = SuppressionRules(self._tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
+        mono = self.clock.mono()
+        is_upgrading = any(map(lacks_columns, manifest.files))
+        self.owned[number] = OwnedPartition(
+            partition=PartitionReader(
+                manifest,
+                replace(self.options, partitions=partition_count(states)),
+                self.decoder,
+                self.send,
+                suppression,
+            ),
+            base=manifest,
+            fetches={topic: TopicFetches(state.end[number], mono) for topic, state in states.items()},
+            closed_at=mono,
+            chores_at=mono if is_upgrading else mono + self.settings.compact_interval,
+        )
+        self.owned[number].partition.relay_limit.follow(self._relay_progress)
+        log.info("partition %d: continuing from checkpoint %d", number, manifest.seq)
+
+    def _any_manifest(self) -> Manifest | None:
+        return next(filter(None, (lineage.newest() for lineage in lineages(self.storage))), None)

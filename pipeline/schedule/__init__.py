@@ -1,0 +1,1 @@
+"""Decides when a worker makes checkpoints, closes windows and compacts the lake."""

@@ -1,0 +1,283 @@
+"""Starts checkpoints, closes and compactions when they are due, and decides what happens when one fails.
+
+- The lake cannot be written: the same checkpoint is tried again until it can. Its events stay in memory.
+- Another worker has committed to the partition: the partition starts again from that manifest, and what was read since
+  is dropped.
+- A merge, an archive, retention or a compaction fails: see `pipeline.schedule.maintenance`.
+- Anything else ends the worker.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from contracts.durations import HOUR
+from contracts.errors import Fenced, StorageUnavailable
+from contracts.times import format_time
+from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
+from pipeline.schedule.backlog import RepartitionBacklog
+from pipeline.schedule.maintenance import tolerate_failure
+from pipeline.schedule.triggers import PAUSE_FACTOR, BufferLimits, close_is_due
+from pipeline.telemetry.metrics import WorkerMetrics
+from pipeline.write.checkpoint import CheckpointWriter, CloseMode
+from pipeline.write.partition_buffer import PartitionBuffer
+from pipeline.write.staging import MaintenanceStep
+from sinks.committing.manifest import Manifest
+from sinks.storage import is_bucket
+
+log = logging.getLogger(__name__)
+
+RETRY_S: Final = 5.0
+"""The pause before retrying a failed write to the lake."""
+
+PARALLEL_CHECKPOINTS: Final = 8
+"""How many checkpoints run at a time if the lake is in a bucket."""
+
+_CHORE_INTERVAL: Final = HOUR  # between retention runs, if compaction is off
+
+Chore = Callable[[Manifest], Manifest | None]
+"""Retention or compaction: takes a partition's newest manifest, and returns the next one if it changed anything."""
+
+
+@dataclass(slots=True)
+class CheckpointScheduler:
+    """Runs the checkpoints and compactions of this worker: one at a time for each partition, and all in one thread.
+
+    If the lake is in a bucket, checkpoints that close no windows run in parallel with each other and with reading: they
+    take little CPU time there, and mostly wait for requests.
+    """
+
+    settings: Settings
+    checkpointer: CheckpointWriter
+    expire: Chore
+    """Deletes rows that are too old."""
+    compact: Chore | None
+    """Merges small files."""
+    backlog: RepartitionBacklog
+    partitions: OwnedPartitions
+    limits: BufferLimits
+    cpu_lock: asyncio.Lock
+    """Held during a checkpoint; see `pipeline.worker`."""
+    metrics: WorkerMetrics
+    clock: Clock
+    _cpu_thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "checkpoint"))
+    _io_threads: ThreadPoolExecutor = field(
+        default_factory=partial(ThreadPoolExecutor, PARALLEL_CHECKPOINTS, "checkpoint")
+    )
+    _tasks: set[asyncio.Task[None]] = field(default_factory=set)
+    _stopping: bool = False
+    _busy_with_chores: bool = False
+    _chores_at: int = 0  # the earliest time for the next chore of any partition, in monotonic µs
+
+    def start_due(self) -> None:
+        """Start each checkpoint and compaction that is due; call it a few times a second.
+
+        Raises the error of any task that has failed since the last call.
+        """
+        for task in [task for task in self._tasks if task.done()]:
+            self._tasks.remove(task)
+            task.result()
+        for owned in [*self.partitions.owned.values()]:
+            work = self._next_work(owned)
+            if work is not None:
+                owned.running = asyncio.ensure_future(self._run(owned, work))
+                self._tasks.add(owned.running)
+
+    async def finish(self, closes: CloseMode) -> None:
+        """Wait for running work, then make a last checkpoint of each partition that needs one.
+
+        A worker that closes windows now has reached the end of its input. It also applies retention, since it may be a
+        nightly job that never runs long enough for a chore. If the storage fails now, it is not tried again.
+        """
+        self._stopping = True
+        await asyncio.gather(*self._tasks)
+
+        partitions = self.partitions.owned.values()
+        last_work = [self._run(owned, self._finish_partition(owned, closes)) for owned in partitions]
+        for error in await asyncio.gather(*last_work, return_exceptions=True):
+            if error is not None:
+                raise error
+
+    async def abandon(self) -> None:
+        """Wait for running work, ignore its errors, and start nothing more."""
+        self._stopping = True
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._cpu_thread.shutdown()
+        self._io_threads.shutdown()
+
+    def _next_work(self, owned: OwnedPartition) -> Coroutine[Any, Any, None] | None:
+        """Return the most important work that is due for a partition."""
+        mono = self.clock.mono()
+        watermark = owned.partition.advance(mono)
+        if owned.running is not None:
+            return None
+
+        if self._is_close_due(owned, watermark, mono):
+            return self._close(owned)
+        if self._is_checkpoint_due(owned, mono):
+            return self._checkpoint(owned, "nothing")
+        if not self._busy_with_chores and mono >= max(owned.chores_at, self._chores_at):
+            self._busy_with_chores = True
+            return self._do_chores(owned)
+        return None
+
+    def _is_close_due(self, owned: OwnedPartition, watermark: int | None, mono: int) -> bool:
+        if not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
+            return False
+        return close_is_due(
+            owned.base,
+            watermark,
+            buffered=owned.partition.unsaved.rows,
+            waited=mono - owned.closed_at,
+            took=owned.close_duration,
+            interval=self.settings.close_interval,
+            due_rows=self.settings.close_rows,
+            lateness=self.settings.allowed_lateness,
+        )
+
+    def _is_checkpoint_due(self, owned: OwnedPartition, mono: int) -> bool:
+        is_old = owned.partition.age(mono) >= self.settings.checkpoint_interval
+        return self._is_buffer_full(owned) or is_old or owned.partition.unsaved.is_urgent
+
+    def _is_buffer_full(self, owned: OwnedPartition) -> bool:
+        unsaved = owned.partition.unsaved
+        return self.limits.buffer_is_full(unsaved.rows, unsaved.size, len(self.partitions.owned))
+
+    async def _run(self, owned: OwnedPartition, work: Coroutine[Any, Any, None]) -> None:
+        try:
+            await work
+        except Fenced as fenced:
+            log.warning("%s", fenced)
+            self.metrics.count("evidence_fenced_total")
+            if not self._stopping:
+                await self.partitions.restart(owned)
+        finally:
+            owned.running = None
+            owned.unsaved = None
+
+    async def _finish_partition(self, owned: OwnedPartition, closes: CloseMode) -> None:
+        if closes == "nothing":
+            if owned.partition.age(self.clock.mono()):
+                await self._checkpoint(owned, closes)
+            return
+
+        # A worker that owns all partitions need not wait for other workers: it has rerouted all records from before the
+        # change of the partition count itself, and has read the copies.
+        owns_all = len(self.partitions.owned) == self.partitions.options.partitions
+        if not owns_all and not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
+            log.warning("partition %d: not closing windows while other workers reroute records", owned.base.partition)
+            closes = "nothing"
+        await self._checkpoint(owned, closes)
+
+        while await self._do_chore(owned, self.expire):
+            pass
+
+    async def _close(self, owned: OwnedPartition) -> None:
+        """Close the windows that are due. A full buffer is checkpointed first, to free its memory before the close."""
+        if self._is_buffer_full(owned):
+            await self._checkpoint(owned, "nothing")
+        await self._checkpoint(owned, "due")
+
+    async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode) -> None:
+        """Write a partition's buffer to the lake as a checkpoint, then commit its offsets to Kafka."""
+        started_at = self.clock.mono()
+        unsaved = owned.partition.freeze(started_at)
+        owned.unsaved = unsaved
+
+        previous = owned.base
+        owned.base = await self._write_checkpoint(owned, unsaved, closes)
+        duration = self.clock.mono() - started_at
+
+        if closes == "due" and unsaved.watermark is not None:
+            owned.closed_at = started_at + duration
+            owned.close_duration = duration
+
+        self.metrics.record_checkpoint(previous, owned.base, unsaved, duration / 1_000_000)
+        _log_commit(owned.base, _describe_checkpoint(unsaved, closes), duration)
+        await self.partitions.report_offsets(owned, unsaved.next_offsets)
+
+    async def _write_checkpoint(self, owned: OwnedPartition, unsaved: PartitionBuffer, closes: CloseMode) -> Manifest:
+        """Write the checkpoint, and retry while the storage is unavailable."""
+        while True:
+            try:
+                manifest = await self._attempt_checkpoint(owned.base, unsaved, closes)
+            except StorageUnavailable as error:
+                if self._stopping:
+                    raise
+                owned.checkpoint_error = str(error)
+                self.metrics.count("evidence_storage_failures_total")
+                number = owned.partition.number
+                log.error("partition %d: %s; trying again in %g s", number, error, RETRY_S)  # noqa: TRY400
+                await asyncio.sleep(RETRY_S)
+            else:
+                owned.checkpoint_error = ""
+                return manifest
+
+    async def _attempt_checkpoint(self, base: Manifest, unsaved: PartitionBuffer, closes: CloseMode) -> Manifest:
+        checkpoint = partial(self.checkpointer.checkpoint, base, unsaved, closes)
+        loop = asyncio.get_running_loop()
+        if closes == "nothing" and is_bucket(self.settings.lake):
+            return await loop.run_in_executor(self._io_threads, checkpoint)
+        async with self.cpu_lock:
+            return await loop.run_in_executor(self._cpu_thread, checkpoint)
+
+    async def _do_chores(self, owned: OwnedPartition) -> None:
+        """Run retention or compaction for one partition. Pauses limit this work to a tenth of the worker's time."""
+        started_at = self.clock.mono()
+        owned.chores_at = started_at + (self.settings.compact_interval or _CHORE_INTERVAL)
+        try:
+            # Retention comes first, because expired files need no compaction.
+            has_expired = await self._try_chore(owned, "retention", self.expire)
+            if has_expired or await self._try_chore(owned, "compaction", self.compact):
+                owned.chores_at = 0  # more work may remain
+        finally:
+            duration = self.clock.mono() - started_at
+            self._busy_with_chores = False
+            self._chores_at = started_at + (1 + PAUSE_FACTOR) * duration
+
+    async def _try_chore(self, owned: OwnedPartition, step: MaintenanceStep, chore: Chore | None) -> bool:
+        """Run one round of retention or compaction, tolerating failures. Return whether it committed anything."""
+        with tolerate_failure(self.metrics, step, owned.partition.number):
+            try:
+                return await self._do_chore(owned, chore)
+            except StorageUnavailable:  # retry soon, because queries may fail until all files are replaced
+                owned.chores_at = self.clock.mono() + round(RETRY_S * 1_000_000)
+                raise
+        return False
+
+    async def _do_chore(self, owned: OwnedPartition, chore: Chore | None) -> bool:
+        """Run one round of retention or compaction. Return whether it committed anything."""
+        if chore is None:
+            return False
+        started_at = self.clock.mono()
+        manifest = await asyncio.get_running_loop().run_in_executor(self._cpu_thread, chore, owned.base)
+        if manifest is None:
+            return False
+
+        owned.base = manifest
+        owned.partition.suppression.follow(manifest)
+        if new_files := len(manifest.unpublished_files()):
+            summary = f"{len(manifest.replaced)} files became {new_files}"
+        else:
+            summary = f"deleted expired rows and {len(manifest.replaced)} files"
+        _log_commit(manifest, summary, self.clock.mono() - started_at)
+        return True
+
+
+def _describe_checkpoint(unsaved: PartitionBuffer, closes: CloseMode) -> str:
+    read = f"{unsaved.rows} events read"
+    if closes == "everything":
+        return f"{read}, closed all windows"
+    if closes == "due" and unsaved.watermark is not None:
+        return f"{read}, closed through {format_time(unsaved.watermark)}"
+    return read
+
+
+def _log_commit(manifest: Manifest, summary: str, duration: int) -> None:
+    log.info("partition %d: checkpoint %d, %s, %.1f s", manifest.partition, manifest.seq, summary, duration / 1_000_000)
