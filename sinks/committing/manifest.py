@@ -19,7 +19,7 @@ from sinks.storage import DAMAGED_FILE_FIX, StoredFile
 RETIRED_FILE_GRACE: Final = 600_000_000
 """How long a file is kept after it has gone out of use, so that running queries can finish, in µs."""
 
-SCHEMA_VERSION: Final = 7
+SCHEMA_VERSION: Final = 8
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
 
 NO_TOPIC_ID: Final = "A" * 22
