@@ -1,6 +1,6 @@
 """The close: decides all windows and events up to a watermark, over the open events of a partition.
 
-1. `parts` selects the units that may have events to decide, and divides them by unit hash.
+1. `selection` finds the events that may be decided, and `parts` divides them by unit.
 2. `fates` reads their events as arrays of numbers, and applies the rules of docs/joining.md to all units at once.
    `windows` finds the fact window of each event.
 3. `facts` computes the counts, marks and metrics of each closed window.
@@ -35,6 +35,7 @@ from pipeline.join.fates import (
 )
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_rows, pieces_at, rows_where
 from pipeline.join.parts import ClosePart, free_memory, split_into_parts
+from pipeline.join.selection import select_events
 from pipeline.runtime.allocator import releasing_memory
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import Booleans, DictionaryColumn, build_table, to_microseconds
@@ -82,8 +83,8 @@ _FateCodes: TypeAlias = npt.NDArray[np.int8]
 class CloseResult:
     """The result of a close, besides the rows that it has written."""
 
-    is_waiting: Booleans
-    """By row ID: the new events that remain open.
+    is_decided: Booleans
+    """By row ID: the events that this close has decided. All other new events remain open.
 
     Decided events may stay in their segments, because a later close recognises them by their time or by the closed
     window that contains them.
@@ -112,7 +113,7 @@ def close(
     piece_bytes = min(memory // _MEMORY_PER_PIECE_RATIO, _PIECE_BYTES)
     fate = np.full(count_rows(inputs.sources), UNDECIDED, np.int8)
     with releasing_memory() if len(fate) > _LARGE_CLOSE_EVENTS else nullcontext():
-        for part in split_into_parts(inputs, memory, free):
+        for part in split_into_parts(inputs, select_events(inputs, piece_bytes), memory, free):
             fate[part.row_ids] = _close_units(inputs, part, write, piece_bytes)
     is_dead_letter = _write_unjoined(inputs, fate, write, piece_bytes)
 
@@ -131,10 +132,8 @@ def close(
         # An event up to one window length after a closed window is `outside_window`, so keep windows that much longer.
         past_windows[flag] = past - horizon.longest_window
 
-    is_waiting = fate == UNDECIDED
-    is_waiting[: inputs.first_new] = False
     return CloseResult(
-        is_waiting=is_waiting,
+        is_decided=fate >= JOINED,
         must_drop=_find_exposures_to_drop(inputs, fate == LATE, horizons),
         horizons=horizons,
         past_events=past_events,

@@ -32,8 +32,8 @@ from sinks.formats.segments import SegmentReader
 FATES: Final = ("undecided", "decided_before", "joined", *UNJOINED_REASONS)
 UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, _DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))
 
-_ASSIGNMENT_COLUMNS: Final = ["flag_key", "unit_id", "variation"]
-_JOIN_COLUMNS: Final = [*_ASSIGNMENT_COLUMNS, "event_time", "kind", "contract_version", "event_id"]
+ASSIGNMENT_COLUMNS: Final = ["flag_key", "unit_id", "variation"]
+_JOIN_COLUMNS: Final = [*ASSIGNMENT_COLUMNS, "event_time", "kind", "contract_version", "event_id"]
 _MIN_BLOCK_BYTES: Final = 256
 """To order simultaneous events, their raw bytes are compared in blocks of at least this size.
 
@@ -194,12 +194,7 @@ def read_events(
     time = to_microseconds(rows["event_time"])
     kind = DictionaryColumn.encode(rows["kind"])
     version = DictionaryColumn.encode(rows["contract_version"])
-
-    # Events and closed windows are numbered together, so that a unit has the same number in both.
-    names = pa.concat_tables([rows.select(_ASSIGNMENT_COLUMNS), closed.select(_ASSIGNMENT_COLUMNS)])
-    all_units, all_assignments = _number_units(names)
-    unit, closed_unit = np.split(all_units, [len(rows)])
-    assignment, closed_assignment = np.split(all_assignments, [len(rows)])
+    unit, assignment, closed_windows = read_assignments(rows, closed)
 
     unit_and_kind = unit * len(KINDS) + kind.codes
     rank, same_bytes = rank_events(time, unit_and_kind, inputs.sources, row_ids, piece_bytes)
@@ -215,10 +210,20 @@ def read_events(
         variation=DictionaryColumn.encode(rows["variation"]),
         contract=DictionaryColumn(version.codes, [inputs.contracts[name] for name in version.values]),
     )
+    return events, closed_windows
+
+
+def read_assignments(events: pa.Table, closed: pa.Table) -> tuple[Integers, Integers, JoinWindows]:
+    """Return the unit and the assignment of each event as numbers, and rows of `RESIDUE` with the same numbers."""
+    names = pa.concat_tables([events.select(ASSIGNMENT_COLUMNS), closed.select(ASSIGNMENT_COLUMNS)])
+    all_units, all_assignments = _number_units(names)
+    unit, closed_unit = np.split(all_units, [len(events)])
+    assignment, closed_assignment = np.split(all_assignments, [len(events)])
 
     start = to_microseconds(closed["window_start"])
     end = to_microseconds(closed["window_end"])
-    return events, JoinWindows.sorted(closed_unit, closed_assignment, start, end, opener=np.full(len(closed), -1))
+    windows = JoinWindows.sorted(closed_unit, closed_assignment, start, end, opener=np.full(len(closed), -1))
+    return unit, assignment, windows
 
 
 def _number_copies(event_ids: pa.ChunkedArray, kind: DictionaryColumn, same_bytes: Integers) -> Integers:

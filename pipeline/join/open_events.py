@@ -4,7 +4,7 @@ A close can decide only a few of the open events, so it refers to events by row 
 it, and only for the rows in question.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import MAX_TIME
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from sinks.formats.parquet import coalesce_tables
 from sinks.formats.segments import RESIDUE, SEGMENT, SegmentReader
 
@@ -27,6 +27,9 @@ RowIds: TypeAlias = Integers
 
 END_OF_TIME: Final = 2**62
 """A time after all events, in µs. Adding a window's length to it does not overflow."""
+
+TimeOfFlag: TypeAlias = Callable[[str], int]
+"""Returns a time in µs for a flag key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +101,21 @@ class CloseInput:
         # Never return less than the time that is already decided, even if a new contract has lengthened the window.
         return max(self.decided_through(flag), passed - self.longest_window(flag) - self.allowed_earliness)
 
+    def scan_undecided(
+        self, columns: Sequence[str], through: TimeOfFlag = lambda _: MAX_TIME
+    ) -> Iterator[tuple[slice, pa.RecordBatch]]:
+        """Like `scan` for all sources, but skip the flags of old segments that earlier closes have decided."""
+        yield from scan(self.old, columns, after=self.decided_through, through=through)
+        first_new = self.first_new
+        for span, rows in scan(self.new, columns, through=through):
+            yield slice(first_new + span.start, first_new + span.stop), rows
+
+
+def own_window_ends(events: pa.Table | pa.RecordBatch, contracts: Mapping[str, "Contract"]) -> Integers:
+    """Return for each event when its window would end, if the event opened one. `contracts` are by version."""
+    version = DictionaryColumn.encode(events["contract_version"])
+    return to_microseconds(events["event_time"]) + version.map_to_integers(lambda name: contracts[name].window_us)
+
 
 # ── Rows by ID ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -113,17 +131,22 @@ def row_id_spans(sources: Sequence[SegmentReader]) -> list[slice]:
 
 
 def scan(
-    sources: Sequence[SegmentReader], columns: Sequence[str], through: int = MAX_TIME
+    sources: Sequence[SegmentReader],
+    columns: Sequence[str],
+    *,
+    after: TimeOfFlag = lambda _: -END_OF_TIME,
+    through: TimeOfFlag = lambda _: MAX_TIME,
 ) -> Iterator[tuple[slice, pa.RecordBatch]]:
     """Yield the given columns of all rows, a batch at a time, with the batch's row IDs.
 
-    Skips segments whose events are all after the time `through`, in µs.
+    Skips a file if no flag can have rows in it whose times are in `(after, through]`.
     """
     for source, span in zip(sources, row_id_spans(sources), strict=True):
-        if source.since > through:
+        may_match = (latest > after(flag) and source.since <= through(flag) for flag, latest in source.flags.items())
+        if source.flags and not any(may_match):
             continue
         first = span.start
-        for read in source.batches:
+        for read in source.fastest_for(columns).batches:
             rows = read(columns)
             yield slice(first, first + len(rows)), rows
             first += len(rows)
@@ -165,6 +188,7 @@ def _read(source: SegmentReader, indices: Integers, columns: Sequence[str]) -> I
     """Yield the indices and rows of a segment at these ascending indices. Skips batches without such rows."""
     if not len(indices):
         return
+    source = source.fastest_for(columns)
     for read, (first, end) in zip(source.batches, pairwise(source.bounds), strict=True):
         in_batch = _between(indices, first, end)
         if len(in_batch):

@@ -23,8 +23,10 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.join.close import CloseResult, close
+from pipeline.join.due_times import DueTimes
 from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
+from pipeline.join.unit_keys import KEY_COLUMNS, UnitSet, unit_keys
 from pipeline.write.gaps import with_compacted_records
 from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
@@ -39,7 +41,7 @@ from sinks.committing.manifest import (
     SegmentRef,
     merge_ranges,
 )
-from sinks.formats.arrays import DictionaryColumn, build_table, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, build_table, to_microseconds
 from sinks.formats.parquet import FileOrigin, coalesce_tables
 from sinks.formats.positions import as_ranges
 from sinks.formats.segments import (
@@ -51,6 +53,7 @@ from sinks.formats.segments import (
     with_unit_hashes,
     write_residue,
     write_segment,
+    write_sorted_segment,
 )
 from sinks.formats.table_writer import TableWriter
 from sinks.formats.tables import REFUSED, UNIT_EVENTS
@@ -73,6 +76,16 @@ _SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
 Files with full batches are read as fast as one large file, and merging takes 0.7 µs per event. So such files are merged
 only to limit the number of open files.
 """
+
+_MIN_SORTED_ROWS: Final = 100_000
+"""Segments are sorted once they have this many open events together. Until then, each close reads most of them."""
+
+_SORTED_ROWS: Final = 200_000
+_SORTED_BYTES: Final = 128 * 2**20
+"""The limits of a sorted segment, whose events are in memory while it is written."""
+
+_MAX_MERGED_ROWS: Final = 1_200_000
+"""A close sorts at most this many events, or as many as it has decided. Other segments wait for later closes."""
 
 _CHUNK_ROWS: Final = 8_000
 _CHUNK_BYTES: Final = 4 * 2**20
@@ -168,7 +181,7 @@ class StagedCheckpoint:
             next_offsets=self._unsaved.next_offsets,
         )
 
-        self._keep_open_events(inputs, closed, old, new)
+        self._keep_open_events(inputs, closed, [*old, *new], memory)
         self._residue += self._prune_and_merge(base.residue, RESIDUE, "window_end", closed.past_windows, write_residue)
 
     def write_records(self) -> None:
@@ -226,24 +239,66 @@ class StagedCheckpoint:
         return manifest
 
     def _keep_open_events(
-        self, inputs: CloseInput, closed: CloseResult, old: Sequence[SegmentRef], new: Sequence[SegmentRef]
+        self, inputs: CloseInput, closed: CloseResult, segments: Sequence[SegmentRef], memory: int
     ) -> None:
-        """Keep the segments that later closes need, and move the other segments' open events to a new segment."""
-        retained = [*old]
-        is_rewritten = closed.is_waiting.copy()
-        new_spans = row_id_spans(inputs.sources)[len(old) :]  # the events in memory come last, and have no segment
-        for segment, span in zip(new, new_spans, strict=False):
-            # If at least half of the events are open, skipping the decided events costs less than rewriting the
-            # segment.
-            is_mostly_open = 2 * np.count_nonzero(closed.is_waiting[span]) >= segment.rows
-            # But some late exposures must be dropped, or they would open a window in a later close.
-            if is_mostly_open and not closed.must_drop[span].any():
-                retained.append(segment.model_copy(update={"awaits_close": False}))
-                is_rewritten[span] = False
+        """Keep the segments that later closes need, and move the other segments' open events to new segments."""
+        is_open = ~closed.is_decided
+        spans = row_id_spans(inputs.sources)  # the events in memory come last, and have no segment
+        span_of = {segment.name: span for segment, span in zip(segments, spans, strict=False)}
 
-        self._segments = self._prune_and_merge(retained, SEGMENT, "event_time", closed.past_events, self._write_segment)
+        def open_rows_of(files: Iterable[SegmentRef]) -> Booleans:
+            is_wanted = np.zeros_like(is_open)
+            for file in files:
+                is_wanted[span_of[file.name]] = is_open[span_of[file.name]]
+            return is_wanted
+
+        needed = [file for file in segments if _has_needed_rows(file, closed.past_events)]
+        open_rows = {file.name: int(np.count_nonzero(is_open[span_of[file.name]])) for file in needed}
+        decided = int(np.count_nonzero(closed.is_decided))
+        # While the worker reads a backlog, the next close is as large as this one, and reads most events anyway.
+        is_in_backlog = self._unsaved.unread >= _MIN_SORTED_ROWS and 4 * decided >= sum(open_rows.values())
+        unsorted = [] if is_in_backlog else sort_plan(needed, open_rows, max(_MAX_MERGED_ROWS, decided))
+        sorted_segments = []
+        with self._tolerated("merge", self._base.partition):
+            sorted_segments = self._sort(inputs, open_rows_of(unsorted), closed.past_events, memory)
+            needed = [file for file in needed if file not in unsorted]
+
+        retained = []
+        rewritten = []
+        for segment in needed:
+            # If at least half of the events are open, skipping the decided events costs less than rewriting the
+            # segment. But some late exposures must be dropped, or they would open a window in a later close.
+            is_mostly_open = 2 * open_rows[segment.name] >= segment.rows
+            if not self._base.is_new(segment) or (is_mostly_open and not closed.must_drop[span_of[segment.name]].any()):
+                retained.append(segment.model_copy(update={"awaits_close": False}))
+            else:
+                rewritten.append(segment)
+
+        self._segments = sorted_segments
+        self._segments += self._prune_and_merge(retained, SEGMENT, "event_time", closed.past_events, self._write_segment)
+        is_rewritten = open_rows_of(rewritten)
+        in_memory = slice(sum(segment.rows for segment in segments), None)
+        is_rewritten[in_memory] = is_open[in_memory]
         batches = rows_where(inputs.sources, is_rewritten, SEGMENT.names)
         self._segments += self._write_file(self._write_segment, (rows for _, rows in batches))
+
+    def _sort(self, inputs: CloseInput, is_wanted: Booleans, past: Mapping[str, int], memory: int) -> list[SegmentRef]:
+        """Write the wanted events as sorted segments of about equal size."""
+        total = int(np.count_nonzero(is_wanted))
+        if not total:
+            return []
+        units = UnitSet(unit_keys(rows) for _, rows in rows_where(inputs.sources, is_wanted, KEY_COLUMNS))
+        due_times = DueTimes(units, inputs, [*inputs.residue, *self._open_sources(self._residue)], past)
+
+        segments = []
+        batches = (_drop_expired(rows, "event_time", past) for _, rows in rows_where(inputs.sources, is_wanted, SEGMENT.names))
+        for group in coalesce_tables(batches, _SORTED_ROWS, min(_SORTED_BYTES, memory // 4)):
+            rows = group.combine_chunks()
+            del group
+            part = next(self._parts[self._write_segment])
+            segments.append(write_sorted_segment(self._storage, rows, due_times.order(rows), self._stamp, part))
+            del rows
+        return segments
 
     def _note_use(self, version: str, validated: Mapping[str, tuple[int, int]]) -> None:
         """Record the offset ranges that a contract version has validated, and update its flag's longest window."""
@@ -311,16 +366,39 @@ def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], 
     """
     classes = defaultdict[int, list[_F]](list)
     for file in files:
-        if any(latest > past.get(flag, 0) for flag, latest in file.flags.items()):
-            classes[next((rows for rows in _SIZE_CLASSES if file.rows < rows), 0)].append(file)
+        if _has_needed_rows(file, past):
+            is_sorted = isinstance(file, SegmentRef) and file.index_size > 0
+            classes[next((rows for rows in _SIZE_CLASSES if file.rows < rows and not is_sorted), 0)].append(file)
     merge_groups = [classes[rows] for rows, merge_count in _SIZE_CLASSES.items() if len(classes[rows]) >= merge_count]
     return [file for group in classes.values() if group not in merge_groups for file in group], merge_groups
+
+
+def sort_plan(segments: Iterable[SegmentRef], open_rows: Mapping[str, int], limit: int) -> list[SegmentRef]:
+    """Return the segments to sort now, oldest first. `open_rows` has the number of open events of each, by name.
+
+    If they have more than `limit` open events, the newest segments are chosen, because these stay longest.
+    """
+    chosen = []
+    total = 0
+    for segment in sorted(segments, key=lambda segment: segment.max_event_time, reverse=True):
+        if not segment.index_size and total + open_rows[segment.name] <= limit:
+            chosen.append(segment)
+            total += open_rows[segment.name]
+    return chosen[::-1] if total >= _MIN_SORTED_ROWS else []
 
 
 def read_needed_rows(
     source: SegmentReader, schema: pa.Schema, time: str, past: Mapping[str, int]
 ) -> Iterator[pa.Table]:
     """Yield, in batches, the rows whose column `time` is after their flag's cutoff in `past`."""
-    for rows in source.tables(schema.names):
-        since = DictionaryColumn.encode(rows["flag_key"]).map_to_integers(lambda flag: past.get(flag, 0))
-        yield rows.filter(pa.array(to_microseconds(rows[time]) > since))
+    return (_drop_expired(rows, time, past) for rows in source.tables(schema.names))
+
+
+def _drop_expired(rows: pa.Table, time: str, past: Mapping[str, int]) -> pa.Table:
+    since = DictionaryColumn.encode(rows["flag_key"]).map_to_integers(lambda flag: past.get(flag, 0))
+    is_needed = to_microseconds(rows[time]) > since
+    return rows if is_needed.all() else rows.filter(pa.array(is_needed))
+
+
+def _has_needed_rows(file: SegmentRef | ResidueRef, past: Mapping[str, int]) -> bool:
+    return any(latest > past.get(flag, 0) for flag, latest in file.flags.items())

@@ -120,6 +120,10 @@ class SegmentRef(StoredFile):
     """Whether it has events that were carried over from an earlier generation."""
     awaits_close: bool = False
     """Whether the segment has events from an earlier generation that no close has seen, and that may still be late."""
+    index_size: NonNegativeInt = 0
+    """The bytes of the index at the start of a segment that is sorted by due time; 0 for other segments."""
+    batch_rows: NonNegativeInt = 0
+    """The rows in each full batch of a sorted segment."""
 
 
 class ResidueRef(StoredFile):

@@ -5,11 +5,15 @@ unit ID, by which a close finds the events of a unit among millions in a third o
 
 The format is Arrow IPC, since a close reads few columns of many files. Compared with Parquet, reading takes a third of
 the time and writing half, but the files are 50% larger.
+
+A *sorted* segment stores its events by when they are due, in small batches, so that a close reads few of them. It
+begins with an *index*: an Arrow file of one batch, with a copy of the `INDEX_COLUMNS`. Arrow finds batches from the end
+of a file, so it reads the whole segment as an ordinary file.
 """
 
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cache, cached_property, partial
 from itertools import accumulate, pairwise
 from math import ceil
@@ -24,6 +28,7 @@ from contracts.columns import EVENT, TIMESTAMP
 from contracts.partitioners import unit_hashes
 from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
+from sinks.formats.arrays import Integers
 from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables
 from sinks.storage import Storage, StoredFile
 
@@ -42,6 +47,9 @@ RESIDUE: Final = pa.schema(
 )
 """The columns of residue."""
 
+INDEX_COLUMNS: Final = ["kind", "event_time", "flag_key", "contract_version", "unit_hash"]
+"""The columns by which a close selects events."""
+
 BatchReader: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
 """Reads the named columns of one batch of a few thousand rows."""
 
@@ -57,10 +65,22 @@ class SegmentReader:
     rows: int
     since: int = 0
     """No event is before this time, in µs."""
+    flags: Mapping[str, int] = field(default_factory=dict)
+    """The latest time of each flag key, as in the manifest; empty if unknown."""
+    index: "SegmentReader | None" = None
+    """The index of a sorted segment."""
+    batch_rows: int = 0
+    """The rows in each batch but the last; 0 if they differ."""
+
+    def fastest_for(self, columns: Sequence[str]) -> "SegmentReader":
+        """Return the index if there is one with these columns, and otherwise this reader."""
+        return self.index if self.index and set(columns) <= set(INDEX_COLUMNS) else self
 
     @cached_property
     def bounds(self) -> Sequence[int]:
         """The row at which each batch begins, and the end of the last one."""
+        if self.batch_rows:
+            return [*range(0, self.rows, self.batch_rows), self.rows]
         # Files do not list the lengths of their batches. Of all columns, this one is the quickest to read.
         return [*accumulate((len(batch(["flag_key"])) for batch in self.batches), initial=0)]
 
@@ -79,8 +99,14 @@ _BATCH_BYTES: Final = 32 * 2**20
 _RANGE_ROWS: Final = 8_192
 """The target batch size when a segment's rows are split by unit hash. Smaller batches have too much overhead."""
 
+_SORTED_BATCH_ROWS: Final = 4_096
+"""Rows per batch of a sorted segment. A close reads at least one batch of each, and smaller batches slow all readers."""
+
 _OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, emit_dictionary_deltas=True)
 """Writing with lz4 takes 0.4 µs and 80 bytes per event; without compression, 0.2 µs and 440 bytes."""
+
+_SORTED_OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False, emit_dictionary_deltas=True)
+"""zstd takes twice the time of lz4, and 40% less space. Sorted segments stay until their events are decided."""
 
 
 def in_memory_segment(rows: pa.Table) -> SegmentReader:
@@ -94,7 +120,8 @@ def open_segment(file: StoredFile, source: str | pa.BufferReader) -> SegmentRead
     The file stays open for as long as the reader is used. Columns that it lacks are null.
     """
     schema, since = (SEGMENT, file.min_event_time) if isinstance(file, SegmentRef) else (RESIDUE, 0)
-    rows = version_1.ParquetRows(source, schema) if version_1.wrote(file.name) else _ArrowRows(source)
+    opened = pa.OSFile(source) if isinstance(source, str) else source
+    rows = version_1.ParquetRows(opened, schema) if version_1.wrote(file.name) else _ArrowRows(opened)
 
     def read(number: int, columns: Sequence[str]) -> pa.RecordBatch:
         present = [name for name in columns if name in rows.names]
@@ -104,13 +131,22 @@ def open_segment(file: StoredFile, source: str | pa.BufferReader) -> SegmentRead
         arrays = [batch[name] if name in present else pa.nulls(len(batch), schema.field(name).type) for name in columns]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema([schema.field(name) for name in columns]))
 
-    return SegmentReader([partial(read, number) for number in range(rows.batches)], file.rows, since)
+    batches = [partial(read, number) for number in range(rows.batches)]
+    flags = file.flags if isinstance(file, SegmentRef | ResidueRef) else {}
+    if not (isinstance(file, SegmentRef) and file.index_size):
+        return SegmentReader(batches, file.rows, since, flags)
+
+    def read_index(columns: Sequence[str]) -> pa.RecordBatch:
+        return _ArrowRows(opened, file.index_size).read(0, columns)
+
+    index = SegmentReader([read_index], file.rows, batch_rows=file.rows)
+    return SegmentReader(batches, file.rows, since, flags, index, file.batch_rows)
 
 
 class _ArrowRows:
-    def __init__(self, source: str | pa.BufferReader) -> None:
-        self._file = pa.OSFile(source) if isinstance(source, str) else source
-        reader = pa.ipc.open_file(self._file)
+    def __init__(self, file: pa.NativeFile, end: int | None = None) -> None:
+        self._open = partial(pa.ipc.open_file, file, footer_offset=end)
+        reader = self._open()
         self.names = reader.schema.names
         self.batches = reader.num_record_batches
         self._readers: dict[tuple[str, ...], pa.RecordBatchFileReader] = {}
@@ -119,7 +155,7 @@ class _ArrowRows:
         wanted = tuple(columns)
         if wanted not in self._readers:
             options = pa.ipc.IpcReadOptions(included_fields=[*map(self.names.index, wanted)], use_threads=False)
-            self._readers[wanted] = pa.ipc.open_file(self._file, options=options)
+            self._readers[wanted] = self._open(options=options)
         return self._readers[wanted].get_batch(number).select(columns)
 
 
@@ -152,11 +188,30 @@ def write_segment(
     within a unit. That costs 0.3 µs per event, but each part of a close then skips the events of all other parts, which
     saves 0.15 µs per event. More ranges than parts only make batches small, which slows all readers.
     """
-    aggregates = [(name, end) for name in ("event_time", "offset") for end in ("min", "max")]
-    name = f"{origin.segment_prefix}-{part}.arrow"
     divided = (_divide_by_hash(group, ranges) for group in coalesce_tables(pieces, sys.maxsize, _BATCH_BYTES))
-    groups = divided if ranges > 1 else _combine(pieces)
-    written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], aggregates)
+    return _write_events(storage, f"{origin.segment_prefix}-{part}.arrow", divided if ranges > 1 else _combine(pieces))
+
+
+def write_sorted_segment(storage: Storage, rows: pa.Table, order: Integers, origin: FileOrigin, part: int) -> SegmentRef:
+    """Write rows of `SEGMENT`, at least one, as a sorted segment. `order` has their indices in the order to store."""
+    index = pa.BufferOutputStream()
+    keys = rows.select(INDEX_COLUMNS).take(order)
+    with pa.ipc.new_file(index, keys.schema, options=_SORTED_OPTIONS) as file:
+        file.write_table(keys)
+    index_size = index.tell()
+
+    batch_rows = min(_SORTED_BATCH_ROWS, _BATCH_ROWS, ceil(len(rows) * _BATCH_BYTES / rows.nbytes))
+    batches = (rows.take(order[first : first + batch_rows]) for first in range(0, len(rows), batch_rows))
+    segment = _write_events(storage, f"{origin.segment_prefix}-{part}.arrow", batches, index.getvalue())
+    assert segment is not None
+    return segment.model_copy(update={"index_size": index_size, "batch_rows": batch_rows})
+
+
+def _write_events(
+    storage: Storage, name: str, groups: Iterator[pa.Table], index: pa.Buffer | None = None
+) -> SegmentRef | None:
+    aggregates = [(column, end) for column in ("event_time", "offset") for end in ("min", "max")]
+    written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], aggregates, index)
     if written is None:
         return None
 
@@ -226,6 +281,7 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     schema: pa.Schema,
     keys: list[str],
     aggregates: list[tuple[str, str]],
+    index: pa.Buffer | None = None,
 ) -> tuple[StoredFile, pa.Table] | None:
     """Write the rows. Return the file and the `aggregates` grouped by `keys`, or None if there are no rows."""
     group = next(groups, None)
@@ -235,17 +291,15 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     rows = 0
     statistics = []
     dictionaries = _first_dictionaries(schema)
-    with (
-        storage.write(name) as sink,
-        pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer,
-        pa.ipc.new_file(buffer, schema, options=_OPTIONS) as file,
-    ):
-        while group is not None:
-            dictionaries = _append(file, group, dictionaries)
-            statistics.append(group.group_by(keys, use_threads=False).aggregate(aggregates))
-            rows += len(group)
-            del group  # frees its memory before the next one is read
-            group = next(groups, None)
+    with storage.write(name) as sink, pa.BufferedOutputStream(pa.PythonFile(sink, "w"), BUFFER_BYTES) as buffer:
+        buffer.write(index or b"")
+        with pa.ipc.new_file(buffer, schema, options=_SORTED_OPTIONS if index else _OPTIONS) as file:
+            while group is not None:
+                dictionaries = _append(file, group, dictionaries)
+                statistics.append(group.group_by(keys, use_threads=False).aggregate(aggregates))
+                rows += len(group)
+                del group  # frees its memory before the next one is read
+                group = next(groups, None)
     return sink.file(name, rows), pa.concat_tables(statistics).unify_dictionaries()
 
 

@@ -19,6 +19,7 @@ from contracts.errors import OutOfMemory
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY, close
 from pipeline.join.open_events import CloseInput
 from pipeline.join.parts import free_memory, split_into_parts
+from pipeline.join.selection import select_events
 from sinks.committing.manifest import Horizon
 from sinks.formats.arrays import build_table
 from sinks.formats.segments import RESIDUE, in_memory_segment, open_segment, write_segment
@@ -135,7 +136,7 @@ def test_a_close_selects_a_returning_unit_only_if_its_event_may_be_late() -> Non
     events = rows("exposure", np.arange(2), np.array([end - 1, end]), [], dict.fromkeys(TOPICS.values(), 0))
     windows = build_table(events, {"window_start": START, "window_end": end}, RESIDUE)
     given = replace(due(events, watermark=end + 2 * HOUR), residue=[in_memory_segment(windows)])
-    [part] = split_into_parts(given, DEFAULT_CLOSE_MEMORY, free_memory)
+    [part] = split_into_parts(given, select_events(given, 2**20), DEFAULT_CLOSE_MEMORY, free_memory)
     assert part.row_ids.tolist() == [0]
 
 
