@@ -21,6 +21,7 @@ from benchmarks.open_events import START, TOPICS, Numbers, event_table
 from contracts.columns import EVENT, TIMESTAMP
 from contracts.durations import HOUR, MINUTE
 from contracts.flags import Contract
+from pipeline.runtime.allocator import retain_freed_memory
 from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.lineage import open_lake
 from sinks.committing.manifest import Manifest
@@ -86,7 +87,9 @@ class Partition:
                 unsaved.events += events.to_batches()
                 unsaved.rows += len(events)
             offsets = unsaved.next_offsets.items()
-            unsaved.versions[flag.version] = {name: (first[name], end - 1) for name, end in offsets if end > first[name]}
+            unsaved.versions[flag.version] = {
+                name: (first[name], end - 1) for name, end in offsets if end > first[name]
+            }
 
         began = time.process_time()
         self._worker.commit(unsaved, "due" if closes else "nothing")
@@ -115,14 +118,20 @@ def _events(flag: Contract, users: Numbers, times: Numbers, offsets: dict[str, i
     usage = _join('"latencyMs":', latency, ',"inputTokens":300,"modelCalls":1,"refused":false,"filtered":false')
     kinds: dict[str, tuple[Numbers, object, dict[str, object]]] = {
         "exposure": (times - 1_000_000, route, {"event": "shown", "assignment_unit": "user", "fallback_used": False}),
-        "outcome": (times, usage, {"event": "done", "values": pa.MapArray.from_arrays(range(count + 1), keys, latency)}),
+        "outcome": (
+            times,
+            usage,
+            {"event": "done", "values": pa.MapArray.from_arrays(range(count + 1), keys, latency)},
+        ),
     }
     for kind, (at, fields, columns) in kinds.items():
         topic = TOPICS[kind]
         offsets[topic] += count
         stamps = pa.array(at, pa.timestamp("us"))
         head = f'{{"event":"{columns["event"]}","flagKey":"{flag.flag_key}","unitId":"'
-        value = _join(head, names, '","variation":"', variation, '",', fields, ',"eventId":"', ids, '","timestamp":"', stamps)
+        value = _join(
+            head, names, '","variation":"', variation, '",', fields, ',"eventId":"', ids, '","timestamp":"', stamps
+        )
         table = event_table(
             EVENT,
             at,
@@ -183,6 +192,7 @@ def main() -> None:
     parser.add_argument("--hours", type=int, default=4, help="simulated hours to measure")
     parser.add_argument("--lake", help="a directory or bucket whose lake to continue, for one load")
     options = parser.parse_args()
+    retain_freed_memory()
     for name in options.loads or LOADS:
         with tempfile.TemporaryDirectory() as directory:
             measure(options.lake or directory, name, options.rate, options.interval, options.hours)

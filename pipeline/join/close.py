@@ -52,7 +52,7 @@ _PIECE_BYTES: Final = 16 * 2**20
 """The maximum size of the rows that a close reads or writes at a time."""
 
 _LARGE_CLOSE_EVENTS: Final = 300_000
-"""With more events than this, a close may need more memory than the worker uses for reading from Kafka."""
+"""With more selected events than this, a close may need more memory than the worker uses for reading from Kafka."""
 
 DEAD_LETTERS: Final = pa.schema(
     [
@@ -112,8 +112,9 @@ def close(
     """
     piece_bytes = min(memory // _MEMORY_PER_PIECE_RATIO, _PIECE_BYTES)
     fate = np.full(count_rows(inputs.sources), UNDECIDED, np.int8)
-    with releasing_memory() if len(fate) > _LARGE_CLOSE_EVENTS else nullcontext():
-        for part in split_into_parts(inputs, select_events(inputs, piece_bytes), memory, free):
+    selection = select_events(inputs, piece_bytes)
+    with releasing_memory() if np.count_nonzero(selection.events) > _LARGE_CLOSE_EVENTS else nullcontext():
+        for part in split_into_parts(inputs, selection, memory, free):
             fate[part.row_ids] = _close_units(inputs, part, write, piece_bytes)
     is_dead_letter = _write_unjoined(inputs, fate, write, piece_bytes)
 

@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 RowIds: TypeAlias = Integers
 """Row numbers that start at 0 and run through several segments, as if these were one table."""
 
+TIMING_COLUMNS: Final = ["kind", "event_time", "flag_key", "contract_version"]
+"""The columns that say when an event may be due."""
+
 END_OF_TIME: Final = 2**62
 """A time after all events, in µs. Adding a window's length to it does not overflow."""
 
@@ -189,13 +192,13 @@ def _read(source: SegmentReader, indices: Integers, columns: Sequence[str]) -> I
     if not len(indices):
         return
     source = source.fastest_for(columns)
-    for read, (first, end) in zip(source.batches, pairwise(source.bounds), strict=True):
-        in_batch = _between(indices, first, end)
-        if len(in_batch):
-            rows = read(columns)
-            if len(in_batch) < len(rows):
-                rows = rows.take(pa.array(in_batch - first))
-            yield in_batch, pa.Table.from_batches([rows])
+    cuts = indices.searchsorted(source.bounds)
+    for number in np.flatnonzero(np.diff(cuts)):
+        in_batch = indices[cuts[number] : cuts[number + 1]]
+        rows = source.batches[number](columns)
+        if len(in_batch) < len(rows):
+            rows = rows.take(pa.array(in_batch - source.bounds[number]))
+        yield in_batch, pa.Table.from_batches([rows])
 
 
 def _between(ascending: Integers, first: int, end: int) -> Integers:

@@ -3,17 +3,25 @@
 They are found in the indexes of the segments, so the result does not depend on the order in which events are stored.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
 
 from pipeline.join.fates import ASSIGNMENT_COLUMNS, read_assignments
-from pipeline.join.open_events import CloseInput, count_rows, own_window_ends, pieces_at, rows_at, rows_where, scan
-from pipeline.join.unit_keys import KEY_COLUMNS, Keys, UnitSet, unit_keys
+from pipeline.join.open_events import (
+    TIMING_COLUMNS,
+    CloseInput,
+    count_rows,
+    own_window_ends,
+    pieces_at,
+    rows_at,
+    scan,
+)
+from pipeline.join.unit_keys import KEY_COLUMNS, Keys, UnitSet, keys_where, unit_keys
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
-from sinks.formats.segments import INDEX_COLUMNS, RESIDUE, SegmentReader
+from sinks.formats.segments import RESIDUE
 
 _SELECT_ALL_RATIO: Final = 3
 """If at least one event in this many is due by its time, processing all units is faster than selecting some."""
@@ -38,8 +46,8 @@ def select_events(inputs: CloseInput, piece_bytes: int) -> Selection:
         return Selection(np.ones_like(is_due), np.ones(count_rows(inputs.residue), np.bool_))
 
     is_due &= ~_find_decided(inputs, is_due, piece_bytes)
-    whole_units = [*_keys_where(inputs.sources, is_due & is_exposure), *_find_units_with_delayed_events(inputs)]
-    single_events = _keys_where(inputs.sources, is_due & ~is_exposure)
+    whole_units = [*keys_where(inputs.sources, is_due & is_exposure), *_find_units_with_delayed_events(inputs)]
+    single_events = keys_where(inputs.sources, is_due & ~is_exposure)
 
     UnitSet(whole_units).mark(is_due, inputs.scan_undecided(KEY_COLUMNS))
     return Selection(is_due, _find_closed_windows(inputs, [*whole_units, *single_events]))
@@ -64,7 +72,7 @@ def _find_due_events(inputs: CloseInput) -> tuple[Booleans, Booleans]:
 
     is_due = np.zeros(count_rows(inputs.sources), np.bool_)
     is_exposure = np.zeros_like(is_due)
-    for span, events in inputs.scan_undecided(INDEX_COLUMNS, due_through):
+    for span, events in inputs.scan_undecided(TIMING_COLUMNS, due_through):
         flag = DictionaryColumn.encode(events["flag_key"])
         time = to_microseconds(events["event_time"])
         is_exposure[span] = DictionaryColumn.encode(events["kind"]).where("exposure".__eq__)
@@ -93,7 +101,7 @@ def _find_decided(inputs: CloseInput, is_due: Booleans, piece_bytes: int) -> Boo
     return is_decided
 
 
-def _find_units_with_delayed_events(inputs: CloseInput) -> list[Keys]:
+def _find_units_with_delayed_events(inputs: CloseInput) -> Iterator[Keys]:
     """Return the units that have a closed window, and a new event from before the last closed window's end.
 
     Such an event may be late although it is not due. Live events are newer, so returning users are not selected.
@@ -105,7 +113,7 @@ def _find_units_with_delayed_events(inputs: CloseInput) -> list[Keys]:
         unit_keys(events)[to_microseconds(events["event_time"]) < last_end]
         for _, events in scan(inputs.new, [*KEY_COLUMNS, "event_time"], through=lambda _: last_end)
     )
-    return _keys_where(inputs.residue, _find_closed_windows(inputs, delayed))
+    return keys_where(inputs.residue, _find_closed_windows(inputs, delayed))
 
 
 def _find_closed_windows(inputs: CloseInput, units: Iterable[Keys]) -> Booleans:
@@ -113,7 +121,3 @@ def _find_closed_windows(inputs: CloseInput, units: Iterable[Keys]) -> Booleans:
     is_wanted = np.zeros(count_rows(inputs.residue), np.bool_)
     UnitSet(units).mark(is_wanted, scan(inputs.residue, KEY_COLUMNS))
     return is_wanted
-
-
-def _keys_where(sources: Sequence[SegmentReader], is_wanted: Booleans) -> list[Keys]:
-    return [unit_keys(rows) for _, rows in rows_where(sources, is_wanted, KEY_COLUMNS)]

@@ -4,14 +4,16 @@ Different units may share a key. So a key may only select more rows than needed,
 """
 
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from pipeline.join.open_events import rows_where
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_run_start
+from sinks.formats.segments import SegmentReader
 
 KEY_COLUMNS: Final = ["flag_key", "unit_hash"]
 
@@ -22,10 +24,15 @@ _FILTER_BITS: Final = 20
 
 
 def unit_keys(rows: pa.Table | pa.RecordBatch) -> Keys:
-    """Return the key of each row, given its `KEY_COLUMNS`."""
+    """Return the key of each row, given its `KEY_COLUMNS`. The high half of a key is that of the unit's hash."""
     flag = DictionaryColumn.encode(rows["flag_key"]).map_to_integers(lambda key: zlib.crc32(key.encode()))
     keys: Keys = rows["unit_hash"].to_numpy() ^ flag.view(np.uint64)
     return keys
+
+
+def keys_where(sources: Sequence[SegmentReader], is_wanted: Booleans) -> Iterator[Keys]:
+    """Yield the keys of the wanted rows, a batch at a time."""
+    return (unit_keys(rows) for _, rows in rows_where(sources, is_wanted, KEY_COLUMNS))
 
 
 class UnitSet:
@@ -43,10 +50,10 @@ class UnitSet:
     def __len__(self) -> int:
         return len(self._keys)
 
-    def find(self, keys: Keys) -> tuple[Integers, Integers]:
-        """Return the indices of the keys that are in the set, and the numbers of their units."""
-        likely = np.flatnonzero(self._is_likely.take(_highest_bits(keys)))
-        likely_keys = keys[likely]
+    def find(self, rows: pa.Table | pa.RecordBatch) -> tuple[Integers, Integers]:
+        """Return the indices of the rows that belong to these units, and the numbers of their units."""
+        likely = np.flatnonzero(self._is_likely.take(_highest_bits(rows["unit_hash"].to_numpy())))
+        likely_keys = unit_keys(rows.select(KEY_COLUMNS).take(likely))
         # The rows of a unit are often adjacent, so search once for each run.
         starts = np.flatnonzero(is_run_start(likely_keys))
         nearest = np.repeat(self._keys.searchsorted(likely_keys[starts]), np.diff(starts, append=len(likely)))
@@ -56,7 +63,7 @@ class UnitSet:
     def mark(self, is_member: Booleans, scanned: Iterable[tuple[slice, pa.RecordBatch]]) -> None:
         """Set `is_member` for the row IDs of these units, given a `scan` of the `KEY_COLUMNS`."""
         for span, rows in scanned if len(self) else ():
-            indices, _ = self.find(unit_keys(rows))
+            indices, _ = self.find(rows)
             is_member[span.start + indices] = True
 
 

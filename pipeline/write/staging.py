@@ -7,17 +7,21 @@ A segment is new until a close has read it. If that close decides at most half o
 is: later closes recognise decided events by their time or by the closed window that contains them. Otherwise the
 open events are written to another segment.
 
+Checkpoints write segments quickly, in the order of arrival. Once there are enough of these, a close sorts their open
+events by due time. A sorted segment is small, later closes read little of it, and it stays until it expires.
+
 Segments and residue expire in the same way. Each flag has a cutoff time, up to which no later close needs its rows. A
 file is dropped once the cutoff has passed all its rows, and a merge drops the rows up to the cutoff.
 """
 
+from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from itertools import chain, count
+from itertools import accumulate, chain, count
 from math import ceil
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -26,7 +30,7 @@ from pipeline.join.close import CloseResult, close
 from pipeline.join.due_times import DueTimes
 from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
-from pipeline.join.unit_keys import KEY_COLUMNS, UnitSet, unit_keys
+from pipeline.join.unit_keys import UnitSet, keys_where
 from pipeline.write.gaps import with_compacted_records
 from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.contract_store import ContractStore
@@ -58,7 +62,7 @@ from sinks.formats.segments import (
 from sinks.formats.table_writer import TableWriter
 from sinks.formats.tables import REFUSED, UNIT_EVENTS
 from sinks.maintenance.rewriting import count_by_fate, record_removal
-from sinks.storage import Storage, StoredFile, parallel_map
+from sinks.storage import BlockedFile, Storage, parallel_map
 
 _F = TypeVar("_F", SegmentRef, ResidueRef)
 _WriteFile: TypeAlias = Callable[..., _F | None]
@@ -70,14 +74,14 @@ MaintenanceStep = Literal["merge", "archive", "retention", "compaction"]
 FailureHandler: TypeAlias = Callable[[MaintenanceStep, int], AbstractContextManager[None]]
 """Returns a context manager for a step and a partition. If it suppresses an error, the step is retried later."""
 
-_SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70, 1_000_000: 10}
+_SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70}
 """Maps the row limit of each size class to the number of its files that triggers a merge. Larger files stay.
 
 Files with full batches are read as fast as one large file, and merging takes 0.7 µs per event. So such files are merged
 only to limit the number of open files.
 """
 
-_MIN_SORTED_ROWS: Final = 100_000
+_MIN_SORTED_ROWS: Final = 150_000
 """Segments are sorted once they have this many open events together. Until then, each close reads most of them."""
 
 _SORTED_ROWS: Final = 200_000
@@ -85,7 +89,10 @@ _SORTED_BYTES: Final = 128 * 2**20
 """The limits of a sorted segment, whose events are in memory while it is written."""
 
 _MAX_MERGED_ROWS: Final = 1_200_000
-"""A close sorts at most this many events, or as many as it has decided. Other segments wait for later closes."""
+"""The most rows of one merge. A close also sorts at most this many events, or as many as it has decided."""
+
+_LARGE_CLOSE_RATIO: Final = 4
+"""A close that decides one event for this many that stay open gains little from sorted segments."""
 
 _CHUNK_ROWS: Final = 8_000
 _CHUNK_BYTES: Final = 4 * 2**20
@@ -97,6 +104,16 @@ _WAITING_SHARE: Final = 0.04
 
 One limit is in bytes, and the other is a share of the close's memory.
 """
+
+
+class _ReadSegment(NamedTuple):
+    """A segment that a close has read."""
+
+    file: SegmentRef
+    span: slice
+    """Its row IDs."""
+    open_rows: int
+    """The number of its events that this close has not decided."""
 
 
 class StagedCheckpoint:
@@ -130,7 +147,8 @@ class StagedCheckpoint:
         self._parts = defaultdict[object, Iterator[int]](count)
         """For each kind of file, a counter that numbers the files of this checkpoint."""
 
-        expected_events = sum(segment.rows for segment in base.segments) + unsaved.rows + unsaved.unread
+        unsorted_events = sum(segment.rows for segment in base.segments if not segment.index_size)
+        expected_events = unsorted_events + unsaved.rows + unsaved.unread
         # Group each segment's rows by unit hash, with one group for each part into which a later close will be split.
         self._write_segment = partial(write_segment, ranges=ceil(expected_events / PART_EVENTS))
 
@@ -148,7 +166,7 @@ class StagedCheckpoint:
     def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
         """Close the windows up to the watermark. Write the decided rows in parts, then the events that stay open."""
         base = self._base
-        new = [segment for segment in base.segments if base.is_new(segment)]
+        new, loaded = self._load_small([segment for segment in base.segments if base.is_new(segment)], memory)
         old = [segment for segment in base.segments if not base.is_new(segment)]
         inputs = CloseInput(
             partition=base.partition,
@@ -159,7 +177,7 @@ class StagedCheckpoint:
             horizons=self._horizons,
             contracts={version: self._contracts.load(version) for version in sorted(self._uses)},
             old=self._open_sources(old),
-            new=[*self._open_sources(new), *map(in_memory_segment, _as_tables(self._unsaved.events))],
+            new=[*self._open_sources(new), *map(in_memory_segment, _as_tables([*loaded, *self._unsaved.events]))],
             residue=self._open_sources(base.residue),
             everything=everything,
             strict_through=base.strict_through,
@@ -238,66 +256,71 @@ class StagedCheckpoint:
             manifest = record_removal(manifest, rule, {"open": sum(map(len, by_topic.values()))}, offsets)
         return manifest
 
+    def _load_small(self, new: Sequence[SegmentRef], memory: int) -> tuple[list[SegmentRef], list[pa.RecordBatch]]:
+        """Read the small new segments if they are due to be merged. Return the other segments, and the events.
+
+        The close then treats these events like unsaved events. That saves 6 ms per file.
+        """
+        small_rows, merge_count = min(_SIZE_CLASSES.items())
+        small = [segment for segment in new if segment.rows < small_rows]
+        if len(small) < merge_count:
+            return [*new], []
+
+        batches = []
+        size = 0
+        for read in chain.from_iterable(source.batches for source in self._open_sources(small)):
+            batches.append(read(SEGMENT.names))
+            size += batches[-1].get_total_buffer_size()
+            if size > _memory_for_events(memory) // 2:  # combining them makes a copy
+                return [*new], []
+        return [segment for segment in new if segment.rows >= small_rows], batches
+
     def _keep_open_events(
-        self, inputs: CloseInput, closed: CloseResult, segments: Sequence[SegmentRef], memory: int
+        self, inputs: CloseInput, closed: CloseResult, files: Sequence[SegmentRef], memory: int
     ) -> None:
         """Keep the segments that later closes need, and move the other segments' open events to new segments."""
         is_open = ~closed.is_decided
-        spans = row_id_spans(inputs.sources)  # the events in memory come last, and have no segment
-        span_of = {segment.name: span for segment, span in zip(segments, spans, strict=False)}
+        past = closed.past_events
+        spans = row_id_spans(inputs.sources)
+        in_memory = spans[len(files) :]
+        segments = [
+            _ReadSegment(file, span, int(np.count_nonzero(is_open[span])))
+            for file, span in zip(files, spans, strict=False)
+            if _has_needed_rows(file, past)
+        ]
 
-        def open_rows_of(files: Iterable[SegmentRef]) -> Booleans:
-            is_wanted = np.zeros_like(is_open)
-            for file in files:
-                is_wanted[span_of[file.name]] = is_open[span_of[file.name]]
-            return is_wanted
-
-        needed = [file for file in segments if _has_needed_rows(file, closed.past_events)]
-        open_rows = {file.name: int(np.count_nonzero(is_open[span_of[file.name]])) for file in needed}
-        decided = int(np.count_nonzero(closed.is_decided))
-        # While the worker reads a backlog, the next close is as large as this one, and reads most events anyway.
-        is_in_backlog = self._unsaved.unread >= _MIN_SORTED_ROWS and 4 * decided >= sum(open_rows.values())
-        unsorted = [] if is_in_backlog else sort_plan(needed, open_rows, max(_MAX_MERGED_ROWS, decided))
-        sorted_segments = []
+        self._segments = []
         with self._tolerated("merge", self._base.partition):
-            sorted_segments = self._sort(inputs, open_rows_of(unsorted), closed.past_events, memory)
-            needed = [file for file in needed if file not in unsorted]
+            if unsorted := _sort_plan(segments, int(np.count_nonzero(closed.is_decided)), self._unsaved.unread):
+                self._segments = self._sort(inputs, _within(is_open, [each.span for each in unsorted]), past, memory)
+                segments = [segment for segment in segments if segment not in unsorted]
 
         retained = []
         rewritten = []
-        for segment in needed:
+        for file, span, open_rows in segments:
             # If at least half of the events are open, skipping the decided events costs less than rewriting the
             # segment. But some late exposures must be dropped, or they would open a window in a later close.
-            is_mostly_open = 2 * open_rows[segment.name] >= segment.rows
-            if not self._base.is_new(segment) or (is_mostly_open and not closed.must_drop[span_of[segment.name]].any()):
-                retained.append(segment.model_copy(update={"awaits_close": False}))
+            if self._base.is_new(file) and (2 * open_rows < file.rows or closed.must_drop[span].any()):
+                rewritten.append(span)
             else:
-                rewritten.append(segment)
+                retained.append(file.model_copy(update={"awaits_close": False}))
 
-        self._segments = sorted_segments
-        self._segments += self._prune_and_merge(retained, SEGMENT, "event_time", closed.past_events, self._write_segment)
-        is_rewritten = open_rows_of(rewritten)
-        in_memory = slice(sum(segment.rows for segment in segments), None)
-        is_rewritten[in_memory] = is_open[in_memory]
-        batches = rows_where(inputs.sources, is_rewritten, SEGMENT.names)
+        self._segments += self._prune_and_merge(retained, SEGMENT, "event_time", past, self._write_segment)
+        batches = rows_where(inputs.sources, _within(is_open, [*rewritten, *in_memory]), SEGMENT.names)
         self._segments += self._write_file(self._write_segment, (rows for _, rows in batches))
 
     def _sort(self, inputs: CloseInput, is_wanted: Booleans, past: Mapping[str, int], memory: int) -> list[SegmentRef]:
-        """Write the wanted events as sorted segments of about equal size."""
-        total = int(np.count_nonzero(is_wanted))
-        if not total:
-            return []
-        units = UnitSet(unit_keys(rows) for _, rows in rows_where(inputs.sources, is_wanted, KEY_COLUMNS))
-        due_times = DueTimes(units, inputs, [*inputs.residue, *self._open_sources(self._residue)], past)
+        """Write the wanted events as sorted segments, without those that have expired according to `past`."""
+        residue = [*inputs.residue, *self._open_sources(self._residue)]
+        due_times = DueTimes(UnitSet(keys_where(inputs.sources, is_wanted)), inputs, residue, past.__getitem__)
+        batches = rows_where(inputs.sources, is_wanted, SEGMENT.names)
+        needed = (_drop_expired(rows, "event_time", past) for _, rows in batches)
 
         segments = []
-        batches = (_drop_expired(rows, "event_time", past) for _, rows in rows_where(inputs.sources, is_wanted, SEGMENT.names))
-        for group in coalesce_tables(batches, _SORTED_ROWS, min(_SORTED_BYTES, memory // 4)):
-            rows = group.combine_chunks()
-            del group
+        for rows in map(pa.Table.combine_chunks, coalesce_tables(needed, _SORTED_ROWS, _memory_for_events(memory))):
             part = next(self._parts[self._write_segment])
             segments.append(write_sorted_segment(self._storage, rows, due_times.order(rows), self._stamp, part))
-            del rows
+            del rows  # frees their memory before the next rows are read
         return segments
 
     def _note_use(self, version: str, validated: Mapping[str, tuple[int, int]]) -> None:
@@ -344,8 +367,21 @@ class StagedCheckpoint:
             retained += files_of_group
         return retained
 
-    def _open_sources(self, files: Sequence[StoredFile]) -> list[SegmentReader]:
-        return [*map(open_segment, files, parallel_map(self._storage.source, files))]
+    def _open_sources(self, files: Sequence[BlockedFile]) -> list[SegmentReader]:
+        return [*map(open_segment, files, parallel_map(self._storage.partial_source, files))]
+
+
+def _memory_for_events(memory: int) -> int:
+    """Return how many bytes of whole events a close with this memory limit may hold. Sorting copies them once."""
+    return min(_SORTED_BYTES, memory // 4)
+
+
+def _within(mask: Booleans, spans: Iterable[slice]) -> Booleans:
+    """Return a copy of the mask that is false outside of the spans."""
+    result = np.zeros_like(mask)
+    for span in spans:
+        result[span] = mask[span]
+    return result
 
 
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
@@ -361,29 +397,39 @@ def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
 def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], list[list[_F]]]:
     """Return the files to keep unchanged, and the groups of similarly sized files to merge.
 
-    Files whose rows have all expired according to `past` are omitted. A partition then has at most 96 small files, plus
-    one file per million open events, and an event is rewritten at most four times.
+    Files whose rows have all expired according to `past` are omitted. Sorted segments are never merged.
     """
     classes = defaultdict[int, list[_F]](list)
     for file in files:
         if _has_needed_rows(file, past):
             is_sorted = isinstance(file, SegmentRef) and file.index_size > 0
             classes[next((rows for rows in _SIZE_CLASSES if file.rows < rows and not is_sorted), 0)].append(file)
-    merge_groups = [classes[rows] for rows, merge_count in _SIZE_CLASSES.items() if len(classes[rows]) >= merge_count]
-    return [file for group in classes.values() if group not in merge_groups for file in group], merge_groups
+    retained = classes.pop(0, [])
+    merge_groups = []
+    for rows, group in classes.items():
+        count = 0
+        if len(group) >= _SIZE_CLASSES[rows]:
+            count = bisect_right([*accumulate(file.rows for file in group)], _MAX_MERGED_ROWS)
+        merge_groups += [group[:count]] if count else []
+        retained += group[count:]
+    return retained, merge_groups
 
 
-def sort_plan(segments: Iterable[SegmentRef], open_rows: Mapping[str, int], limit: int) -> list[SegmentRef]:
-    """Return the segments to sort now, oldest first. `open_rows` has the number of open events of each, by name.
+def _sort_plan(segments: Sequence[_ReadSegment], decided: int, unread: int) -> list[_ReadSegment]:
+    """Return the segments to sort, oldest first, after a close that has decided this many events.
 
-    If they have more than `limit` open events, the newest segments are chosen, because these stay longest.
+    If there are too many for one close, the newest segments are chosen, because these stay longest.
     """
+    # While the worker reads a backlog, the next close is as large as this one, and reads most events anyway.
+    if unread >= _MIN_SORTED_ROWS and _LARGE_CLOSE_RATIO * decided >= sum(segment.open_rows for segment in segments):
+        return []
+
     chosen = []
     total = 0
-    for segment in sorted(segments, key=lambda segment: segment.max_event_time, reverse=True):
-        if not segment.index_size and total + open_rows[segment.name] <= limit:
+    for segment in sorted(segments, key=lambda segment: segment.file.max_event_time, reverse=True):
+        if not segment.file.index_size and total + segment.open_rows <= max(_MAX_MERGED_ROWS, decided):
             chosen.append(segment)
-            total += open_rows[segment.name]
+            total += segment.open_rows
     return chosen[::-1] if total >= _MIN_SORTED_ROWS else []
 
 

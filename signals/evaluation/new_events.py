@@ -171,7 +171,7 @@ class NewEvents:
         columns = {"flag_key", "topic", "offset", *self.event_filter.columns}
         if isinstance(file, SegmentRef):
             columns = (columns - {"unit_id"}) | {"unit_hash", "origin_generation"}
-            batches = open_segment(file, self.storage.source(file)).tables(sorted(columns))
+            batches = open_segment(file, self.storage.partial_source(file)).tables(sorted(columns))
             return (events.rename_columns({"origin_generation": "generation"}) for events in batches)
 
         names = UNIT_EVENTS.names if file.table == UNIT_EVENTS_SOURCE else sorted({*columns, "generation"})
@@ -196,7 +196,7 @@ def find_offsets(
         positions = [_POSITION_SCHEMA.empty_table()]
         for segment in manifest.segments:
             if segment.max_event_time >= signal.evidence.since:
-                batches = open_segment(segment, storage.source(segment)).tables(
+                batches = open_segment(segment, storage.partial_source(segment)).tables(
                     [*wanted, "event_time", "origin_generation", *_POSITION_SCHEMA.names]
                 )
                 positions += [

@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_va
 from contracts.errors import DamagedFile, LakeError
 from sinks.folders import Folder
 from sinks.formats import version_1
-from sinks.storage import DAMAGED_FILE_FIX, StoredFile
+from sinks.storage import DAMAGED_FILE_FIX, BlockedFile, StoredFile
 
 RETIRED_FILE_GRACE: Final = 600_000_000
 """How long a file is kept after it has gone out of use, so that running queries can finish, in µs."""
@@ -107,7 +107,7 @@ class Gap(_Part):
     recorded_at: int
 
 
-class SegmentRef(StoredFile):
+class SegmentRef(BlockedFile):
     """A segment: an immutable file of events that were open when it was written."""
 
     min_event_time: int
@@ -126,7 +126,7 @@ class SegmentRef(StoredFile):
     """The rows in each full batch of a sorted segment."""
 
 
-class ResidueRef(StoredFile):
+class ResidueRef(BlockedFile):
     """A file of closed windows."""
 
     flags: dict[str, int]

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property, partial
 from itertools import accumulate, pairwise
 from math import ceil
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import IO, Any, Final, TypeAlias, TypeVar, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -30,7 +30,7 @@ from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables
-from sinks.storage import Storage, StoredFile
+from sinks.storage import BlockedFile, Storage, StoredFile
 
 UNIT_HASH: Final = pa.field("unit_hash", pa.uint64(), nullable=False)
 
@@ -47,7 +47,7 @@ RESIDUE: Final = pa.schema(
 )
 """The columns of residue."""
 
-INDEX_COLUMNS: Final = ["kind", "event_time", "flag_key", "contract_version", "unit_hash"]
+INDEX_COLUMNS: Final = ["kind", "event_time", "flag_key", "unit_id", "variation", "contract_version", "unit_hash"]
 """The columns by which a close selects events."""
 
 BatchReader: TypeAlias = Callable[[Sequence[str]], pa.RecordBatch]
@@ -100,7 +100,7 @@ _RANGE_ROWS: Final = 8_192
 """The target batch size when a segment's rows are split by unit hash. Smaller batches have too much overhead."""
 
 _SORTED_BATCH_ROWS: Final = 4_096
-"""Rows per batch of a sorted segment. A close reads at least one batch of each, and smaller batches slow all readers."""
+"""Rows per batch of a sorted segment. A close reads a batch of most files; smaller batches slow all readers."""
 
 _OPTIONS: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False, emit_dictionary_deltas=True)
 """Writing with lz4 takes 0.4 µs and 80 bytes per event; without compression, 0.2 µs and 440 bytes."""
@@ -114,8 +114,8 @@ def in_memory_segment(rows: pa.Table) -> SegmentReader:
     return SegmentReader([batch.select for batch in rows.to_batches()], len(rows))
 
 
-def open_segment(file: StoredFile, source: str | pa.BufferReader) -> SegmentReader:
-    """Open a segment or residue file, given its local path or its content.
+def open_segment(file: StoredFile, source: str | pa.BufferReader | IO[bytes]) -> SegmentReader:
+    """Open a segment or residue file, given its local path, its content or an open file.
 
     The file stays open for as long as the reader is used. Columns that it lacks are null.
     """
@@ -136,8 +136,10 @@ def open_segment(file: StoredFile, source: str | pa.BufferReader) -> SegmentRead
     if not (isinstance(file, SegmentRef) and file.index_size):
         return SegmentReader(batches, file.rows, since, flags)
 
+    index_rows = _ArrowRows(opened, file.index_size)
+
     def read_index(columns: Sequence[str]) -> pa.RecordBatch:
-        return _ArrowRows(opened, file.index_size).read(0, columns)
+        return index_rows.read(0, columns).cast(pa.schema([SEGMENT.field(name) for name in columns]))
 
     index = SegmentReader([read_index], file.rows, batch_rows=file.rows)
     return SegmentReader(batches, file.rows, since, flags, index, file.batch_rows)
@@ -192,18 +194,23 @@ def write_segment(
     return _write_events(storage, f"{origin.segment_prefix}-{part}.arrow", divided if ranges > 1 else _combine(pieces))
 
 
-def write_sorted_segment(storage: Storage, rows: pa.Table, order: Integers, origin: FileOrigin, part: int) -> SegmentRef:
+def write_sorted_segment(
+    storage: Storage, rows: pa.Table, order: Integers, origin: FileOrigin, part: int
+) -> SegmentRef:
     """Write rows of `SEGMENT`, at least one, as a sorted segment. `order` has their indices in the order to store."""
     index = pa.BufferOutputStream()
     keys = rows.select(INDEX_COLUMNS).take(order)
+    # As a dictionary, the IDs take a third of the space.
+    keys = keys.set_column(INDEX_COLUMNS.index("unit_id"), "unit_id", keys["unit_id"].dictionary_encode())
     with pa.ipc.new_file(index, keys.schema, options=_SORTED_OPTIONS) as file:
         file.write_table(keys)
     index_size = index.tell()
 
     batch_rows = min(_SORTED_BATCH_ROWS, _BATCH_ROWS, ceil(len(rows) * _BATCH_BYTES / rows.nbytes))
     batches = (rows.take(order[first : first + batch_rows]) for first in range(0, len(rows), batch_rows))
-    segment = _write_events(storage, f"{origin.segment_prefix}-{part}.arrow", batches, index.getvalue())
-    assert segment is not None
+    segment = cast(
+        "SegmentRef", _write_events(storage, f"{origin.segment_prefix}-{part}.arrow", batches, index.getvalue())
+    )
     return segment.model_copy(update={"index_size": index_size, "batch_rows": batch_rows})
 
 
@@ -251,7 +258,7 @@ def rewrite_state_files(
     for part, file in enumerate(files):
         if needs_rewrite(file):
             schema, write = (SEGMENT, write_segment) if isinstance(file, SegmentRef) else (RESIDUE, write_residue)
-            rows = open_segment(file, storage.source(file)).tables(schema.names)
+            rows = open_segment(file, storage.partial_source(file)).tables(schema.names)
             written = write(storage, map(transform, rows), origin, part)
             if written is not None and isinstance(file, SegmentRef):
                 written = written.model_copy(update={"awaits_close": file.awaits_close})
@@ -282,7 +289,7 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
     keys: list[str],
     aggregates: list[tuple[str, str]],
     index: pa.Buffer | None = None,
-) -> tuple[StoredFile, pa.Table] | None:
+) -> tuple[BlockedFile, pa.Table] | None:
     """Write the rows. Return the file and the `aggregates` grouped by `keys`, or None if there are no rows."""
     group = next(groups, None)
     if group is None:
@@ -300,7 +307,8 @@ def _write(  # noqa: PLR0913, PLR0917 - what differs between segments and residu
                 rows += len(group)
                 del group  # frees its memory before the next one is read
                 group = next(groups, None)
-    return sink.file(name, rows), pa.concat_tables(statistics).unify_dictionaries()
+    written = BlockedFile(**dict(sink.file(name, rows)), block_crcs=tuple(sink.block_crcs))
+    return written, pa.concat_tables(statistics).unify_dictionaries()
 
 
 def _append(file: pa.RecordBatchFileWriter, rows: pa.Table, dictionaries: pa.Table) -> pa.Table:

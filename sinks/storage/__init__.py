@@ -15,6 +15,7 @@ from sinks.extras import install_hint
 from sinks.storage.local import LocalStorage
 from sinks.storage.protocol import (
     DAMAGED_FILE_FIX,
+    BlockedFile,
     ChecksummedWriter,
     Storage,
     StoredFile,
@@ -25,6 +26,7 @@ from sinks.storage.protocol import (
 
 __all__ = [
     "DAMAGED_FILE_FIX",
+    "BlockedFile",
     "ChecksummedWriter",
     "LocalStorage",
     "Storage",

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import msgspec
 from obstore.exceptions import AlreadyExistsError, BaseError
@@ -20,9 +20,13 @@ from obstore.store import AzureStore, from_url
 
 from contracts.errors import SettingsError, StorageUnavailable
 from sinks.extras import install_hint
+from sinks.folders import Folder
+from sinks.storage.blocks import BlockReader, block_label
 from sinks.storage.bundles import read_files
 from sinks.storage.file_cache import cache_of
 from sinks.storage.protocol import (
+    BLOCK_BYTES,
+    BlockedFile,
     ChecksummedWriter,
     StoredFile,
     check_content,
@@ -79,7 +83,7 @@ class _Listed(NamedTuple):
 class BucketStorage:
     """A prefix of a bucket that all workers share.
 
-    Files that this process wrote or read stay in a cache on the local disk, so that no file is downloaded twice.
+    Files that this process wrote or read stay in a cache on the local disk, so that few are downloaded twice.
     Listings and small files are cached only within `sharing_reads`.
     """
 
@@ -123,6 +127,8 @@ class BucketStorage:
             file.flush()
             with translate_store_errors("write", f"{self.url}/{name}"):
                 self._store.put(name, Path(file.name), chunk_size=_PART_BYTES)
+        if name.startswith(f"{Folder.SEGMENTS}/"):  # workers read these through `partial_source`
+            self._cache.divide(name, BLOCK_BYTES, block_label)
 
     def read(self, name: str) -> bytes:
         """See `Storage.read`. Within `sharing_reads`, a listed file is downloaded once per version, others once."""
@@ -160,6 +166,17 @@ class BucketStorage:
                 sink.write(piece)
             check_content(file, sink.size, sink.crc32)
         return self.source(file)
+
+    def partial_source(self, file: BlockedFile) -> str | IO[bytes]:
+        """See `Storage.partial_source`. A large file without checksums of its blocks is copied whole."""
+        if len(file.block_crcs) < file.size // BLOCK_BYTES:
+            return self.source(file)
+
+        def download(start: int, end: int) -> bytes:
+            with translate_store_errors("read", f"{self.url}/{file.name}"):
+                return bytes(self._store.get_range(validate_name(file.name), start=start, end=end))
+
+        return cast("IO[bytes]", BlockReader(file, self._cache, download))
 
     def exists(self, name: str) -> bool:
         with translate_store_errors("read", f"{self.url}/{name}"), suppress(FileNotFoundError):

@@ -7,21 +7,18 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from fsspec import AbstractFileSystem
 from fsspec.utils import glob_translate
 
 from sinks.storage.bucket import client_of, translate_store_errors
 from sinks.storage.file_cache import FileCache, cache_of
-from sinks.storage.protocol import StoredFile, parallel_map
+from sinks.storage.protocol import BLOCK_BYTES, StoredFile, parallel_map
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
     from typing_extensions import Buffer
-
-BLOCK_BYTES: Final = 256 << 10
-"""Files are downloaded and cached in blocks of this size."""
 
 
 class BucketFiles(AbstractFileSystem):  # type: ignore[misc]

@@ -10,7 +10,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cache
+from functools import cache, partial
 from hashlib import blake2b
 from pathlib import Path
 from typing import IO, Final, NamedTuple
@@ -23,7 +23,7 @@ MAX_CACHE_BYTES: Final = 4 << 30
 """The limit of all caches of a process together. They also leave half of the available disk space free."""
 
 IN_USE_S: Final = 600.0
-"""A whole file is not evicted for this long after its last use, since a close or compaction may still open its path."""
+"""A whole file is not evicted for this long after its last use, since a query or compaction may still open its path."""
 
 UNLISTED_S: Final = 30.0
 """A file that no manifest lists stays this long after its last use: its checkpoint may not be committed yet."""
@@ -90,6 +90,13 @@ class FileCache:
         with suppress(TemporaryFilesFailed), self._writing(self._piece_path(name, label)) as file:
             file.write(content)
 
+    def divide(self, name: str, size: int, label: Callable[[int], str]) -> None:
+        """Replace a whole file with pieces of `size` bytes, which are evicted one by one. `label` names them."""
+        with suppress(OSError), self._file_path(name).open("rb") as file:
+            self.evict(name)
+            for number, content in enumerate(iter(partial(file.read, size), b"")):
+                self.add_piece(name, label(number), content)
+
     def evict(self, *names: str) -> None:
         """Delete the cached whole copies of these files. Bytes that `add_piece` has cached are kept."""
         for name in names:
@@ -143,8 +150,8 @@ class FileCache:
             copies += _copies_in(root, f"*{_PRIVATE}/*{_PIECE}")
         available = shutil.disk_usage(process_directory()).free + sum(copy.size for copy in copies)
         capacity = min(MAX_CACHE_BYTES, available // 2)
-        self._evict_oldest(copies, capacity)
         self._bytes_until_check = min(capacity, self._max_bytes) // _SIZE_CHECKS
+        self._evict_oldest(copies, capacity - self._bytes_until_check)
 
     def _evict_oldest(self, copies: list[_Copy], capacity: int) -> None:
         excess = sum(copy.size for copy in copies) - capacity

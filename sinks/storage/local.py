@@ -120,6 +120,9 @@ class LocalStorage:
             check_content(file, stat.st_size, _checksum(path, stat.st_mtime_ns))
         return str(path)
 
+    def partial_source(self, file: StoredFile) -> str:
+        return self.source(file)
+
     def exists(self, name: str) -> bool:
         path = self._path(name)
         with _translate_errors("read", path), suppress(FileNotFoundError):

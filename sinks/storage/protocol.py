@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from contextvars import copy_context
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import IO, TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
 from zlib_ng import zlib_ng
@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
 DAMAGED_FILE_FIX: Final = "restore it from a backup of the lake, or start a new lake and replay the topics"
 """The fix that error messages give for a damaged file of the lake."""
+
+BLOCK_BYTES: Final = 256 << 10
+"""Parts of files are downloaded and cached in blocks of this size. Manifests depend on it: see `BlockedFile`."""
 
 _THREADS: Final = 16  # each request to a bucket takes some 20 ms, however small it is
 
@@ -40,6 +43,13 @@ class StoredFile(BaseModel):
     crc32: NonNegativeInt
 
 
+class BlockedFile(StoredFile):
+    """A file whose parts can be verified without the rest."""
+
+    block_crcs: tuple[NonNegativeInt, ...] = ()
+    """The CRC-32 of the file up to the end of each full block. Files from before lake format 8 have none."""
+
+
 class ChecksummedWriter:
     """A file being written. Counts the bytes and computes their CRC-32, so that a reader can notice a change.
 
@@ -53,13 +63,20 @@ class ChecksummedWriter:
         self._put = put
         self.size = 0
         self.crc32 = 0
+        self.block_crcs: list[int] = []
 
     def write(self, data: "Buffer") -> int:
         """Append the bytes and return how many there were."""
         piece = memoryview(data).cast("B")
         self._put(piece)
-        self.size += len(piece)
-        self.crc32 = zlib_ng.crc32(piece, self.crc32)
+        rest = piece
+        while rest:
+            in_block = rest[: BLOCK_BYTES - self.size % BLOCK_BYTES]
+            rest = rest[len(in_block) :]
+            self.size += len(in_block)
+            self.crc32 = zlib_ng.crc32(in_block, self.crc32)
+            if not self.size % BLOCK_BYTES:
+                self.block_crcs.append(self.crc32)
         return len(piece)
 
     def file(self, name: str, rows: int) -> StoredFile:
@@ -118,6 +135,9 @@ class Storage(Protocol):
         not notice every change.
         """
 
+    def partial_source(self, file: BlockedFile) -> str | IO[bytes]:
+        """Like `source`, but may return an open file that fetches only what is read, and raises its errors then."""
+
     def exists(self, name: str) -> bool:
         """Return whether the file exists."""
 
@@ -163,7 +183,11 @@ def damaged_file_fix(name: str) -> str:
 def check_content(file: StoredFile, size: int, crc32: int) -> None:
     """Raise `DamagedFile` unless the file still has the size and the CRC-32 that it was written with."""
     if (size, crc32) != (file.size, file.crc32):
-        raise DamagedFile(f"{file.name} was changed after it was written; {damaged_file_fix(file.name)}")
+        raise damaged_file_error(file)
+
+
+def damaged_file_error(file: StoredFile) -> DamagedFile:
+    return DamagedFile(f"{file.name} was changed after it was written; {damaged_file_fix(file.name)}")
 
 
 def parallel_map(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:

@@ -63,7 +63,7 @@ def test_all_caches_of_a_process_share_one_limit(tmp_path, monkeypatch):
     caches = [FileCache(), FileCache(), FileCache("s3://a/lake")]
     for block in range(30):
         caches[block % 3].add_piece("large", str(block), bytes(10))
-    assert len([*tmp_path.rglob("*.piece")]) == 10
+    assert len([*tmp_path.rglob("*.piece")]) == 9  # with free space for what is added until the next check
 
 
 def test_a_cache_that_cannot_be_written_is_skipped(tmp_path, monkeypatch):

@@ -150,6 +150,10 @@ class WatchedStorage:
         with self._points.call("read"):
             return self._storage.source(file)
 
+    def partial_source(self, file):
+        with self._points.call("read"):
+            return self._storage.partial_source(file)
+
     def copy(self, sources: Mapping[str, str]) -> None:
         for name, source in sources.items():
             with self._points.call("copy"):

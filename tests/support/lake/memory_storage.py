@@ -91,6 +91,9 @@ class MemoryStorage:
             path.write_bytes(data)
         return str(path)
 
+    def partial_source(self, file: StoredFile) -> str:
+        return self.source(file)
+
     def exists(self, name: str) -> bool:
         with self._calling("exists", name):
             return name in self._files
