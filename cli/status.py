@@ -152,6 +152,16 @@ def _describe_links(status: PipelineStatus) -> str:
     return ", ".join(f"{name} {age}" for name, age in ages.items())
 
 
+def _describe_waits(status: PipelineStatus) -> str:
+    """Describe which partitions wait for another partition before they close windows."""
+    waiting = [partition for partition in status.partitions if partition.waits_for is not None]
+    if not waiting:
+        return ""
+    subject = f"partition {waiting[0].number} waits" if len(waiting) == 1 else f"{len(waiting)} partitions wait"
+    awaited = ", ".join(map(str, sorted({partition.waits_for or 0 for partition in waiting})))
+    return f"{subject} for partition {awaited}, which may have misplaced records"
+
+
 def _describe_relay(status: PipelineStatus) -> str:
     lines = [f"{source.waiting:,} waiting in {safe_text(source.topic)}" for source in status.sources]
     lines += [f"paused: {safe_text(source.trouble)}" for source in status.sources if source.trouble][:1]
@@ -201,6 +211,7 @@ def _progress_table(status: PipelineStatus) -> Table:
         "relay": _describe_relay(status),
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
+        "next close": _describe_waits(status),
         "guarded through": _describe_guards(status),
         "delays": _describe_links(status),
         "facts": f"{status.totals.get('facts', 0):,}",

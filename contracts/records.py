@@ -1,5 +1,6 @@
 """Kafka records, and the offsets of a topic."""
 
+import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Self
@@ -55,6 +56,12 @@ class TopicOffsets:
     def held(self, partition: int) -> int:
         """Return how many records wait in or behind an open transaction, where no reader gets them."""
         return max(self.written.get(partition, 0) - self.end.get(partition, 0), 0)
+
+
+def record_checksum(record: Record) -> int:
+    """Return a CRC-32 of a record's timestamp, key and value."""
+    checksum = zlib.crc32(record.timestamp.to_bytes(8, signed=True) + (record.key or b""))
+    return zlib.crc32((record.value or b"")[:MAX_VALUE_BYTES], checksum)
 
 
 def strip_registry_framing(value: bytes) -> bytes | None:

@@ -7,11 +7,13 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import HOUR
+from contracts.durations import DAY, HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.flags import Contract, ContractBook
+from contracts.formatting import duration
 from contracts.records import TopicOffsets
 from contracts.times import to_microseconds
+from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
 from pipeline.checks.preflight import known_start_problems
 from pipeline.checks.retention_watch import known_shortfalls
 from pipeline.flags.directory import FlagFiles
@@ -32,7 +34,7 @@ from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
-from sinks.guard_chain import assess_health, unreported_workers
+from sinks.guard_chain import ChainRecords, assess_health, unreported_workers
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PartitionHealth, PipelineHealth
 from sinks.snapshot import TableSelection
@@ -77,6 +79,8 @@ class PartitionStatus:
     """Size of the files that the next close reads."""
     held: Mapping[str, int] = field(default_factory=dict)
     """By topic: how many records of `lag` wait in or behind an open transaction."""
+    waits_for: int | None = None
+    """The partition that delays this partition's next close, because it may have misplaced records."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +155,8 @@ class PipelineStatus:
     """Retention periods that are too short for a test, then the topics' settings that may lose events."""
     health: PipelineHealth = field(default_factory=PipelineHealth)
     """How far each flag is guarded. Its problems are among `problems`."""
+    overdue_facts: OverdueFacts | None = None
+    """They are also the first of the `risks`, or after a day one of the `problems`."""
 
     @property
     def fine(self) -> bool:
@@ -170,8 +176,19 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
 
     kafka = _read_kafka(settings, flags.contracts, now)
     input_topics = {name: kafka.topics[name] for name in settings.topics if name in kafka.topics}
-    health = _read_health(storage, kafka, now)
-    partitions = [*partition_states(manifests, input_topics, health.partitions)]
+    records = _read_health_records(storage, kafka, now)
+    health = assess_health(records, now)
+    waits = waiting_partitions(records.reports)
+    partitions = [
+        replace(partition, waits_for=waits.get(partition.number))
+        for partition in partition_states(manifests, input_topics, health.partitions)
+    ]
+    lags = {partition.number: sum(partition.lag.values()) for partition in partitions}
+    overdue = find_overdue_facts(settings, [*manifests.values()], records.reports, lags, now)
+    overdue_blockers = [_overdue_blocker(overdue, now)] if overdue else []
+    # A nightly worker's watermark may be up to a day behind the clock.
+    is_long_overdue = overdue is not None and now - overdue.since > DAY
+
     harm = [*_open_signals(storage, flags.contracts, now)]
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
     has_all_topics = len(input_topics) == len(settings.topics)
@@ -202,6 +219,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
             *health_blockers(health, partitions),
             *transaction_blockers(kafka.held_partitions, kafka.topics),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity == "error"),
+            *(overdue_blockers if is_long_overdue else ()),
         ],
         totals=dict(sorted(totals.items())),
         harm=[signal for signal in harm if not isinstance(signal, StoppedHarm)],
@@ -212,7 +230,9 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         relay_dead_letters=kafka.relay_dead_letters,
         relay_unknown=kafka.relay_unknown,
         health=health,
+        overdue_facts=overdue,
         risks=[
+            *(() if is_long_overdue else overdue_blockers),
             *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"),
         ],
@@ -256,14 +276,14 @@ def _read_kafka(settings: Settings, contracts: ContractBook, now: int) -> _Kafka
     return kafka
 
 
-def _read_health(storage: Storage, kafka: _KafkaState, now: int) -> PipelineHealth:
-    """Return the health. The relay's progress in Kafka replaces its older copy in the workers' reports."""
+def _read_health_records(storage: Storage, kafka: _KafkaState, now: int) -> ChainRecords:
+    """Return the workers' and responders' records. The relay's progress in Kafka replaces its older copy in them."""
     reader = HealthReader(storage)
     reader.refresh(now)
     records = reader.records
     if not kafka.unreachable and not kafka.relay_unknown:
         records = replace(records, relay=kafka.relay.report if kafka.relay else None)
-    return assess_health(records, now)
+    return records
 
 
 def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterator[OngoingHarm]:
@@ -420,6 +440,10 @@ def transaction_blockers(
         waiting = _describe_waiting(sum(map(topics[name].held, partitions)))
         text = f"{name} has an open transaction in partition {', '.join(map(str, partitions))}: {waiting}"
         yield PipelineBlocker(f"{text}, and windows cannot close.", END_TRANSACTION)
+
+
+def _overdue_blocker(overdue: OverdueFacts, now: int) -> PipelineBlocker:
+    return PipelineBlocker(f"Facts are up to {duration(now - overdue.since)} overdue. {overdue.reason}", overdue.fix)
 
 
 def _setting_blocker(problem: TopicProblem) -> PipelineBlocker:

@@ -18,6 +18,7 @@ _LOG_EVERY: Final = 60
 class _Failure(NamedTuple):
     problem: str
     attempts: int
+    error_type: type[Exception]
 
 
 class Failures:
@@ -43,14 +44,15 @@ class Failures:
         return failure.problem if failure else ""
 
     def _add(self, task: str, error: Exception) -> None:
-        is_bug = not isinstance(error, EvidenceError | FileNotFoundError)
+        is_bug = not isinstance(error, EvidenceError | OSError)
         cause = " ".join(str(error).split())
         if not isinstance(error, EvidenceError):
-            fix = "report this bug with the worker's log" if is_bug else "if this lasts, run: evidence verify"
+            fix = "report this bug with the log" if is_bug else "if this lasts, run: evidence verify"
             cause = f"{type(error).__name__}: {shorten(cause, MAX_MESSAGE_LENGTH)}; {fix}"
         problem = f"cannot {task}: {cause}"
 
-        attempts = self._failures.get(task, _Failure("", 0)).attempts
-        self._failures[task] = _Failure(problem, attempts + 1)
+        earlier = self._failures.get(task)
+        attempts = earlier.attempts if earlier and earlier.error_type is type(error) else 0
+        self._failures[task] = _Failure(problem, attempts + 1, type(error))
         if attempts % _LOG_EVERY == 0:
             log.log(logging.ERROR if is_bug else logging.WARNING, "%s", problem, exc_info=error if is_bug else None)

@@ -22,6 +22,8 @@ class OwnedPartitionReport(msgspec.Struct, frozen=True):
     """The consumer lag: how many records of the three topics the worker has not read yet."""
     problem: str = ""
     """Why the partition makes no progress, with the fix."""
+    waits_for: int | None = None
+    """The partition that delays this partition's next close, because it may have misplaced records."""
 
 
 class RelayReport(msgspec.Struct, frozen=True):

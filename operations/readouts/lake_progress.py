@@ -4,8 +4,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from contracts.durations import MINUTE
-from operations.retrying import ErrorLog
 from pipeline.runtime.kafka.topic_reader import TopicReader
+from signals.failures import Failures
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import Storage
 
@@ -24,7 +24,7 @@ class LakeProgress:
         self._storage = storage
         self._marks: dict[int, _Offsets] = {}
         self._next_look_at = 0
-        self._errors = ErrorLog()
+        self._failures = Failures()
         self.read_through = 0
         """A time before which all published records are in the lake; 0 if none is known yet."""
 
@@ -32,7 +32,7 @@ class LakeProgress:
         """Return whether the lake has all records that were published before a time. Call it until it has."""
         if self.read_through < time and now >= self._next_look_at:
             self._next_look_at = now + min((now - time) // 10, MINUTE)  # workers may be down for days
-            with self._errors.catching("the offsets of the topics and the lake"):
+            with self._failures.attempt("read the offsets of the topics and the lake"):
                 self._look(now)
         return self.read_through >= time
 

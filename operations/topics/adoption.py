@@ -60,7 +60,7 @@ class TopicAdoption:
     topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
     """Returns the topics' current IDs and offsets."""
     truncated: Collection[str] = ()
-    """The topics that end before offsets that the lake has read."""
+    """The topics that have lost records that the lake has read, whether or not new records have their offsets."""
     decoder: BatchDecoder
     allowed_lateness: int
     clock: Callable[[], int]
@@ -137,7 +137,7 @@ class TopicAdoption:
             if old_name != self.names[kind]:
                 yield f"The topic of {kind}s is now {self.names[kind]} instead of {old_name}."
             elif old_name in self.truncated:
-                yield f"Topic {old_name} was truncated: it ends before offsets that the lake has read."
+                yield f"Topic {old_name} was truncated: it has lost records that the lake has read."
             else:
                 yield f"Topic {old_name} was recreated, or is on another cluster."
 
@@ -278,7 +278,7 @@ class TopicAdoption:
         count = partition_count(topics)
         is_resized = count != manifests[0].topics["exposure"].partitions
         # A backlog is the unread records that may have been placed under another partition count.
-        has_backlog = is_resized or any(manifest.awaits_backlog for manifest in manifests)
+        has_backlog = is_resized or any(manifest.has_backlog for manifest in manifests)
         previous = {manifest.partition: manifest for manifest in manifests}
 
         starts: list[dict[str, TopicState]] = [{} for _ in range(count)]

@@ -4,10 +4,19 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from contracts.columns import KINDS
-from contracts.errors import DamagedFile, EvidenceError, KafkaUnavailable, SettingsError, TopicsUnfit
+from contracts.errors import (
+    DamagedFile,
+    EvidenceError,
+    KafkaUnavailable,
+    NotPermitted,
+    OffsetsLost,
+    SettingsError,
+    TopicsUnfit,
+)
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from pipeline.read.continuity import check_continuity, check_group, lost_offsets_error, partition_count
+from pipeline.read.reused_offsets import ReadPosition, reused_offset_error, reused_offsets
 from pipeline.runtime.kafka.topics import out_of_range
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import LAKE_FILE, Lineage, newest_manifests, read_lake_id
@@ -49,25 +58,39 @@ def known_start_problems(
     A command may have fewer permissions than workers.
     """
     problems = start_problems(settings, storage, topics, contracts)
-    return [problem for problem in problems if type(problem) is not KafkaUnavailable]
+    return [problem for problem in problems if type(problem) not in {KafkaUnavailable, NotPermitted}]
 
 
 def truncated_partitions(
     settings: Settings, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]
-) -> dict[tuple[str, int], int]:
-    """Find the topic partitions that end before the lake's next offset. Return that offset for each of them."""
-    suspects = {}
-    for manifest in manifests:
-        for saved in manifest.topics.values():
-            topic = topics.get(saved.name)
-            if (
-                topic
-                and saved.is_topic(topic.topic_id)
-                and saved.next_offset > topic.end.get(manifest.partition, 2**63)
-            ):
-                suspects[saved.name, manifest.partition] = saved.next_offset
+) -> dict[tuple[str, int], OffsetsLost]:
+    """Find the topic partitions that have lost records that the lake has read. Return the error for each of them."""
+    saved_states = {
+        (saved.name, manifest.partition): saved
+        for manifest in manifests
+        for saved in manifest.topics.values()
+        if (topic := topics.get(saved.name)) and saved.is_topic(topic.topic_id) and manifest.partition in topic.end
+    }
+    beyond_end = {
+        (name, number): saved.next_offset
+        for (name, number), saved in saved_states.items()
+        if saved.next_offset > topics[name].end[number]
+    }
+    errors = {}
     # Confirm with a fetch, because workers may have read further since the end offsets were listed.
-    return {place: suspects[place] for place in sorted(out_of_range(settings, suspects))}
+    for name, number in sorted(out_of_range(settings, beyond_end)):
+        topic = topics[name]
+        next_offset = beyond_end[name, number]
+        errors[name, number] = lost_offsets_error(name, number, next_offset, topic.first[number], topic.end[number])
+
+    positions = {
+        key: ReadPosition(saved.last_record, saved.next_offset)
+        for key, saved in saved_states.items()
+        if saved.last_record and key not in errors
+    }
+    for key in reused_offsets(settings, positions):
+        errors[key] = reused_offset_error(*key, positions[key].last_record.offset)
+    return errors
 
 
 def _check_retention(settings: Settings, contracts: Iterable[Contract]) -> None:
@@ -88,10 +111,8 @@ def _check_kinds(settings: Settings, manifests: Sequence[Manifest]) -> None:
 
 
 def _check_ends(settings: Settings, manifests: Sequence[Manifest], topics: Mapping[str, TopicOffsets]) -> None:
-    for (name, partition), next_offset in truncated_partitions(settings, manifests, topics).items():
-        raise lost_offsets_error(
-            name, partition, next_offset, topics[name].first[partition], topics[name].end[partition]
-        )
+    for error in truncated_partitions(settings, manifests, topics).values():
+        raise error
 
 
 def _check_segments(storage: Storage, manifests: Sequence[Manifest]) -> None:

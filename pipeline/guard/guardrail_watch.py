@@ -43,7 +43,7 @@ class GuardrailWatch:
     connect: Callable[[], TopicReader]
     notice: Callable[[pa.RecordBatch, int], object]
     clock: Clock
-    _job: BackgroundJob = field(default_factory=BackgroundJob)
+    _job: BackgroundJob = field(default_factory=partial(BackgroundJob, "look for severe issues"))
     _tail: TopicTail | None = None
     _stalled_since: int = 0
 

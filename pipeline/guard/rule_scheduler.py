@@ -78,11 +78,11 @@ class RuleScheduler:
         self._contracts: Sequence[Contract] = ()
         self._is_needed = False
         """Whether there are rules to evaluate, or signals that may have ended."""
-        self._newest_minutes = BackgroundJob()
-        self._window_rules = BackgroundJob(due_at=NEVER)
+        self._newest_minutes = BackgroundJob(_FOLLOW_LAKE)
+        self._window_rules = BackgroundJob(_EVALUATE_WINDOWS, due_at=NEVER)
         self._windows_rest_until = 0  # monotonic µs
-        self._comparison_rules = BackgroundJob()
-        self._offset_reads = BackgroundJob()
+        self._comparison_rules = BackgroundJob("evaluate the comparisons with control")
+        self._offset_reads = BackgroundJob("read the offsets of the topics")
         self._responsible_since: dict[str, int] = {}
         """By flag: since when this worker is responsible for its rules, in µs."""
         self._failures = Failures()
@@ -106,7 +106,7 @@ class RuleScheduler:
         if not self._responsible_since:
             return
         mono = self._clock.mono()
-        self._offset_reads.start(self._record_offsets, mono)
+        self._offset_reads.start(self._evaluator.record_offsets, mono)
 
         self._contracts = sorted(self._contracts, key=lambda contract: contract.flag_key not in flags)
         self._urgent_window = window_end
@@ -181,10 +181,6 @@ class RuleScheduler:
             self._recorded_at = max(self._clock.now(), self._recorded_at + 1)
             with self._failures.attempt("save the progress of rollback rules"):
                 write_progress(self._storage, progress, self._recorded_at)
-
-    def _record_offsets(self) -> None:
-        with self._failures.attempt("read the offsets of the topics"):
-            self._evaluator.record_offsets()
 
     def _watch_newest(self) -> None:
         """Look at the lake, and start the window rules unless they must rest. Poll while a window is urgent."""

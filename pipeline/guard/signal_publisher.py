@@ -61,8 +61,8 @@ class SignalPublisher:
         self._clock = clock
         self._on_change = on_change
         self._contracts: Sequence[Contract] = ()
-        self._lake_job = BackgroundJob()
-        self._kafka_job = BackgroundJob()
+        self._lake_job = BackgroundJob(_SAVE)
+        self._kafka_job = BackgroundJob("publish rollback signals")
         self._failures = Failures()
         self._send_problem = ""
         self._checked_at = 0

@@ -24,6 +24,8 @@ class JointWatermark:
     - while all topics are at their end: the latest of all newest event times;
     - once all topics have been at their end for `idle_timeout`: the last such time, plus the time elapsed since.
 
+    Idle time also counts while no worker runs, if the topics have got no record meanwhile; see `resume_idle`.
+
     It never goes back. It is None before the first event, unless a manifest restored it.
     """
 
@@ -38,18 +40,35 @@ class JointWatermark:
         self._watermark = watermark
         self._follows_from: int | None = None
         """The processing time from which on the watermark follows the clock; None while topics are behind."""
+        self._resumes_from: int | None = None
+        """The `_follows_from` of an earlier worker, until the topics turn out to be unchanged or to have records."""
+        self._resumed_newest: int | None = None
 
     @property
     def newest_times(self) -> dict[str, int | None]:
         """The newest event time of each topic."""
         return dict(self._latest)
 
+    def resume_idle(self, newest: int, follows_from: int) -> None:
+        """Continue an earlier worker's idle time, from a processing time that may be long ago, unless a record comes.
+
+        `newest` is the latest event time that the earlier worker has read.
+        Only unchanged end offsets prove that topics were idle. An old event time does not, as in a paused backfill.
+        """
+        self._resumed_newest = newest
+        self._resumes_from = follows_from
+
+    def idle_in(self, now: int) -> int:
+        """Return the time until the watermark follows the clock, if no record comes."""
+        known = (time for time in (self._follows_from, self._resumes_from) if time is not None)
+        return next(known, now + self._idle_timeout) - now
+
     def observe(self, topic: str, event_time: int | None) -> None:
         """Record the latest event time of a batch, None if it has no valid event; mark the topic as not at its end."""
         latest = self._latest[topic]
         if event_time is not None and (latest is None or event_time > latest):
             self._latest[topic] = event_time
-        self._end_at[topic] = self._follows_from = None
+        self._end_at[topic] = self._follows_from = self._resumes_from = None
 
     def mark_at_end(self, topic: str, now: int) -> None:
         """Mark the topic as at its end, as a fetch response said at the processing time `now`."""
@@ -67,14 +86,16 @@ class JointWatermark:
         # Fully read topics are ignored while other topics are behind, or an idle topic would block the watermark
         # forever. If a topic that is behind has no event yet, its first event may have any time, so the watermark must
         # wait.
-        known = [time for time in behind or self._latest.values() if time is not None]
+        known = [time for time in behind or (*self._latest.values(), self._resumed_newest) if time is not None]
         if known and None not in behind:
             self.advance_to((min if behind else max)(known) - self._out_of_orderness)
         if behind:
             self._follows_from = None
-        elif self._follows_from is None:
-            self._follows_from = now + self._idle_timeout
-        elif self._watermark is not None and now > self._follows_from:
+            return self._watermark
+
+        self._follows_from = now + self.idle_in(now)
+        self._resumes_from = None
+        if self._watermark is not None and now > self._follows_from:
             # Add the elapsed time. Jumping to the clock would close windows whose events are still on their way.
             self._watermark += now - self._follows_from
             self._follows_from = now

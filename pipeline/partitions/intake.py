@@ -48,6 +48,7 @@ class FetchIntake:
         if fetch.lost:
             await self.partitions.check_offset(owned, topic, fetch.start)
             return
+        await self.partitions.check_new_leader(owned, topic, fetch.leader_epoch)
         partition = owned.partition
         fetch_state = owned.fetches[topic]
         is_behind = fetch.next_offset < fetch.end

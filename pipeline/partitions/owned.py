@@ -20,6 +20,7 @@ from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
 from pipeline.decode.decoder import BatchDecoder
+from pipeline.join.copy_barrier import ClosePermit
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
 from pipeline.partitions.suppression import SuppressionRules
 from pipeline.read.continuity import (
@@ -30,6 +31,7 @@ from pipeline.read.continuity import (
     lost_offsets_error,
     partition_count,
 )
+from pipeline.read.reused_offsets import ReadPosition, reused_offset_error, reused_offsets
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.runtime.kafka.producer import OutgoingRecord
@@ -89,9 +91,12 @@ class OwnedPartition:
     fetches: dict[str, TopicFetches]
     """The state of fetching, by topic name."""
     closed_at: int
+    """When the last close ended, also if an earlier worker made it."""
     chores_at: int
     """The earliest time of the next retention or compaction."""
-    close_duration: int = 0
+    close_target: int | None = None
+    """The watermark at which the next close became due; None while no close is due."""
+    permit: ClosePermit = field(default_factory=ClosePermit)
     running: asyncio.Task[None] | None = None
     """The checkpoint or compaction that runs now."""
     unsaved: PartitionBuffer | None = None
@@ -106,6 +111,21 @@ class OwnedPartition:
         unsaved = self.unsaved
         rows, size = (unsaved.rows, unsaved.size) if unsaved is not None else (0, 0)
         return partition.unsaved.rows + rows, partition.unsaved.size + size
+
+    @property
+    def has_unsaved_copies(self) -> bool:
+        """Whether it has copied misplaced records that no finished checkpoint accounts for."""
+        return any(buffer and buffer.last_copy_time is not None for buffer in (self.partition.unsaved, self.unsaved))
+
+    @property
+    def awaits_permit(self) -> bool:
+        """Whether a close is due, but the other partitions are not known to have passed its watermark."""
+        return self.close_target is not None and self.permit.through < self.close_target
+
+    @property
+    def waits_for(self) -> int | None:
+        """The partition that delays the next close, if any."""
+        return self.permit.slowest if self.awaits_permit else None
 
     @property
     def is_fetched(self) -> bool:
@@ -140,6 +160,8 @@ class OwnedPartitions:
     """Returns a new writer ID, like `CheckpointWriter.new_id`."""
     owned: dict[int, OwnedPartition] = field(default_factory=dict)
     """The owned partitions, by partition number."""
+    is_batch: bool = False
+    """Whether the worker stops at the end of its input. It closes windows then, so no close is due at its start."""
     has_assignment: bool = False
     """Whether Kafka has sent an assignment yet, even an empty one."""
     taking_over_since: int | None = None
@@ -148,6 +170,18 @@ class OwnedPartitions:
     _generation: int | None = None
     _tombstones: TombstoneStore | None = None
     _assignment_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    @property
+    def owns_all(self) -> bool:
+        return len(self.owned) == self.options.partitions
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this worker does the jobs that only one worker may do, such as evaluating the rollback rules.
+
+        That worker is the owner of partition 0.
+        """
+        return 0 in self.owned
 
     def set_decoder(self, decoder: BatchDecoder) -> None:
         """Use a decoder with new flag files for all further records. Decoded events keep their contract version."""
@@ -249,6 +283,22 @@ class OwnedPartitions:
                 raise lost_offsets_error(topic, number, next_offset, first, end)
         await self.rewind(owned, topic)
 
+    async def check_new_leader(self, owned: OwnedPartition, topic: str, leader_epoch: int) -> None:
+        """Before records of a new leader are read, raise OffsetsLost if that leader lacks the last record read."""
+        reader = owned.partition
+        last = reader.last_records.get(topic)
+        if last is None or leader_epoch in {-1, last.leader_epoch}:
+            return
+        position = {(topic, reader.number): ReadPosition(last, reader.next_offsets[topic])}
+        while True:
+            try:
+                reused = await asyncio.to_thread(reused_offsets, self.settings, position)
+                break
+            except KafkaUnavailable as error:
+                log.warning("partition %d: cannot check the new leader of %s yet: %s", reader.number, topic, error)
+        if reused:
+            raise reused_offset_error(topic, reader.number, last.offset)
+
     async def check_topics(self) -> None:
         """Raise what `take_over` raises if a topic was recreated, truncated or given more partitions."""
         try:
@@ -310,6 +360,8 @@ class OwnedPartitions:
         mirrored = ranges_by_log(await asyncio.to_thread(read_ranges, self.storage, manifest, "mirrored"))
         suppression = SuppressionRules(self._tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
         mono = self.clock.mono()
+        now = self.clock.now()
+        since_close = max(now - (manifest.closed_at or manifest.committed_at or now), 0)
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(
             partition=PartitionReader(
@@ -321,10 +373,14 @@ class OwnedPartitions:
             ),
             base=manifest,
             fetches={topic: TopicFetches(state.end[number], mono) for topic, state in states.items()},
-            closed_at=mono,
+            closed_at=mono if self.is_batch else mono - since_close,
             chores_at=mono if is_upgrading else mono + self.settings.compact_interval,
         )
         self.owned[number].partition.relay_limit.follow(self._relay_progress)
+        idle_from = manifest.idle_from or manifest.committed_at + self.options.idle_timeout
+        if manifest.segments:
+            newest = max(segment.max_event_time for segment in manifest.segments)
+            self.owned[number].partition.resume_idle(newest, follows_from=mono - (now - idle_from))
         log.info("partition %d: continuing from checkpoint %d", number, manifest.seq)
 
     def _any_manifest(self) -> Manifest | None:

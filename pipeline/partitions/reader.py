@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 
 from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, RecordRefusal, wrong_field
 from contracts.partitioners import partition_of_hashes, partitioner_of, unit_hashes
-from contracts.records import Record
+from contracts.records import Record, record_checksum
 from contracts.times import MAX_TIME, format_time, record_time
 from pipeline.decode.decoder import BatchDecoder, DecodedBatch
 from pipeline.decode.validator import extract_names
@@ -28,7 +28,7 @@ from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.runtime.kafka.relay_progress import RelayLimit
 from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer, RefusedRecord
-from sinks.committing.manifest import Manifest
+from sinks.committing.manifest import LastRecord, Manifest
 from sinks.formats.segments import UNIT_HASH
 from sinks.maintenance.tombstones import NOT_FORGOTTEN
 
@@ -98,6 +98,7 @@ class PartitionReader:
         self.decoder = decoder
         """The decoder for further records. It is replaced when flag files change."""
         self.next_offsets = manifest.next_offsets
+        self.last_records = {topic.name: topic.last_record for topic in manifest.topics.values() if topic.last_record}
         self.suppression = suppression or SuppressionRules()
         self.suppression.follow(manifest)
         self._logs = {topic.name: manifest.log(topic.name) for topic in manifest.topics.values()}
@@ -141,6 +142,10 @@ class PartitionReader:
         if fetched.next_offset > expected:
             self._move_offset(topic, fetched, mono)
         if fetched.records:
+            last = fetched.records[-1]
+            self.last_records[topic] = LastRecord(
+                offset=last.offset, checksum=record_checksum(last), leader_epoch=fetched.leader_epoch
+            )
             self._collect(topic, fetched, now, mono)
         if fetched.at_end:
             self._note_end(topic, mono)
@@ -163,6 +168,8 @@ class PartitionReader:
         frozen.unread = sum(self._unread.values())
         frozen.newest_times = self._watermark.newest_times
         frozen.watermark = self._saved_watermark = self.advance(mono)
+        frozen.idle_in = self._watermark.idle_in(mono)
+        frozen.last_records = dict(self.last_records)
         self.unsaved = PartitionBuffer()
         return frozen
 
@@ -171,6 +178,10 @@ class PartitionReader:
         for topic, end in ends.items():
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
+
+    def resume_idle(self, newest: int, follows_from: int) -> None:
+        """See `JointWatermark.resume_idle`."""
+        self._watermark.resume_idle(newest, follows_from)
 
     def catch_up(self, watermark: int) -> None:
         """Take over the watermark of another partition, once both are read to their ends."""
@@ -230,12 +241,15 @@ class PartitionReader:
             self._refuse(topic, refusal, now)
 
         events = self._drop_deleted(topic, decoded.events)
-        events = self._reroute_misplaced(topic, events, records, now)
         # Events without a flag may stay in any partition: queries find them by unit.
         unit_events = self._drop_deleted(topic, decoded.unit_events)
+        for valid in (events, unit_events):  # misplaced events too show how far the producers are
+            if valid.num_rows:
+                self._watermark.observe(topic, pc.max(valid["event_time"]).value)
+        events = self._reroute_misplaced(topic, events, records, now)
 
-        self._buffer(topic, events, self.unsaved.events)
-        self._buffer(topic, unit_events, self.unsaved.unit_events)
+        self._buffer(events, self.unsaved.events)
+        self._buffer(unit_events, self.unsaved.unit_events)
         if events.num_rows:
             self._options.on_events(kind, events)
         if kind == "outcome":
@@ -243,13 +257,12 @@ class PartitionReader:
         if kind == "guardrail" and events.num_rows:
             self.unsaved.is_urgent |= self._options.on_guardrails(events, self.number)
 
-    def _buffer(self, topic: str, events: pa.RecordBatch, buffer: list[pa.RecordBatch]) -> None:
+    def _buffer(self, events: pa.RecordBatch, buffer: list[pa.RecordBatch]) -> None:
         if not events.num_rows:
             return
         buffer.append(events)
         self.unsaved.rows += events.num_rows
         self.unsaved.size += events.nbytes
-        self._watermark.observe(topic, pc.max(events["event_time"]).value)
 
     def _drop_mirrored(self, topic: str, records: Sequence[Record]) -> Sequence[Record]:
         """Drop records that were mirrored from the lake's previous topics and already read there. Return the rest."""
@@ -316,6 +329,7 @@ class PartitionReader:
             headers.append((TIMESTAMP_HEADER, format_time(time).encode()))
         headers.append((ORIGIN_HEADER, f"{topic}/{self.number}/{record.offset}".encode()))
         self._send(OutgoingRecord(topic, target, record.key, record.value, headers, time // 1000))
+        self.unsaved.last_copy_time = max(self._watermark.newest_times[topic] or 0, self._saved_watermark or 0)
 
         names = extract_names(record, self.decoder.book)
         self.unsaved.refused.append(RefusedRecord("rerouted", "placement", topic, record.offset, time, *names))

@@ -13,7 +13,7 @@ from pipeline.runtime.kafka.group_offsets import committed_offsets, offsets_of_g
 from pipeline.runtime.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
 
-_REMEDY: Final = "continue this lake with: evidence topics adopt"
+REMEDY: Final = "continue this lake with: evidence topics adopt"
 _LAKE_PREFIX: Final = "evidence-lake="
 
 
@@ -35,7 +35,7 @@ def partition_count(states: Mapping[str, TopicOffsets]) -> int:
     counts = {topic: state.partitions for topic, state in states.items()}
     if len(set(counts.values())) > 1:
         listing = ", ".join(f"{topic} {count}" for topic, count in counts.items())
-        raise TopicsUnfit(f"partition counts differ ({listing}); give all three topics the same count, then {_REMEDY}")
+        raise TopicsUnfit(f"partition counts differ ({listing}); give all three topics the same count, then {REMEDY}")
     return next(iter(counts.values()))
 
 
@@ -54,17 +54,17 @@ def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lak
         if state is None:
             raise TopicsUnfit(
                 f"the lake was filled from topic {saved.name}, which is not among {', '.join(states)}; "
-                f"set EVIDENCE_*_TOPIC to the lake's topics, or {_REMEDY}"
+                f"set EVIDENCE_*_TOPIC to the lake's topics, or {REMEDY}"
             )
         if not saved.is_topic(state.topic_id):
             raise TopicsUnfit(
                 f"topic {saved.name} was deleted and recreated, or is on another cluster (ID {state.topic_id}, the "
-                f"lake knows {saved.topic_id}); correct EVIDENCE_BOOTSTRAP_SERVERS, or {_REMEDY}"
+                f"lake knows {saved.topic_id}); correct EVIDENCE_BOOTSTRAP_SERVERS, or {REMEDY}"
             )
         if state.partitions != saved.partitions:
             raise TopicsUnfit(
                 f"topic {saved.name} has {state.partitions} partitions, the lake knows {saved.partitions}: "
-                f"units moved between partitions; {_REMEDY}"
+                f"units moved between partitions; {REMEDY}"
             )
         first = state.first[manifest.partition]
         end = state.end[manifest.partition]
@@ -90,7 +90,7 @@ def lost_offsets_error(topic: str, partition: int, next_offset: int, first: int,
     else:
         cause = f"the topic was truncated by {next_offset - end} records"
     return OffsetsLost(
-        f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {cause}; {_REMEDY}"
+        f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {cause}; {REMEDY}"
     )
 
 

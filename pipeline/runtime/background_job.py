@@ -6,22 +6,34 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 
+from signals.failures import Failures
+
 
 @dataclass(slots=True)
 class BackgroundJob:
-    """Runs in its own thread, one run at a time. A shared pool would fill up with requests to a lake that hangs."""
+    """Runs in its own thread, one run at a time, and logs its errors.
 
+    A shared pool would fill up with requests to a lake that hangs.
+    """
+
+    task: str
+    """What it does, as a phrase that can follow "cannot"."""
     due_at: int = 0
     """Monotonic µs."""
     _thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "lane"))
+    _failures: Failures = field(default_factory=Failures)
     _last_run: Future[None] | None = None
 
     def start(self, work: Callable[[], None], mono: int) -> None:
         """Start a run if it is due and the previous run has ended."""
         if mono >= self.due_at and (self._last_run is None or self._last_run.done()):
-            self._last_run = self._thread.submit(work)
+            self._last_run = self._thread.submit(self._run, work)
 
     async def finish(self) -> None:
         """Wait for the current run."""
         if self._last_run is not None:
             await asyncio.wrap_future(self._last_run)
+
+    def _run(self, work: Callable[[], None]) -> None:
+        with self._failures.attempt(self.task):
+            work()

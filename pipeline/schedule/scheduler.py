@@ -9,7 +9,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,13 +17,14 @@ from typing import Any, Final
 
 from contracts.durations import HOUR
 from contracts.errors import Fenced, StorageUnavailable
-from contracts.times import format_time
+from contracts.times import MAX_TIME, format_time
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.end_marks import has_reached
 from pipeline.runtime.settings import Settings
-from pipeline.schedule.backlog import RepartitionBacklog
+from pipeline.schedule.copy_watch import CopyWatch
 from pipeline.schedule.maintenance import tolerate_failure
-from pipeline.schedule.triggers import PAUSE_FACTOR, BufferLimits, close_is_due
+from pipeline.schedule.triggers import BufferLimits, close_interval, close_is_due, close_step
 from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.write.checkpoint import CheckpointWriter, CloseMode
 from pipeline.write.partition_buffer import PartitionBuffer
@@ -40,6 +41,7 @@ PARALLEL_CHECKPOINTS: Final = 8
 """How many checkpoints run at a time if the lake is in a bucket."""
 
 _CHORE_INTERVAL: Final = HOUR  # between retention runs, if compaction is off
+_CHORE_PAUSE_FACTOR: Final = 10  # the pause after retention or compaction, as a multiple of its duration
 
 Chore = Callable[[Manifest], Manifest | None]
 """Retention or compaction: takes a partition's newest manifest, and returns the next one if it changed anything."""
@@ -48,6 +50,9 @@ Chore = Callable[[Manifest], Manifest | None]
 @dataclass(slots=True)
 class CheckpointScheduler:
     """Runs the checkpoints and compactions of this worker: one at a time for each partition, and all in one thread.
+
+    A close is a checkpoint too. Once it is due, it waits for its permit from the `CopyBarrier`, and then runs in steps.
+    Only one step is queued at a time, so other checkpoints wait for one step at most.
 
     If the lake is in a bucket, checkpoints that close no windows run in parallel with each other and with reading: they
     take little CPU time there, and mostly wait for requests.
@@ -59,7 +64,7 @@ class CheckpointScheduler:
     """Deletes rows that are too old."""
     compact: Chore | None
     """Merges small files."""
-    backlog: RepartitionBacklog
+    copies: CopyWatch
     partitions: OwnedPartitions
     limits: BufferLimits
     cpu_lock: asyncio.Lock
@@ -72,6 +77,8 @@ class CheckpointScheduler:
     )
     _tasks: set[asyncio.Task[None]] = field(default_factory=set)
     _stopping: bool = False
+    _polling: asyncio.Task[None] | None = None
+    _busy_with_close: bool = False
     _busy_with_chores: bool = False
     _chores_at: int = 0  # the earliest time for the next chore of any partition, in monotonic µs
 
@@ -83,11 +90,17 @@ class CheckpointScheduler:
         for task in [task for task in self._tasks if task.done()]:
             self._tasks.remove(task)
             task.result()
-        for owned in [*self.partitions.owned.values()]:
+
+        partitions = sorted(self.partitions.owned.values(), key=lambda owned: owned.closed_at)
+        for owned in partitions:
             work = self._next_work(owned)
             if work is not None:
                 owned.running = asyncio.ensure_future(self._run(owned, work))
                 self._tasks.add(owned.running)
+
+        is_polling = self._polling is not None and not self._polling.done()
+        if not is_polling and self.copies.may_poll and any(owned.awaits_permit for owned in partitions):
+            self._polling = asyncio.ensure_future(self.copies.poll())
 
     async def finish(self, closes: CloseMode) -> None:
         """Wait for running work, then make a last checkpoint of each partition that needs one.
@@ -98,11 +111,11 @@ class CheckpointScheduler:
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
-        partitions = self.partitions.owned.values()
-        last_work = [self._run(owned, self._finish_partition(owned, closes)) for owned in partitions]
-        for error in await asyncio.gather(*last_work, return_exceptions=True):
-            if error is not None:
-                raise error
+        if closes != "nothing":
+            copying = [owned for owned in self.partitions.owned.values() if owned.has_unsaved_copies]
+            await self._run_all(copying, partial(self._checkpoint, closes="nothing"))
+            await self.copies.permit_last_closes()
+        await self._run_all(self.partitions.owned.values(), partial(self._finish_partition, closes=closes))
 
     async def abandon(self) -> None:
         """Wait for running work, ignore its errors, and start nothing more."""
@@ -118,7 +131,9 @@ class CheckpointScheduler:
         if owned.running is not None:
             return None
 
-        if self._is_close_due(owned, watermark, mono):
+        self._update_close_target(owned, watermark, mono)
+        if not self._busy_with_close and _may_close(owned):
+            self._busy_with_close = True
             return self._close(owned)
         if self._is_checkpoint_due(owned, mono):
             return self._checkpoint(owned, "nothing")
@@ -127,16 +142,21 @@ class CheckpointScheduler:
             return self._do_chores(owned)
         return None
 
+    def _update_close_target(self, owned: OwnedPartition, watermark: int | None, mono: int) -> None:
+        if owned.close_target is not None:
+            owned.close_target = min(owned.close_target, watermark or 0)  # a relay may lower the watermark
+        elif owned.is_fetched and self._is_close_due(owned, watermark, mono):
+            owned.close_target = watermark
+
     def _is_close_due(self, owned: OwnedPartition, watermark: int | None, mono: int) -> bool:
-        if not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
+        if self.partitions.is_batch and not owned.lag:  # its last close is about to come
             return False
         return close_is_due(
             owned.base,
             watermark,
             buffered=owned.partition.unsaved.rows,
             waited=mono - owned.closed_at,
-            took=owned.close_duration,
-            interval=self.settings.close_interval,
+            interval=close_interval(self.settings, owned.base),
             due_rows=self.settings.close_rows,
             lateness=self.settings.allowed_lateness,
         )
@@ -148,6 +168,15 @@ class CheckpointScheduler:
     def _is_buffer_full(self, owned: OwnedPartition) -> bool:
         unsaved = owned.partition.unsaved
         return self.limits.buffer_is_full(unsaved.rows, unsaved.size, len(self.partitions.owned))
+
+    async def _run_all(
+        self, partitions: Iterable[OwnedPartition], work: Callable[[OwnedPartition], Coroutine[Any, Any, None]]
+    ) -> None:
+        """Do some work for each partition, and raise the first error once all have ended."""
+        runs = [self._run(owned, work(owned)) for owned in partitions]
+        for error in await asyncio.gather(*runs, return_exceptions=True):
+            if error is not None:
+                raise error
 
     async def _run(self, owned: OwnedPartition, work: Coroutine[Any, Any, None]) -> None:
         try:
@@ -167,39 +196,44 @@ class CheckpointScheduler:
                 await self._checkpoint(owned, closes)
             return
 
-        # A worker that owns all partitions need not wait for other workers: it has rerouted all records from before the
-        # change of the partition count itself, and has read the copies.
-        owns_all = len(self.partitions.owned) == self.partitions.options.partitions
-        if not owns_all and not self.backlog.allows_close(owned.base, owned.partition.next_offsets):
-            log.warning("partition %d: not closing windows while other workers reroute records", owned.base.partition)
-            closes = "nothing"
-        await self._checkpoint(owned, closes)
+        if closes == "due" and owned.waits_for is not None:
+            message = "partition %d: later windows stay open until partition %d is read, which may have their records"
+            log.warning(message, owned.base.partition, owned.waits_for)
+        await self._checkpoint(owned, closes, owned.permit.through)
 
         while await self._do_chore(owned, self.expire):
             pass
 
     async def _close(self, owned: OwnedPartition) -> None:
-        """Close the windows that are due. A full buffer is checkpointed first, to free its memory before the close."""
-        if self._is_buffer_full(owned):
-            await self._checkpoint(owned, "nothing")
-        await self._checkpoint(owned, "due")
+        """Make one step of a close. A full buffer is checkpointed first, to free its memory before the close."""
+        try:
+            if self._is_buffer_full(owned):
+                await self._checkpoint(owned, "nothing")
+            through = min(owned.permit.through, owned.partition.advance(self.clock.mono()) or 0)
+            step = through  # a batch run guards no flag, so its checkpoints may wait
+            if not self.partitions.is_batch:
+                step = close_step(owned.base, through, self.settings.allowed_lateness)
+            await self._checkpoint(owned, "due", step)
+        finally:
+            self._busy_with_close = False
 
-    async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode) -> None:
+        if step == through:
+            owned.close_target = None
+            owned.closed_at = self.clock.mono()
+
+    async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode, close_limit: int = MAX_TIME) -> None:
         """Write a partition's buffer to the lake as a checkpoint, then commit its offsets to Kafka."""
         started_at = self.clock.mono()
         unsaved = owned.partition.freeze(started_at)
+        unsaved.close_limit = close_limit
         owned.unsaved = unsaved
 
         previous = owned.base
         owned.base = await self._write_checkpoint(owned, unsaved, closes)
         duration = self.clock.mono() - started_at
 
-        if closes == "due" and unsaved.watermark is not None:
-            owned.closed_at = started_at + duration
-            owned.close_duration = duration
-
         self.metrics.record_checkpoint(previous, owned.base, unsaved, duration / 1_000_000)
-        _log_commit(owned.base, _describe_checkpoint(unsaved, closes), duration)
+        _log_commit(owned.base, _describe_checkpoint(owned.base, unsaved, closes), duration)
         await self.partitions.report_offsets(owned, unsaved.next_offsets)
 
     async def _write_checkpoint(self, owned: OwnedPartition, unsaved: PartitionBuffer, closes: CloseMode) -> Manifest:
@@ -239,7 +273,7 @@ class CheckpointScheduler:
         finally:
             duration = self.clock.mono() - started_at
             self._busy_with_chores = False
-            self._chores_at = started_at + (1 + PAUSE_FACTOR) * duration
+            self._chores_at = started_at + (1 + _CHORE_PAUSE_FACTOR) * duration
 
     async def _try_chore(self, owned: OwnedPartition, step: MaintenanceStep, chore: Chore | None) -> bool:
         """Run one round of retention or compaction, tolerating failures. Return whether it committed anything."""
@@ -270,12 +304,19 @@ class CheckpointScheduler:
         return True
 
 
-def _describe_checkpoint(unsaved: PartitionBuffer, closes: CloseMode) -> str:
+def _may_close(owned: OwnedPartition) -> bool:
+    """Return whether a close is due, the other partitions have passed its watermark, and their copies are read."""
+    if owned.close_target is None or owned.awaits_permit:
+        return False
+    return has_reached(owned.partition.next_offsets, owned.permit.copy_ends)
+
+
+def _describe_checkpoint(manifest: Manifest, unsaved: PartitionBuffer, closes: CloseMode) -> str:
     read = f"{unsaved.rows} events read"
     if closes == "everything":
         return f"{read}, closed all windows"
-    if closes == "due" and unsaved.watermark is not None:
-        return f"{read}, closed through {format_time(unsaved.watermark)}"
+    if closes == "due" and manifest.closed_through:
+        return f"{read}, closed through {format_time(manifest.closed_through)}"
     return read
 
 

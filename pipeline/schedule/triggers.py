@@ -3,18 +3,25 @@
 Times are monotonic µs unless stated otherwise.
 """
 
+from bisect import bisect_left
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from contracts.durations import MINUTE
 from contracts.times import MAX_TIME
+from pipeline.runtime.settings import Settings
 from sinks.committing.manifest import Manifest
 
 if TYPE_CHECKING:
     from pipeline.partitions.owned import OwnedPartition
 
-PAUSE_FACTOR: Final = 10
-"""After a close or a compaction, wait ten times its duration, so that such work takes under 10% of the time."""
+CLOSE_STEP_ROWS: Final = 100_000
+"""A live worker closes in steps of about this many events, so that checkpoints wait only for a few seconds."""
+
+LARGE_PARTITION_EVENTS: Final = 250_000
+LARGE_PARTITION_INTERVAL: Final = 15 * MINUTE
+"""By default, a partition with more open events closes only this often, since each close has a cost per open event."""
 
 CHECKPOINT_BYTES: Final = 24 * 2**20
 """The maximum bytes per checkpoint. Larger checkpoints save no CPU time, and each new page of memory costs 3 µs."""
@@ -44,26 +51,32 @@ class BufferLimits:
         return rows * buffers >= self.rows or size >= min(self.size // buffers, CHECKPOINT_BYTES)
 
 
+def close_interval(settings: Settings, base: Manifest) -> int:
+    """Return the time between two closes of a partition."""
+    if "close_interval" in settings.model_fields_set or base.open_events <= LARGE_PARTITION_EVENTS:
+        return settings.close_interval
+    return max(settings.close_interval, LARGE_PARTITION_INTERVAL)
+
+
 def close_is_due(  # noqa: PLR0913 - everything the decision depends on
     base: Manifest,
     watermark: int | None,
     *,
     buffered: int,
     waited: int,
-    took: int,
     interval: int,
     due_rows: int,
     lateness: int,
 ) -> bool:
     """Return whether the next checkpoint of a partition should close.
 
-    `waited` is the time since its last close, and `took` how long that took. `buffered` is the number of events read
-    since the last checkpoint. A close is due every `interval`, and as soon as `due_rows` events can be decided.
+    `waited` is the time since its last close. `buffered` is the number of events read since the last checkpoint.
+    A close is due every `interval`, and as soon as `due_rows` events can be decided.
 
     An early close reads all open events, so it also waits until half of them can be decided. Otherwise the cost per
     event of a backlog would grow with its size.
     """
-    if watermark is None or waited < took * PAUSE_FACTOR:
+    if watermark is None:
         return False
     if not buffered:  # then a close may have nothing to decide
         has_judged_all = all(topic.closed_offset >= topic.next_offset for topic in base.topics.values())
@@ -74,6 +87,28 @@ def close_is_due(  # noqa: PLR0913 - everything the decision depends on
         return True
     open_rows = rows_due(base, MAX_TIME, lateness)
     return rows_due(base, watermark, lateness) >= max(due_rows, open_rows // 2)
+
+
+def close_step(base: Manifest, watermark: int, lateness: int) -> int:
+    """Return the watermark for the next close: `watermark`, or an earlier time if over `CLOSE_STEP_ROWS` are due."""
+    start = min(base.closed_through or 0, watermark)
+    max_rows = rows_due(base, start, lateness) + CLOSE_STEP_ROWS
+    return start + bisect_left(range(start, watermark), max_rows, key=lambda time: rows_due(base, time, lateness))
+
+
+def first_due(base: Manifest, lateness: int) -> int | None:
+    """Return the earliest watermark at which an open event may be decided; None if no event is open."""
+    if not base.open_events:
+        return None
+    due_times = []
+    for segment in base.segments:
+        for flag, latest in segment.flags.items():
+            horizon = base.horizons[flag]
+            if latest > horizon.decided_through:
+                due_times.append(
+                    max(segment.min_event_time, horizon.decided_through) + horizon.longest_window + lateness
+                )
+    return min(due_times, default=None)
 
 
 def rows_due(base: Manifest, watermark: int, lateness: int) -> int:

@@ -6,12 +6,11 @@ at each moment. Once a checkpoint has passed these offsets, the lake is complete
 
 import logging
 import socket
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Sequence
 
 from contracts.errors import EvidenceError
 from pipeline.partitions.owned import VERSION, OwnedPartition
+from pipeline.runtime.end_marks import EndMarks
 from pipeline.telemetry.health import WorkerState, why_not_ready
 from signals.rule_progress import RuleProgress
 from sinks.guard_chain import relay_link, rules_link
@@ -30,15 +29,6 @@ from sinks.worker_reports import (
 
 log = logging.getLogger(__name__)
 
-_MAX_MARKS: Final = 1_000  # per partition; a worker may be behind for days
-
-
-class _EndMark(NamedTuple):
-    """Where a partition's topics ended at one time."""
-
-    time: int
-    offsets: Mapping[str, int]
-
 
 class WorkerReporter:
     """Follows the progress of one worker. `observe` runs in the event loop, and `publish` in a thread."""
@@ -51,7 +41,7 @@ class WorkerReporter:
         self._complete_through = {number: complete_through(reports, number) or now for number in range(partitions)}
         self._rules = newest_rules(reports)
         self._superseded = [report for report in reports if not report.is_running(now)]
-        self._marks = defaultdict[int, list[_EndMark]](list)
+        self._marks = {number: EndMarks(time) for number, time in self._complete_through.items()}
         self._published: WorkerReport | None = None
 
     def observe(self, worker: WorkerState, status: WorkerStatus = "running") -> WorkerReport:
@@ -63,7 +53,7 @@ class WorkerReporter:
         for owned in worker.partitions:
             number = owned.partition.number
             self._advance(owned, worker)
-            partitions[number] = OwnedPartitionReport(owned.lag, problems.get(number, ""))
+            partitions[number] = OwnedPartitionReport(owned.lag, problems.get(number, ""), owned.waits_for)
         if worker.rule_progress is not None:
             self._rules = self._report_rules(worker.rule_progress, worker.now)
 
@@ -130,13 +120,8 @@ class WorkerReporter:
         if owned.is_fetched:
             silence = worker.mono - min(topic.fetched_at for topic in owned.fetches.values())
             ends = {name: topic.end for name, topic in owned.fetches.items()}
-            marks.append(_EndMark(worker.now - silence, ends))
-        if len(marks) > _MAX_MARKS:
-            del marks[1::2]  # every second mark, so that the rest still cover the whole delay
-
-        saved = owned.base.next_offsets
-        while marks and all(saved[topic] >= end for topic, end in marks[0].offsets.items()):
-            self._complete_through[number] = marks.pop(0).time
+            marks.add(worker.now - silence, ends)
+        self._complete_through[number] = marks.reach(owned.base.next_offsets)
 
 
 def delayed_partitions(report: WorkerReport) -> list[int]:

@@ -100,6 +100,8 @@ class CheckpointWriter:
         self.on_step("stage")
         staging = StagedCheckpoint(self.storage, self.contracts, base, unsaved, stamp, self.tolerated)
         watermark = None if closes == "nothing" else unsaved.watermark
+        if closes == "due" and watermark is not None:
+            watermark = min(watermark, unsaved.close_limit) or None  # 0 if another partition is not read yet
         if closes == "everything" and watermark is None and (unsaved.events or base.segments):
             watermark = 0  # an empty topic can leave the watermark unknown, but all windows must still close
         with detect_fencing(self.storage, base):

@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from sinks.committing.manifest import Range
+from contracts.times import MAX_TIME
+from sinks.committing.manifest import LastRecord, Range
 
 
 class RefusedRecord(NamedTuple):
@@ -32,6 +33,12 @@ class PartitionBuffer:
     """The next offset of each topic, set when the buffer is frozen."""
     watermark: int | None = None
     """The watermark, set when the buffer is frozen."""
+    idle_in: int = 0
+    """In how many µs the watermark will follow the clock, if no record comes; negative if it has yet to catch up."""
+    close_limit: int = MAX_TIME
+    """A checkpoint that closes the windows that are due goes no further than this time."""
+    last_records: dict[str, LastRecord] = field(default_factory=dict)
+    """The last record of each topic, set when the buffer is frozen."""
     newest_times: dict[str, int | None] = field(default_factory=dict)
     """The newest event time of each topic, set when the buffer is frozen."""
     unread: int = 0
@@ -44,6 +51,8 @@ class PartitionBuffer:
     size: int = 0
     """The size of the buffered events in memory, in bytes."""
     refused: list[RefusedRecord] = field(default_factory=list)
+    last_copy_time: int | None = None
+    """The event time that the partition had reached at its last copy of a misplaced record; None without a copy."""
     undelivered: dict[str, list[Range]] = field(default_factory=dict)
     """By topic: offsets for which Kafka delivers no record."""
     compacted: Counter[str] = field(default_factory=Counter)

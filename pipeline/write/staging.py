@@ -195,6 +195,7 @@ class StagedCheckpoint:
             changes = {
                 "next_offset": next_offset,
                 "closed_offset": topic.closed_offset if new_close is None else next_offset,
+                "last_record": unsaved.last_records.get(topic.name),
                 "undelivered": merge_ranges([*topic.undelivered, *unsaved.undelivered.get(topic.name, ())]),
             }
             topics[kind] = topic.model_copy(update=changes)
@@ -206,8 +207,10 @@ class StagedCheckpoint:
             now,
             retire=base.state_file_names() - {file.name for file in (*self._segments, *self._residue)},
             topics=topics,
-            awaits_backlog=base.awaits_backlog and new_close is None,
             watermark=max(watermarks, default=None),
+            idle_from=now + unsaved.idle_in,
+            last_copy_time=max(unsaved.last_copy_time or 0, base.last_copy_time or 0) or None,
+            closed_at=now if new_close else base.closed_at or now,
             closed_through=closed_through,
             closes=base.closes if new_close is None else (*base.closes, new_close),
             segments=tuple(self._segments),

@@ -13,7 +13,6 @@ from contracts.durations import MINUTE
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime
-from operations.retrying import ErrorLog
 from readout.format import sentence
 from readout.observe.release_checks import write_check
 from readout.release_result import ReleaseCheck, ReleaseProblem
@@ -32,6 +31,7 @@ from responder.release.problems import find_problems
 from responder.release.situation import ReleaseSituation
 from responder.release.witnesses import ReleaseWitnesses
 from responder.rollbacks.state import Rollback
+from signals.failures import Failures
 
 PASS_TIME: Final = 2_000_000
 """The pause between two passes. After this time, a pass also begins no further visit, so a new stop is found soon."""
@@ -70,7 +70,7 @@ class ReleaseConductor:
         self._tracker = witnesses.tracker
         self._outbox = Outbox(witnesses.storage, notifier)
         self._show = show
-        self._errors = ErrorLog()
+        self._failures = Failures()
         self._visits: dict[str, _Visit] = {}
         self.is_lake_readable = True
 
@@ -83,7 +83,7 @@ class ReleaseConductor:
         """Make one pass: look for new steps, and visit some of the flags that are due."""
         began = clock()
         is_lake_readable = False
-        with self._errors.catching("the plans and steps in the lake"):
+        with self._failures.attempt("read the plans and steps in the lake"):
             self._witnesses.refresh(began)
             is_lake_readable = True
         self.is_lake_readable = is_lake_readable
@@ -105,7 +105,7 @@ class ReleaseConductor:
         """Conduct a release, and schedule its next visit. Visits are frequent after an approval, and then slow down."""
         flag_key = flag.file.flag_key
         visit = self._visits.setdefault(flag_key, _Visit(flag))
-        with self._errors.catching(f"the release of {flag_key}"):
+        with self._failures.attempt(f"follow the release of {flag_key}"):
             self._conduct(visit, clock)
 
         last = visit.flag.history.last
@@ -130,10 +130,10 @@ class ReleaseConductor:
             if step is None:
                 self._report(visit, situation)
                 return
-            with self._errors.catching(f"the readout of step {step.number} of {step.flag_key}"):
+            with self._failures.attempt(f"save the readout of step {step.number} of {step.flag_key}"):
                 self._witnesses.keep_readout(step)
             if self._append(flag, step) and step.status == "applying" and self._policy.splits:
-                with self._errors.catching(f"step {step.number} of {step.flag_key}"):
+                with self._failures.attempt(f"carry out step {step.number} of {step.flag_key}"):
                     self._set_split(self._policy.splits, situation, step, clock)
 
     def _read(self, visit: _Visit, clock: Callable[[], int]) -> ReleaseSituation | None:

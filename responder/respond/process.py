@@ -106,14 +106,14 @@ class ResponderProcess:
         self.signals.read(self.clock())
         self.rollbacks.step(self.clock)
 
-        repeat_in_background("the signals", lambda: self.signals.read(self.clock()), 2, stop)
-        repeat_in_background("the copies of stops", self.copy_stops, 1, stop)
-        repeat_in_background("the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
-        repeat_in_background("the traffic", self.update_traffic, 2, stop)
-        repeat_in_background("the readouts", self.update_readouts, 1, stop)
-        repeat_in_background("the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
-        repeat_in_background("the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)
-        repeat_in_background("the routine checks", self._check, 2, stop)
+        repeat_in_background("read the signals", lambda: self.signals.read(self.clock()), 2, stop)
+        repeat_in_background("copy the stops", self.copy_stops, 1, stop)
+        repeat_in_background("follow the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
+        repeat_in_background("read the traffic", self.update_traffic, 2, stop)
+        repeat_in_background("update the readouts", self.update_readouts, 1, stop)
+        repeat_in_background("read the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
+        repeat_in_background("judge the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)
+        repeat_in_background("run the routine checks", self._check, 2, stop)
 
         while not stop.is_set():
             self.signals.has_news.wait(1)

@@ -17,7 +17,6 @@ from contracts.flags import Contract, ContractBook
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import MAX_TIME, to_microseconds
-from operations.retrying import ErrorLog
 from responder.flag_services.rollback import (
     ChangedAfterSignal,
     ChangeUnconfirmed,
@@ -36,6 +35,7 @@ from responder.rollbacks.incident_watch import NotificationThread
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.state import Rollback, RollbackState, stop_payload
 from responder.traffic.rollbacks import RollbackEvidence
+from signals.failures import Failures
 from signals.incidents import Incident
 from signals.signal import Signal
 from sinks.health_reader import HealthReader
@@ -63,7 +63,7 @@ class RollbackLoop:
         self._tracker = witnesses.tracker
         self._reports = reports
         self._flag_directory = flag_directory
-        self._errors = ErrorLog()
+        self._failures = Failures()
         self._flags_read_at = 0
         self._seen_ids: set[str] = set()
         self._ended_ids: set[str] = set()
@@ -169,7 +169,7 @@ class RollbackLoop:
         for index, rollback in sorted(enumerate(self.followed), key=lambda entry: entry[1].retry_at):
             must_yield = rollback.retry_at and self._witnesses.signals.has_news.is_set()
             if rollback.is_due(clock()) and not must_yield:
-                with self._errors.catching(f"the rollback of {rollback.flag_key}"):
+                with self._failures.attempt(f"continue the rollback of {rollback.flag_key}"):
                     self.followed[index] = self._attempt(rollback, clock).paused(clock())
 
     def _attempt(self, rollback: Rollback, clock: Callable[[], int]) -> Rollback:

@@ -7,7 +7,7 @@ contains the SHA-256 of its canonical form, so a changed byte is noticed before 
 import hashlib
 import json
 from collections.abc import Iterable, Mapping
-from typing import Final, Literal, NamedTuple, Self
+from typing import Any, Final, Literal, NamedTuple, Self
 
 from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_validator
 
@@ -41,6 +41,16 @@ class _Part(BaseModel):
     model_config = StoredFile.model_config
 
 
+class LastRecord(_Part):
+    """Identifies the last record that was read, since a broker that loses records reuses their offsets."""
+
+    offset: NonNegativeInt
+    checksum: NonNegativeInt
+    """See `contracts.records.record_checksum`."""
+    leader_epoch: int
+    """The leader epoch of its batch; -1 if the broker has none."""
+
+
 class TopicState(_Part):
     """The identity of a topic, and how far this partition of the topic has been read."""
 
@@ -57,7 +67,9 @@ class TopicState(_Part):
     removed: tuple[Range, ...] = ()
     """Offsets whose rows were deleted on purpose; see `sinks.maintenance.rewriting`. Older ranges are archived."""
     backlog_end: NonNegativeInt = 0
-    """Records below this offset may have been placed under another partition count; see `pipeline.schedule.backlog`."""
+    """Records below this offset may have been placed under another partition count, so they are always copied."""
+    last_record: LastRecord | None = None
+    """None until a worker of format 8 or later has read a record."""
 
     def is_topic(self, topic_id: str) -> bool:
         """Return whether a topic with this ID can be the topic that the lake has read."""
@@ -246,14 +258,18 @@ class Manifest(_Part):
     """Counts the sets of topics that the lake has read; see `sinks.maintenance.generations`."""
     sealed: bool = False
     """Whether this is the last manifest of its generation."""
-    awaits_backlog: bool = False
-    """Whether the first close must wait for records that are being rerouted; see `pipeline.schedule.backlog`."""
     earlier_logs: tuple[LogSpan, ...] = ()
     """The offsets that were read in earlier generations."""
     inherited: Inheritance | None = None
     """What this generation started with; None in the first."""
     gaps: tuple[Gap, ...] = ()
     watermark: int | None = None
+    idle_from: int | None = None
+    """The wall-clock time from which the watermark follows the clock, unless the topics get a further record."""
+    last_copy_time: int | None = None
+    """The event time that the partition had reached when it last copied a misplaced record; None if it never has."""
+    closed_at: int | None = None
+    """The wall-clock time of the last close, or else of the first checkpoint. None before format 8."""
     closed_through: int | None = None
     strict_through: int = 0
     """Windows that end by this time accept no events from before their start.
@@ -299,6 +315,11 @@ class Manifest(_Part):
     def next_offsets(self) -> dict[str, int]:
         """The first unread offset of each topic, by its name."""
         return {topic.name: topic.next_offset for topic in self.topics.values()}
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether the partition has unread records that may have been placed under another partition count."""
+        return any(topic.next_offset < topic.backlog_end for topic in self.topics.values())
 
     @property
     def is_placeholder(self) -> bool:
@@ -382,8 +403,8 @@ class Manifest(_Part):
             raise LakeError(
                 f"{file} has schema version {version}, this software reads up to {SCHEMA_VERSION}; upgrade it"
             )
-        if version == 1:
-            text = _canonical_json(version_1.upgrade_manifest(body))
+        if version < SCHEMA_VERSION:
+            text = _canonical_json(_upgrade(body, version))
         try:
             return cls.model_validate_json(text)
         except ValidationError as error:
@@ -410,6 +431,16 @@ def merge_ranges(ranges: Iterable[Range]) -> tuple[Range, ...]:
         else:
             result.append((first, end))
     return tuple(result)
+
+
+def _upgrade(body: dict[str, Any], version: int) -> dict[str, Any]:
+    """Return the JSON of an earlier format's manifest with the current fields."""
+    if version == 1:
+        body = version_1.upgrade_manifest(body)
+    body.pop("awaits_backlog", None)  # `TopicState.backlog_end` says the same
+    if "rerouted" in body.get("totals", ()):  # the time of the last copy is not known, so it may be recent
+        body.setdefault("last_copy_time", body.get("watermark") or 0)
+    return body
 
 
 def _canonical_json(body: Mapping[str, object]) -> bytes:

@@ -224,7 +224,7 @@ class GenerationChange:
             horizons=horizons,
         )
 
-        awaits_backlog = next_generation.backlog > 0 or any(old.awaits_backlog for old in sealed)
+        copy_times = [old.last_copy_time for old in sealed if old.last_copy_time is not None]
         watermarks = [source.watermark for source in sources if source.watermark]
         new_gaps = [gap for gap in next_generation.gaps if gap.partition % count == partition]
         contracts = {
@@ -234,13 +234,13 @@ class GenerationChange:
         }
         changes = {
             "topics": dict(next_generation.topics[partition]),
-            "awaits_backlog": awaits_backlog,
             "inherited": inherited,
             "segments": tuple(carried.segments),
             "residue": tuple(carried.residue),
             "horizons": horizons,
             "closed_through": closed_through,
             "watermark": min(watermarks, default=None),
+            "last_copy_time": max(copy_times, default=None),
             "strict_through": max(source.strict_through for source in sources),
             "expired_before": max(old.expired_before for old in sealed),
             "gaps": (*manifest.gaps, *new_gaps),

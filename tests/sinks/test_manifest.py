@@ -19,6 +19,7 @@ from sinks.committing.manifest import (
     Gap,
     Horizon,
     Inheritance,
+    LastRecord,
     LogSpan,
     Manifest,
     Range,
@@ -37,10 +38,18 @@ FULL = manifest(
     gaps=(Gap(generation=1, topic="old", partition=3, kind="outcome", reason="expired", records=1, recorded_at=7),),
     seq=12,
     topics={
-        kind: topic(f"{kind}s", undelivered=((3, 4), (9, 12)), removed=((5, 9),))
+        kind: topic(
+            f"{kind}s",
+            undelivered=((3, 4), (9, 12)),
+            removed=((5, 9),),
+            last_record=LastRecord(offset=8, checksum=1, leader_epoch=-1),
+        )
         for kind in ("exposure", "outcome", "guardrail")
     },
     watermark=NOON,
+    idle_from=NOON + 1,
+    last_copy_time=NOON - 3,
+    closed_at=NOON + 2,
     closed_through=NOON - 1,
     strict_through=NOON - 2,
     segments=(
@@ -117,7 +126,7 @@ def test_other_json_is_refused_as_a_manifest(text: str) -> None:
 
 def test_a_later_schema_version_is_an_error() -> None:
     later = manifest(schema_version=SCHEMA_VERSION + 1).to_bytes()
-    with pytest.raises(LakeError, match=r"m\.json has schema version 8, this software reads up to 7; upgrade it"):
+    with pytest.raises(LakeError, match=r"m\.json has schema version 9, this software reads up to 8; upgrade it"):
         Manifest.from_bytes(later, "m.json")
 
 

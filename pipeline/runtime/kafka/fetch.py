@@ -57,6 +57,7 @@ An ordinary batch fits: 1 MB of compressed JSON, which is Kafka's default limit,
 _MAX_RECORDS: Final = 100_000  # unpacked at a time; as Python objects, small records take ten times their size
 
 _LENGTH: Final = slice(8, 12)  # in a batch: the number of bytes that follow
+_LEADER_EPOCH: Final = slice(12, 16)
 
 # Byte positions in a batch
 _MAGIC = 16
@@ -98,6 +99,8 @@ class FetchPart:
     """The approximate uncompressed size of the records, in bytes."""
     deleted: int = field(default=0, compare=False)
     """How many of the offsets without a record no transaction explains. Compaction has deleted their records."""
+    leader_epoch: int = field(default=-1, compare=False)
+    """That of the whole fetch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +122,12 @@ class PartitionFetch:
     lost: bool = False
     held: int = field(default=0, compare=False)
     """How many records follow `end`, in or behind an open transaction."""
+
+    @property
+    def leader_epoch(self) -> int:
+        """The leader epoch of the last batch with records; -1 if there is none. Each new leader has a higher epoch."""
+        batches = (batch for batch in reversed(self.batches) if not isinstance(batch, range))
+        return next((int.from_bytes(batch[_LEADER_EPOCH], signed=True) for batch in batches), -1)
 
     def parts(self) -> Iterator[FetchPart]:
         """Yield the records in parts of at most `PART_RECORDS` records and `PART_BYTES` bytes.
@@ -152,7 +161,7 @@ class PartitionFetch:
         if deleted:
             skipped = (batch for batch in self.batches if isinstance(batch, range))
             deleted -= sum(len(range(max(offsets.start, start), min(offsets.stop, stop))) for offsets in skipped)
-        return FetchPart(start, stop, records, self.end, at_end, size, max(deleted, 0))
+        return FetchPart(start, stop, records, self.end, at_end, size, max(deleted, 0), self.leader_epoch)
 
     def _runs(self) -> Iterator[RecordRun]:
         for batch in self.batches:

@@ -1,4 +1,4 @@
-"""Kafka consumers for the relay's topics. They commit offsets only when the caller asks them to."""
+"""Kafka consumers for the relay and for single records. They commit offsets only when the caller asks them to."""
 
 import time
 from collections.abc import Iterator, Mapping
@@ -39,12 +39,12 @@ def new_consumer(settings: Settings, group: str, **options: Any) -> Consumer:  #
     return Consumer(configuration | options, logger=CLIENT_LOG)
 
 
-def read_ranges(settings: Settings, ranges: Mapping[PartitionKey, range]) -> Iterator[Message]:
+def read_ranges(settings: Settings, ranges: Mapping[PartitionKey, range], group: str = "") -> Iterator[Message]:
     """Yield the records at these offsets that still exist, without joining a group. Raises KafkaUnavailable."""
     remaining = {partition_key: offsets for partition_key, offsets in ranges.items() if offsets}
     if not remaining:
         return
-    with closing(new_consumer(settings, retry_group(settings))) as consumer:
+    with closing(new_consumer(settings, group or retry_group(settings))) as consumer:
         consumer.assign([TopicPartition(*partition_key, offsets.start) for partition_key, offsets in remaining.items()])
         deadline = time.monotonic() + _SILENCE_S
         last_error = "no answer"

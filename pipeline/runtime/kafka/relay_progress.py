@@ -17,6 +17,7 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import MINUTE
 from contracts.errors import KafkaError, NotPermitted
 from contracts.records import TopicOffsets
+from pipeline.runtime.end_marks import EndMarks
 from pipeline.runtime.kafka.group_offsets import committed_offsets, subscribed_topics
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of, topic_exists
 from pipeline.runtime.settings import Settings
@@ -104,33 +105,23 @@ class RelayLimit:
     def __init__(self, partition: int, out_of_orderness: int) -> None:
         self._partition = partition
         self._out_of_orderness = out_of_orderness
-        self._limit: int | None = None
-        self._pending: RelayProgress | None = None
-        """Relay progress that takes effect once this partition has read up to the end offsets recorded with it.
-
-        Newer progress is ignored until then. Otherwise the target would keep moving, and a lagging worker would never
-        reach it.
-        """
+        self._marks: EndMarks | None = None
+        """Relay progress takes effect once this partition has read up to the end offsets recorded with it."""
 
     def follow(self, progress: RelayProgress | None) -> None:
         """Use the newest progress; None means that there is no relay."""
         if progress is None:
-            self._limit = self._pending = None
-        elif self._pending is None:
-            self._pending = progress
-            self._limit = self._limit or 0
+            self._marks = None
+            return
+        self._marks = self._marks or EndMarks()
+        ends = {name: topic.end.get(self._partition, 0) for name, topic in progress.topics.items()}
+        self._marks.add(progress.through - self._out_of_orderness, ends)
 
     def apply(self, watermark: int | None, saved: int | None, next_offsets: Mapping[str, int]) -> int | None:
         """Return the limited watermark, which is never before `saved`, the watermark of the last checkpoint."""
-        if self._pending is not None and self._has_read(self._pending, next_offsets):
-            self._limit = self._pending.through - self._out_of_orderness
-            self._pending = None
-        if self._limit is None or watermark is None:
+        if self._marks is None or watermark is None:
             return watermark
-        return max(min(watermark, self._limit), saved or 0, 0) or None
-
-    def _has_read(self, progress: RelayProgress, next_offsets: Mapping[str, int]) -> bool:
-        return all(next_offsets[name] >= topic.end.get(self._partition, 0) for name, topic in progress.topics.items())
+        return max(min(watermark, self._marks.reach(next_offsets)), saved or 0, 0) or None
 
 
 class RelayWatch:

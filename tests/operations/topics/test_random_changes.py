@@ -1,4 +1,4 @@
-"""Random streams produce the same facts as a naive reference join, despite topic changes and killed processes.
+"""Random streams produce the same facts as a naive reference join, despite any partitioner, topic changes and kills.
 
 SEEDS=200 runs more of them.
 """
@@ -15,7 +15,7 @@ import pytest
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.compaction import TableCompactor
 from tests.support.join.thresholds import shrink
-from tests.support.kafka.memory_cluster import Killed, Mortal, World
+from tests.support.kafka.memory_cluster import PARTITIONERS, Killed, Mortal, World
 from tests.support.pipeline.lab import exposure, outcome, unit_event
 
 pytestmark = pytest.mark.slow
@@ -112,6 +112,7 @@ def play(lake: object, seed: int, changes: int) -> None:
     stream = []
     others = Counter()
     for phase in range(2 * changes + 1):
+        world.cluster.partitioners = {kind: rng.choice([*PARTITIONERS]) for kind in ("exposure", "outcome")}
         stream += publish_hours(world, range(30 * phase, 30 * phase + 30), rng, others)
         work_unevenly(world, rng)
         if phase % 2:

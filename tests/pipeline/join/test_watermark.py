@@ -157,3 +157,35 @@ def test_the_watermark_is_never_ahead_of_a_slow_backfill() -> None:
             mark.observe(topic, hour * S)
         all_at_end(mark, hour * 3600)
         assert advanced(mark, hour * 3600) == hour
+
+
+def test_idle_time_counts_across_a_restart_if_no_record_has_come() -> None:
+    mark = watermark(bound=0, restored=1000)
+    mark.resume_idle(1000 * S, follows_from=-7200 * S)
+    assert advanced(mark, 0) == 1000, "the topics are not known to be unchanged yet"
+    all_at_end(mark, 1)
+    assert advanced(mark, 1) == 1000 + 7201
+    assert mark.idle_in(1 * S) == 0
+
+
+def test_a_record_since_the_last_checkpoint_ends_the_idle_time() -> None:
+    """A backfill was paused for two hours, and has continued while no worker ran."""
+    mark = watermark(bound=0, idle=300, restored=1000)
+    mark.resume_idle(1000 * S, follows_from=-7200 * S)
+    mark.observe("outcomes", 1010 * S)
+    all_at_end(mark, 1)
+    assert advanced(mark, 1) == 1010
+    assert mark.idle_in(1 * S) == 300 * S
+
+
+def test_a_worker_that_stops_before_its_first_fetch_keeps_the_idle_time() -> None:
+    mark = watermark(restored=1000)
+    mark.resume_idle(1000 * S, follows_from=-7200 * S)
+    assert mark.idle_in(0) == -7200 * S
+
+
+def test_a_restart_finds_the_watermark_of_topics_whose_end_the_last_worker_never_saw() -> None:
+    mark = watermark(bound=60, restored=None)
+    mark.resume_idle(1000 * S, follows_from=300 * S)
+    all_at_end(mark, 0)
+    assert advanced(mark, 0) == 940

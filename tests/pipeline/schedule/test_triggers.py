@@ -4,7 +4,15 @@ from typing import Any, Final
 
 import pytest
 
-from pipeline.schedule.triggers import close_is_due, rows_due
+from pipeline.runtime.settings import Settings
+from pipeline.schedule.triggers import (
+    CLOSE_STEP_ROWS,
+    LARGE_PARTITION_EVENTS,
+    close_interval,
+    close_is_due,
+    close_step,
+    rows_due,
+)
 from sinks.committing.manifest import Horizon, Manifest, SegmentRef, TopicState
 from tests.support.pipeline.lab import HOUR, NOON
 
@@ -35,7 +43,7 @@ def base(*, segments: int = 1, rows: int = 1_000, closed_through: int | None = N
 
 
 def is_due(manifest: Manifest, watermark: int | None, **changes: Any) -> bool:
-    facts = {"buffered": 0, "waited": 300 * SECOND, "took": 0, "interval": 300 * SECOND, "due_rows": 10_000}
+    facts = {"buffered": 0, "waited": 300 * SECOND, "interval": 300 * SECOND, "due_rows": 10_000}
     return close_is_due(manifest, watermark, **(facts | {"lateness": HOUR} | changes))
 
 
@@ -62,9 +70,33 @@ def test_no_close_is_due_without_events_to_decide(manifest: Manifest, buffered: 
     assert is_due(manifest, NOON, buffered=buffered) is due
 
 
-def test_closes_take_a_tenth_of_the_time_at_most() -> None:
-    assert not is_due(base(), NOON, took=31 * SECOND)
-    assert is_due(base(), NOON, took=30 * SECOND)
+@pytest.mark.parametrize(
+    ("settings", "open_events", "minutes"),
+    [
+        ({}, LARGE_PARTITION_EVENTS, 5),
+        ({}, LARGE_PARTITION_EVENTS + 1, 15),
+        ({"close_interval": "5m"}, LARGE_PARTITION_EVENTS + 1, 5),
+        ({"lake": "s3://bucket/lake"}, LARGE_PARTITION_EVENTS + 1, 60),
+    ],
+)
+def test_large_partitions_close_less_often_unless_the_interval_is_set(settings, open_events, minutes) -> None:
+    topic = base().topics["exposure"].model_copy(update={"next_offset": open_events})
+    manifest = base().model_copy(update={"topics": {"exposure": topic}})
+    assert close_interval(Settings(**settings), manifest) == minutes * 60 * SECOND
+
+
+def test_a_close_of_many_events_goes_in_steps() -> None:
+    manifest = base(rows=5 * CLOSE_STEP_ROWS)  # two hours of events make a step
+    first_due = NOON + 25 * HOUR
+    assert close_step(manifest, first_due + HOUR, HOUR) == first_due + HOUR
+    assert close_step(manifest, first_due + 9 * HOUR, HOUR) == pytest.approx(first_due + 2 * HOUR, abs=SECOND)
+
+
+def test_a_step_advances_although_all_events_have_the_same_time() -> None:
+    manifest = base(rows=5 * CLOSE_STEP_ROWS, closed_through=NOON)
+    segment = manifest.segments[0].model_copy(update={"max_event_time": NOON})
+    step = close_step(manifest.model_copy(update={"segments": (segment,)}), NOON + 99 * HOUR, HOUR)
+    assert step == NOON + 25 * HOUR + 1
 
 
 def test_a_close_is_due_at_once_if_many_rows_are_due() -> None:

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pipeline.guard.rule_scheduler
 import pipeline.runtime.kafka.producer
 import pipeline.schedule.scheduler
+import pipeline.schedule.upkeep
 import pipeline.worker
 import pipeline.write.checkpoint
 import sinks.storage.local
@@ -166,8 +167,8 @@ def _inject_faults() -> None:
     if "CHAOS_HURRY" in variables:
         setattr(pipeline.schedule.scheduler, "RETRY_S", RETRY_S)  # noqa: B010  # it is Final
         setattr(pipeline.runtime.kafka.producer, "RETRY_S", RETRY_S)  # noqa: B010
-        setattr(pipeline.worker, "RECHECK_S", 1.0)  # noqa: B010
-        setattr(pipeline.worker, "RELOAD_S", 1.0)  # noqa: B010
+        setattr(pipeline.schedule.upkeep, "RECHECK_S", 1.0)  # noqa: B010
+        setattr(pipeline.schedule.upkeep, "RELOAD_S", 1.0)  # noqa: B010
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import zlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -15,17 +16,25 @@ from operations.audit.topics import AuditedTopics
 from operations.local_worker import LocalWorker
 from operations.topics.adoption import TopicAdoption
 from pipeline.decode.decoder import BatchDecoder
+from pipeline.join.copy_barrier import CopyBarrier, ReadProgress
 from pipeline.join.watermark import END_TTL
 from pipeline.read.continuity import check_continuity, initial_topic_state
+from pipeline.runtime.end_marks import has_reached
 from pipeline.runtime.kafka.producer import OutgoingRecord
-from pipeline.schedule.backlog import RepartitionBacklog
 from pipeline.write.checkpoint import CloseMode, first_manifest
 from sinks.committing.contract_store import ContractStore
-from sinks.committing.lineage import open_lake
+from sinks.committing.lineage import newest_manifests, open_lake
 from sinks.storage import open_storage
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.pipeline.lab import HOUR, NOON, SETTINGS, contract
 from unit_metrics.views import connect
+
+PARTITIONERS = {
+    "murmur2": lambda record, count: int(murmur2_partition([record.key.decode()], count)[0]),
+    "crc32": lambda record, count: zlib.crc32(record.key) % count,
+    "round robin": lambda record, count: record.timestamp % count,
+    "one key": lambda _, count: count - 1,
+}
 
 
 @dataclass(slots=True)
@@ -34,6 +43,7 @@ class Cluster(MemoryReader):
 
     number: int = 1
     names: dict[str, str] = field(default_factory=dict)
+    partitioners: dict[str, str] = field(default_factory=dict)  # of the producer of each kind of event
 
     @classmethod
     def create(cls, partitions: int, number: int = 1, prefix: str = "") -> "Cluster":
@@ -54,7 +64,7 @@ class Cluster(MemoryReader):
             logs.setdefault(partition, [])
 
     def append(self, kind: str, record: Record) -> None:
-        partition = int(murmur2_partition([record.key.decode()], self.partitions)[0])
+        partition = PARTITIONERS[self.partitioners.get(kind, "murmur2")](record, self.partitions)
         log = self.logs[self.names[kind]][partition]
         log.append(record._replace(offset=len(log)))
 
@@ -141,12 +151,14 @@ class World:
             log = self.cluster.logs[writer.base.topics[kind].name][partition.number]
             writer.read(kind, log[start : start + most], at_end=start + most >= len(log))
 
-        backlog = RepartitionBacklog(self.storage, self.cluster.offsets)
-        if writer.base.awaits_backlog:
-            backlog.refresh()
-        if not backlog.allows_close(writer.base, partition.next_offsets):
-            closes = "nothing"
-        writer.commit(writer.freeze(), closes)
+        unsaved = writer.freeze()
+        barrier = CopyBarrier(reroute=True, patience=HOUR)
+        progress = {manifest.partition: ReadProgress.of(manifest) for manifest in newest_manifests(self.storage)}
+        progress[partition.number] = ReadProgress(unsaved.next_offsets, unsaved.watermark or 0, writer.base)
+        barrier.observe(progress, self.cluster.offsets(), writer.mono)
+        permit = barrier.permit(writer.base)
+        unsaved.close_limit = permit.through
+        writer.commit(unsaved, closes if has_reached(unsaved.next_offsets, permit.copy_ends) else "nothing")
 
     def work(self, closes: CloseMode = "due") -> None:
         """Read all partitions to their end, copies included."""

@@ -38,7 +38,7 @@ def test_relay_progress_advances_the_watermark_only_after_the_relayed_events_are
     limit.follow(progress(200, 9))  # a worker that is always a little behind still advances
     assert limit.apply(900, None, {"outcomes": 6}) == 90
     limit.follow(progress(300, 12))
-    assert limit.apply(900, 90, {"outcomes": 11}) == 90
+    assert limit.apply(900, 90, {"outcomes": 11}) == 190
     assert limit.apply(900, 90, {"outcomes": 12}) == 290
 
 

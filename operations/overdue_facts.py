@@ -1,0 +1,85 @@
+"""Finds out whether facts are overdue, and why workers have not closed their windows. Times are in µs."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from contracts.formatting import duration
+from pipeline.runtime.settings import Settings
+from pipeline.schedule.triggers import close_interval, first_due
+from pipeline.telemetry.health import overdue_after
+from sinks.committing.manifest import Manifest
+from sinks.worker_reports import WorkerReport
+
+
+@dataclass(frozen=True, slots=True)
+class OverdueFacts:
+    """Facts that should be in the lake by the clock. It describes the partition whose facts have waited longest."""
+
+    partition: int
+    since: int
+    """When the oldest of these facts was due, at the earliest."""
+    reason: str
+    fix: str
+
+
+def waiting_partitions(reports: Sequence[WorkerReport]) -> dict[int, int]:
+    """Return for each partition whose close waits for another partition the number of that other partition."""
+    newest = {number: owned for report in reports for number, owned in report.owned.items()}
+    return {number: owned.waits_for for number, owned in sorted(newest.items()) if owned.waits_for is not None}
+
+
+def find_overdue_facts(
+    settings: Settings,
+    manifests: Sequence[Manifest],
+    reports: Sequence[WorkerReport],
+    lags: Mapping[int, int],
+    now: int,
+) -> OverdueFacts | None:
+    """Return the oldest overdue facts, if any. `lags` has the number of unread records of each partition."""
+    overdue = []
+    for manifest in manifests:
+        since = first_due(manifest, settings.allowed_lateness)
+        if since is not None and now - since > _usual_delay(settings, manifest):
+            overdue.append((since, manifest))
+    if not overdue:
+        return None
+
+    since, manifest = min(overdue, key=lambda entry: entry[0])
+    reason, fix = _explain(settings, manifest, reports, lags, now)
+    return OverdueFacts(manifest.partition, since, reason, fix)
+
+
+def _usual_delay(settings: Settings, manifest: Manifest) -> int:
+    """Return how long after its `final_at` a fact may be written when all is well."""
+    watermark_delay = settings.out_of_orderness + settings.idle_timeout
+    return watermark_delay + close_interval(settings, manifest) + overdue_after(settings.checkpoint_interval)
+
+
+def _explain(
+    settings: Settings, manifest: Manifest, reports: Sequence[WorkerReport], lags: Mapping[int, int], now: int
+) -> tuple[str, str]:
+    """Return why a partition's facts wait, and the fix."""
+    number = manifest.partition
+    owners = [report for report in reports if number in report.owned]
+    usual_delay = _usual_delay(settings, manifest)
+
+    if (other := waiting_partitions(reports).get(number)) is not None:
+        reason = f"Partition {number} waits for partition {other}, which may have misplaced records of its units."
+        return reason, f"see the log of the worker that reads partition {other}"
+    if owners and (relay := owners[-1].relay) and now - relay.through > usual_delay:
+        return f"The relay is behind in {relay.topic}, so their events may still come.", "evidence relay"
+
+    is_watermark_behind = manifest.committed_at - (manifest.watermark or 0) > usual_delay
+    if is_watermark_behind and not lags.get(number):
+        age = duration(now - (manifest.watermark or 0) - settings.out_of_orderness)
+        reason = (
+            f"The events of partition {number} end {age} ago. That may be a paused backfill, "
+            "so windows close only as far as newer events or idle time show."
+        )
+        return (
+            reason,
+            "if no more events will come, stop the workers and run: evidence worker --stop-at-end --close-windows",
+        )
+    if any(report.is_running(now) for report in owners):
+        return f"The worker of partition {number} is catching up.", "wait, or add a worker"
+    return "No worker is running.", "evidence worker"

@@ -1,0 +1,113 @@
+"""Keeps a worker up to date with what changes around it: flag files, forgotten IDs, relays and the topics' settings.
+
+Each source has its own loop, so that a lake that hangs does not delay the requests to Kafka, or the reverse.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from contracts.durations import MINUTE
+from contracts.errors import EvidenceError, StorageUnavailable
+from contracts.flags import ContractBook
+from pipeline.checks.retention_watch import RetentionWatch
+from pipeline.checks.topic_watch import TopicSettingsWatch
+from pipeline.flags.in_use import FlagsInUse
+from pipeline.guard.value_watch import ValueWatch
+from pipeline.partitions.owned import OwnedPartitions
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.relay_progress import RelayWatch
+from pipeline.runtime.settings import Settings
+from pipeline.telemetry.relay_loss_recorder import RelayLossRecorder
+from sinks.committing.cached_files import drop_unlisted
+from sinks.committing.lineage import newest_manifests
+from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
+
+RELOAD_S: Final = 5.0
+"""How often the flag files are reloaded, unless checkpoints are even more frequent."""
+
+RECHECK_S: Final = 60.0
+"""How often topic IDs, partition counts and settings are checked."""
+
+
+@dataclass(kw_only=True)
+class Upkeep:
+    """The loops that run beside a worker's reading and writing."""
+
+    settings: Settings
+    storage: Storage
+    clock: Clock
+    partitions: OwnedPartitions
+    flags: FlagsInUse
+    on_contracts: Callable[[ContractBook], None]
+    """Called with the flag files in use, whenever they change."""
+    relays: RelayWatch
+    retention: RetentionWatch
+    values: ValueWatch
+
+    def __post_init__(self) -> None:
+        """Create the parts that only these loops use."""
+        self.topic_settings = TopicSettingsWatch(self.settings)
+        self._relay_losses = RelayLossRecorder(self.settings, self.storage)
+
+    def loops(self) -> list[Coroutine[Any, Any, None]]:
+        """Return the loops, which run until they are cancelled."""
+        return [self._watch_lake(), self._watch_topics(), self._watch_relays(), self._watch_relay_losses()]
+
+    async def count_relay_losses(self, *, is_last: bool = False) -> None:
+        if self.relays.progress and self.partitions.is_leader:
+            sources = {source.topic for source in self.relays.progress.sources}
+            await asyncio.to_thread(self._relay_losses.update, sources, is_last=is_last)
+
+    async def _watch_lake(self) -> None:
+        dropped_at = self.clock.mono()
+        interval_s = min(RELOAD_S, max(self.settings.checkpoint_interval / 1_000_000, 1))
+        while True:
+            await asyncio.sleep(interval_s)
+            await self._reload_flags()
+            with suppress(StorageUnavailable):  # checkpoints report outages
+                await self.partitions.refresh_tombstones()
+            await self.values.report(self.clock.now())
+            if self.clock.mono() - dropped_at >= MINUTE:
+                dropped_at = self.clock.mono()
+                await self._drop_unlisted()
+
+    async def _watch_topics(self) -> None:
+        while True:
+            await asyncio.to_thread(self.topic_settings.refresh, self.partitions.decoder.book)
+            await asyncio.sleep(RECHECK_S)
+            await self.partitions.check_topics()
+
+    async def _watch_relays(self) -> None:
+        while True:
+            await asyncio.sleep(RELOAD_S)
+            self.partitions.set_relay_progress(await asyncio.to_thread(self.relays.refresh))
+
+    async def _watch_relay_losses(self) -> None:
+        while True:
+            await asyncio.sleep(max(self.settings.checkpoint_interval / 1_000_000, RELOAD_S))
+            await self.count_relay_losses()
+
+    async def _reload_flags(self) -> None:
+        book = await asyncio.to_thread(self.flags.reload)
+        if book is not None:
+            if problem := self.settings.retention_problem(book):
+                log.error("%s", problem)
+            self.on_contracts(book)
+            await asyncio.to_thread(self.retention.check)
+
+    async def _drop_unlisted(self) -> None:
+        """Evict the cached files that this worker no longer needs.
+
+        It needs the files of its own partitions. If it evaluates rollback rules, it needs the files of all partitions.
+        """
+        manifests = [owned.base for owned in self.partitions.owned.values()]
+        with suppress(EvidenceError, FileNotFoundError):  # checkpoints report what is wrong with the lake
+            if self.partitions.is_leader and not self.partitions.owns_all:
+                manifests = await asyncio.to_thread(newest_manifests, self.storage)
+            await asyncio.to_thread(drop_unlisted, self.settings.lake, manifests)

@@ -1,0 +1,118 @@
+"""Facts are right and on time with any partitioner and after restarts, with real workers on Apache Kafka."""
+
+import json
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from datetime import datetime
+
+from tests.support.deployment.deployment import exposure, outcome, pair
+from tests.support.pipeline import lab
+from tests.support.waiting import until
+
+FIX = "evidence topics adopt"
+
+
+def status(deployment):
+    return json.loads(deployment.evidence("status", "--json").stdout)
+
+
+def test_outcomes_with_one_key_join_although_two_workers_close_during_the_backlog(apache, deploy):
+    """One partition has all outcomes, so the other partitions are soon days ahead of it."""
+    deployment = deploy(apache.bootstrap, partitions=3, close_interval="100ms", max_buffered_rows=1_500)
+    units = {f"u{number}": number / 20 for number in range(2_000)}
+    producer = deployment.producer()
+    deployment.produce(producer, [exposure(unit, hour) for unit, hour in units.items()])
+    outcomes = [outcome(unit, hour + 0.01, note="x" * 3_000) for unit, hour in units.items()]
+    deployment.produce(producer, [replace(message, key=b"route") for message in outcomes])
+
+    with ThreadPoolExecutor() as threads:
+        [*threads.map(lambda _: deployment.read_to_end(), range(2))]
+
+    assert len(deployment.facts()) > 1_400
+    assert {fact["outcomes"] for fact in deployment.facts()} == {1}
+    assert "late" not in deployment.fates()
+    assert deployment.evidence("verify").returncode == 0
+
+
+def test_a_partition_that_waits_for_another_says_so_and_closes_afterwards(on_apache):
+    units = [f"u{number}" for number in range(8)]
+    on_apache.publish([exposure(unit, hour) for hour in (0, 90) for unit in units])
+    transaction = on_apache.producer(**{"transactional.id": on_apache.settings.group})
+    transaction.init_transactions()
+    transaction.begin_transaction()
+    on_apache.produce(transaction, [replace(outcome(unit, 1), partition=1) for unit in units])
+
+    with on_apache.worker() as worker:
+        worker.until(lambda: status(on_apache)["partitions"][0]["waits_for"] == 1, "a wait for partition 1")
+        assert "partition 0 waits for partition 1" in on_apache.evidence("status").stdout
+        assert on_apache.facts() == []
+
+        transaction.commit_transaction()
+        worker.until(lambda: len(on_apache.facts()) == len(units), "the facts")
+    assert {fact["outcomes"] for fact in on_apache.facts()} == {1}
+
+
+def test_the_time_since_the_last_close_outlasts_a_worker(on_apache):
+    on_apache.publish(pair("ada", 0))
+    on_apache.read_to_end()
+    closed_at = max(manifest.closed_at for manifest in on_apache.manifests().values())
+    on_apache.publish([exposure("ada", 90)])
+    until(lambda: time.time() > closed_at / 1e6 + 15)
+
+    with on_apache.with_settings(close_interval="15s").worker() as worker:
+        worker.until(on_apache.facts, "the fact")
+    lines = worker.output().splitlines()
+    started, closed = (next(line for line in lines if text in line) for text in ("continuing", "closed through"))
+    assert _seconds(closed) - _seconds(started) < 15, "a new worker does not wait a whole interval"
+
+
+def test_a_nightly_worker_closes_the_windows_that_idle_time_has_ended(apache, deploy):
+    flag = lab.FLAG.replace("window: 24h", "window: 1s")
+    waits = {"out_of_orderness": "0s", "allowed_lateness": "0s", "idle_timeout": "4s"}
+    deployment = deploy(apache.bootstrap, flag=flag, **waits)
+    deployment.publish([exposure("ada", 0)])
+    deployment.read_to_end()
+    assert deployment.facts() == [], "old events alone may be a paused backfill"
+    overdue = status(deployment)
+    assert "paused backfill" in overdue["overdue_facts"]["reason"]
+    assert any("--close-windows" in problem["fix"] for problem in overdue["problems"])
+
+    idle_from = max(manifest.idle_from for manifest in deployment.manifests().values())
+    until(lambda: time.time() > idle_from / 1e6 + 2)
+    deployment.read_to_end()
+    assert [fact["unit_id"] for fact in deployment.facts()] == ["ada"]
+    assert status(deployment)["overdue_facts"] is None
+
+
+def test_a_reused_offset_stops_workers_until_the_gap_is_accepted(own_apache, deploy):
+    deployment = deploy(own_apache.bootstrap, partitions=1)
+    [log_file] = own_apache.directory.glob(f"data/{deployment.topic('exposure')}-0/*.log")
+    deployment.publish([exposure(f"kept{number}", 0) for number in range(5)])
+    kept_bytes = log_file.stat().st_size
+    deployment.publish([exposure(f"lost{number}", 0) for number in range(3)])
+
+    with deployment.worker() as worker:
+        worker.until(lambda: deployment.passed() == 8, "all records")
+        worker.process.send_signal(signal.SIGSTOP)
+        own_apache.kill()
+        os.truncate(log_file, kept_bytes)
+        own_apache.start()
+        deployment.publish([exposure(f"new{number}", 0) for number in range(10)])
+        worker.process.send_signal(signal.SIGCONT)
+        assert worker.wait() == 1
+    assert "no longer has the record that was read at offset 7" in worker.output()
+
+    restarted = deployment.evidence("worker", "--stop-at-end")
+    assert (restarted.returncode, FIX in restarted.stderr, deployment.passed()) == (1, True, 8)
+    assert FIX in deployment.evidence("status").stdout
+
+    assert json.loads(deployment.evidence("topics", "adopt", "--yes", "--json").stdout)["gaps"]
+    deployment.read_to_end("--close-windows")
+    assert [fact["exposures"] for fact in deployment.facts()] == [1] * 18
+
+
+def _seconds(log_line):
+    return datetime.fromisoformat(log_line.split()[0]).timestamp()
