@@ -72,6 +72,7 @@ docs: venv ## regenerate docs/commands.md from the help texts
 	$(BIN)/python -m tests.support.commands_page
 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
+	$(BIN)/python -m benchmarks.third_day
 	$(BIN)/python -m benchmarks.live 200 2000
 	$(BIN)/python -m benchmarks.outages
 	$(BIN)/python -m benchmarks.backlogs users
@@ -90,6 +91,7 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 
 bench-small: venv ## check in a few minutes that the main benchmarks still run; the figures are too small to compare
 	$(BIN)/python -m benchmarks.live 200 --minutes 0.5 --partitions 2
+	$(BIN)/python -m benchmarks.third_day 2 --minutes 1 --partitions 2
 	$(BIN)/python -m benchmarks.backlogs users --users 200
 	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 5000
 	$(BIN)/python -m benchmarks.client_latency 1

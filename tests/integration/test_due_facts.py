@@ -46,6 +46,7 @@ def test_a_partition_that_waits_for_another_says_so_and_closes_afterwards(on_apa
     on_apache.produce(transaction, [replace(outcome(unit, 1), partition=1) for unit in units])
 
     with on_apache.worker() as worker:
+        worker.wait_for("continuing")
         worker.until(lambda: status(on_apache)["partitions"][0]["waits_for"] == 1, "a wait for partition 1")
         assert "partition 0 waits for partition 1" in on_apache.evidence("status").stdout
         assert on_apache.facts() == []
