@@ -41,11 +41,13 @@ class Load:
     """The fact window of each flag. The flags share their users, and the requests."""
     visits_per_day: int = 1
     """How often a user comes on average."""
+    arrival: int = 0
+    """Users begin evenly over this many µs. Otherwise the windows of users who are always active would end at once."""
 
 
 LOADS: Final = {
     "visits": Load(),
-    "all-day": Load(visits_per_day=48),
+    "all-day": Load(visits_per_day=48, arrival=24 * HOUR),
     "week": Load(windows=("7d",)),
     "two-flags": Load(windows=("1h", "3d")),
 }
@@ -59,6 +61,7 @@ class Partition:
             contract(FLAG.replace("route", f"flag_{window}").replace("24h", window) + f"  factWindow: {window}\n")
             for window in load.windows
         ]
+        self._arrival = load.arrival
         storage = open_storage(lake)
         open_lake(storage, lambda: "lake")
         self._lab = Lab(contracts=tuple(self.contracts))
@@ -77,6 +80,9 @@ class Partition:
         times = np.sort(rng.integers(self.now, self.now + minutes * MINUTE, self._requests_per_minute * minutes))
         visits = (times - START - rng.integers(0, _VISIT, len(times))) * self._requests_per_minute // MINUTE
         users = _scramble(visits // _REQUESTS_PER_VISIT) % self._users
+        has_arrived = users / self._users * self._arrival <= times - START
+        users = users[has_arrived]
+        times = times[has_arrived]
         flags = rng.integers(0, len(self.contracts), len(times))
         self._lab.now = self.now = self.now + minutes * MINUTE
 
@@ -161,9 +167,10 @@ def measure(lake: str, name: str, rate: int, interval: int, hours: int) -> None:
     """Fill a partition until its windows have closed for some hours, and print what the following `hours` cost."""
     partition = Partition(lake, LOADS[name], rate)
     longest_window = max(flag.window_us for flag in partition.contracts)
-    step = max(150_000 // (rate * 60), 1)  # minutes: about as many events as a sorted segment has
-    while partition.now < START + longest_window + 4 * HOUR:
-        partition.advance(step, closes=True)
+    step = max(160_000 // (rate * 60), 2)  # minutes: about as many events as a sorted segment has
+    while partition.now < START + LOADS[name].arrival + longest_window + 2 * HOUR:
+        partition.advance(step - 1, closes=False)
+        partition.advance(1, closes=True)
 
     before = partition.manifest
     closes = []

@@ -13,11 +13,12 @@ of a file, so it reads the whole segment as an ordinary file.
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cache, cached_property, partial
 from itertools import accumulate, pairwise
 from math import ceil
-from typing import IO, Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -31,6 +32,7 @@ from sinks.formats import version_1
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables
 from sinks.storage import BlockedFile, Storage, StoredFile
+from sinks.storage.blocks import BlockReader
 
 UNIT_HASH: Final = pa.field("unit_hash", pa.uint64(), nullable=False)
 
@@ -114,7 +116,7 @@ def in_memory_segment(rows: pa.Table) -> SegmentReader:
     return SegmentReader([batch.select for batch in rows.to_batches()], len(rows))
 
 
-def open_segment(file: StoredFile, source: str | pa.BufferReader | IO[bytes]) -> SegmentReader:
+def open_segment(file: StoredFile, source: str | pa.BufferReader | BlockReader) -> SegmentReader:
     """Open a segment or residue file, given its local path, its content or an open file.
 
     The file stays open for as long as the reader is used. Columns that it lacks are null.
@@ -146,19 +148,32 @@ def open_segment(file: StoredFile, source: str | pa.BufferReader | IO[bytes]) ->
 
 
 class _ArrowRows:
-    def __init__(self, file: pa.NativeFile, end: int | None = None) -> None:
-        self._open = partial(pa.ipc.open_file, file, footer_offset=end)
-        reader = self._open()
+    def __init__(self, file: pa.NativeFile | BlockReader, end: int | None = None) -> None:
+        self._file = file
+        self._end = end
+        with self._raising_causes():
+            reader = pa.ipc.open_file(file, footer_offset=end)
         self.names = reader.schema.names
         self.batches = reader.num_record_batches
         self._readers: dict[tuple[str, ...], pa.RecordBatchFileReader] = {}
 
     def read(self, number: int, columns: Sequence[str]) -> pa.RecordBatch:
         wanted = tuple(columns)
-        if wanted not in self._readers:
-            options = pa.ipc.IpcReadOptions(included_fields=[*map(self.names.index, wanted)], use_threads=False)
-            self._readers[wanted] = self._open(options=options)
-        return self._readers[wanted].get_batch(number).select(columns)
+        with self._raising_causes():
+            if wanted not in self._readers:
+                options = pa.ipc.IpcReadOptions(included_fields=[*map(self.names.index, wanted)], use_threads=False)
+                self._readers[wanted] = pa.ipc.open_file(self._file, footer_offset=self._end, options=options)
+            return self._readers[wanted].get_batch(number).select(columns)
+
+    @contextmanager
+    def _raising_causes(self) -> Iterator[None]:
+        """Raise the storage's own error for a failed read, so that callers can tell an outage from a lost file."""
+        try:
+            yield
+        except OSError:
+            if isinstance(self._file, BlockReader) and self._file.error:
+                raise self._file.error from None
+            raise
 
 
 def with_unit_hashes(rows: pa.Table) -> pa.Table:

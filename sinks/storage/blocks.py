@@ -28,6 +28,8 @@ class BlockReader(io.RawIOBase):
         self._block = b""
         """The last block that was read, since Arrow reads each column of a batch separately."""
         self._blocks_in_sequence = 0
+        self.error: Exception | None = None
+        """Why a read has failed. Arrow reports any error of a file as an `OSError`."""
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         self._position = offset + (0, self._position, self._file.size)[whence]
@@ -56,7 +58,11 @@ class BlockReader(io.RawIOBase):
     def _load(self, number: int) -> None:
         is_in_sequence = number - self._number in {1, 2}  # a reader of few columns may skip a block
         self._blocks_in_sequence = self._blocks_in_sequence + 1 if is_in_sequence else 0
-        self._block = self._cache.piece(self._file.name, block_label(number)) or self._fetch(number)
+        try:
+            self._block = self._cache.piece(self._file.name, block_label(number)) or self._fetch(number)
+        except Exception as error:
+            self.error = error
+            raise
         self._number = number
 
     def _fetch(self, first: int) -> bytes:

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import lru_cache
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 from obstore.exceptions import AlreadyExistsError, BaseError
@@ -167,7 +167,7 @@ class BucketStorage:
             check_content(file, sink.size, sink.crc32)
         return self.source(file)
 
-    def partial_source(self, file: BlockedFile) -> str | IO[bytes]:
+    def partial_source(self, file: BlockedFile) -> str | BlockReader:
         """See `Storage.partial_source`. A large file without checksums of its blocks is copied whole."""
         if len(file.block_crcs) < file.size // BLOCK_BYTES:
             return self.source(file)
@@ -176,7 +176,7 @@ class BucketStorage:
             with translate_store_errors("read", f"{self.url}/{file.name}"):
                 return bytes(self._store.get_range(validate_name(file.name), start=start, end=end))
 
-        return cast("IO[bytes]", BlockReader(file, self._cache, download))
+        return BlockReader(file, self._cache, download)
 
     def exists(self, name: str) -> bool:
         with translate_store_errors("read", f"{self.url}/{name}"), suppress(FileNotFoundError):

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from contextvars import copy_context
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pydantic import BaseModel, ConfigDict, NonNegativeInt
 from zlib_ng import zlib_ng
@@ -15,6 +15,8 @@ from contracts.errors import DamagedFile
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
+
+    from sinks.storage.blocks import BlockReader
 
 DAMAGED_FILE_FIX: Final = "restore it from a backup of the lake, or start a new lake and replay the topics"
 """The fix that error messages give for a damaged file of the lake."""
@@ -135,7 +137,7 @@ class Storage(Protocol):
         not notice every change.
         """
 
-    def partial_source(self, file: BlockedFile) -> str | IO[bytes]:
+    def partial_source(self, file: BlockedFile) -> "str | BlockReader":
         """Like `source`, but may return an open file that fetches only what is read, and raises its errors then."""
 
     def exists(self, name: str) -> bool:

@@ -99,6 +99,15 @@ def test_splitting_a_close_into_parts_does_not_change_its_result(steps: list[Ste
 
 @SOME
 @given(drawn(any_stream))
+def test_selecting_events_does_not_change_the_result(steps: list[Step]) -> None:
+    """Short streams have so many due events that a close would otherwise read all."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("pipeline.join.selection._SELECT_ALL_RATIO", 0)
+        assert not disagreements(steps)
+
+
+@SOME
+@given(drawn(any_stream))
 def test_the_close_gives_the_same_result_from_files_and_from_memory(steps: list[Step]) -> None:
     """Segments and residue may be Parquet files."""
     with TemporaryDirectory() as directory:

@@ -1,6 +1,7 @@
 """Behaviour specific to buckets: repeated requests, unsuitable stores, and the file cache."""
 
 import os
+import random
 import re
 import subprocess
 import sys
@@ -10,19 +11,23 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from obstore.exceptions import AlreadyExistsError, GenericError
 from obstore.store import MemoryStore
 
-from contracts.errors import SettingsError, StorageUnavailable
+from contracts.errors import DamagedFile, SettingsError, StorageUnavailable
 from sinks.committing.lineage import open_lake
+from sinks.formats.segments import open_segment, write_sorted_segment
 from sinks.storage import StoredFile, bucket, open_storage
 from sinks.storage.bucket_files import BucketFiles
 from sinks.storage.file_cache import IN_USE_S, FileCache, cache_of
+from sinks.storage.protocol import BLOCK_BYTES
 from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.support.lake.faulty_store import FaultyStore, faulty_store
+from tests.support.lake.rows import events, stamp
 from tests.support.pipeline.lab import Lab, exposure
 from tests.support.threads import race
 from unit_metrics.views import connect
@@ -67,6 +72,63 @@ def test_a_segment_that_this_process_wrote_is_not_fetched(store: FaultyStore, bu
     cache_of(bucket_lake).evict(file.name)
     assert other.source(file) == storage.source(file)
     assert store.requests == {"GET": 1}
+
+
+def large_segment(storage):
+    """Write a segment of ten batches, each about as large as a block."""
+    rng = random.Random(1)  # noqa: S311
+    rows = events(*({"offset": offset, "value": rng.randbytes(BLOCK_BYTES)} for offset in range(10)))
+    segment = write_sorted_segment(storage, rows, np.arange(10), stamp(), 0)
+    return segment, rows
+
+
+def test_only_the_blocks_that_are_read_are_downloaded(store, bucket_lake, monkeypatch) -> None:
+    monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 1)
+    storage = open_storage(bucket_lake)
+    segment, rows = large_segment(storage)
+
+    def read(number):
+        store.requests.clear()
+        batch = open_segment(segment, storage.partial_source(segment)).batches[number](["value"])
+        assert batch["value"][0] == rows["value"][number]
+        return store.requests.total()
+
+    assert read(5) == 0, "this process wrote it"
+    cache_of(bucket_lake).evict_pieces()
+    assert read(5) == 4, "the first block, the last, and the two with the batch"
+    assert read(5) == 0
+
+
+def test_a_changed_block_is_noticed_when_it_is_read(bucket_lake, monkeypatch) -> None:
+    monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 1)
+    storage = open_storage(bucket_lake)
+    segment, _ = large_segment(storage)
+    content = bytearray(storage.read(segment.name))
+    content[len(content) // 2] ^= 1
+    storage.replace(segment.name, bytes(content))
+    cache_of(bucket_lake).evict_pieces()
+
+    with pytest.raises(DamagedFile, match="was changed after it was written"):
+        [*open_segment(segment, storage.partial_source(segment)).tables(["value"])]
+
+
+def test_a_segment_without_checksums_of_its_blocks_is_copied_whole(bucket_lake) -> None:
+    storage = open_storage(bucket_lake)
+    segment, _ = large_segment(storage)
+    assert storage.partial_source(segment.model_copy(update={"block_crcs": ()})) == storage.source(segment)
+
+
+def test_a_segment_that_is_larger_than_the_cache_is_read_within_its_limit(bucket_lake, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr("sinks.storage.file_cache.MAX_CACHE_BYTES", 3 * BLOCK_BYTES)
+    monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 1)
+    storage = open_storage(bucket_lake)
+    segment, rows = large_segment(storage)
+
+    batches = open_segment(segment, storage.partial_source(segment)).tables(["value"])
+    for batch, value in zip(batches, rows["value"], strict=True):
+        assert batch["value"][0] == value
+        assert 0 < sum(path.stat().st_size for path in tmp_path.rglob("*") if path.is_file()) <= 3 * BLOCK_BYTES
 
 
 def test_a_store_that_ignores_conditional_writes_is_refused_at_startup(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -120,6 +120,15 @@ def test_large_files_are_not_merged() -> None:
     assert merge_plan([file(1_000_000)] * 20, PAST_50) == ([file(1_000_000)] * 20, [])
 
 
+def test_a_merge_takes_a_limited_number_of_rows() -> None:
+    assert merge_plan([file(200_000)] * 70, PAST_50) == ([file(200_000)] * 64, [[file(200_000)] * 6])
+
+
+def test_sorted_segments_are_not_merged() -> None:
+    files = [file(100).model_copy(update={"index_size": 1})] * 10
+    assert merge_plan(files, PAST_50) == (files, [])
+
+
 def test_a_partition_never_has_a_hundred_files() -> None:
     files: list[SegmentRef] = []
     for _ in range(400):
