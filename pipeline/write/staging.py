@@ -88,7 +88,7 @@ _SORTED_ROWS: Final = 200_000
 _SORTED_BYTES: Final = 128 * 2**20
 """The limits of a sorted segment, whose events are in memory while it is written."""
 
-_MAX_MERGED_ROWS: Final = 1_200_000
+_MAX_MERGED_ROWS: Final = 750_000
 """The most rows of one merge. A close also sorts at most this many events, or as many as it has decided."""
 
 _LARGE_CLOSE_RATIO: Final = 4

@@ -121,7 +121,7 @@ def test_large_files_are_not_merged() -> None:
 
 
 def test_a_merge_takes_a_limited_number_of_rows() -> None:
-    assert merge_plan([file(200_000)] * 70, PAST_50) == ([file(200_000)] * 64, [[file(200_000)] * 6])
+    assert merge_plan([file(200_000)] * 70, PAST_50) == ([file(200_000)] * 67, [[file(200_000)] * 3])
 
 
 def test_sorted_segments_are_not_merged() -> None:
