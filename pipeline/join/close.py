@@ -105,7 +105,7 @@ def close(
 ) -> CloseResult:
     """Decide all events that are due at the watermark, and write rows of the tables facts, events and unjoined.
 
-    Takes about 10 ms, plus 0.1 µs per open event, plus 1 to 2 µs per event of the selected units. Units are decided in
+    Takes about 10 ms per file, plus 0.03 µs per open event, plus a few µs per selected event. Units are decided in
     parts and rows are written in pieces, so it holds about 200 MB, or `memory` bytes if that is less.
 
     Raises OutOfMemory if a single unit has more events than fit.

@@ -8,7 +8,7 @@ is: later closes recognise decided events by their time or by the closed window 
 open events are written to another segment.
 
 Checkpoints write segments quickly, in the order of arrival. Once there are enough of these, a close sorts their open
-events by due time. A sorted segment is small, later closes read little of it, and it stays until it expires.
+events by due time. A sorted segment is compressed more, closes read little of it, and it stays until it expires.
 
 Segments and residue expire in the same way. Each flag has a cutoff time, up to which no later close needs its rows. A
 file is dropped once the cutoff has passed all its rows, and a merge drops the rows up to the cutoff.
@@ -19,7 +19,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from itertools import accumulate, chain, count
+from itertools import accumulate, chain, count, groupby
 from math import ceil
 from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar
 
@@ -28,7 +28,7 @@ import pyarrow as pa
 
 from pipeline.join.close import CloseResult, close
 from pipeline.join.due_times import DueTimes
-from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
+from pipeline.join.open_events import CloseInput, RowIds, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
 from pipeline.join.unit_keys import UnitSet, keys_where
 from pipeline.write.gaps import with_compacted_records
@@ -310,7 +310,8 @@ class StagedCheckpoint:
 
         self._segments += self._prune_and_merge(retained, SEGMENT, "event_time", past, self._write_segment)
         batches = rows_where(inputs.sources, _within(is_open, [*rewritten, *in_memory]), SEGMENT.names)
-        self._segments += self._write_file(self._write_segment, (rows for _, rows in batches))
+        for group in _in_groups(batches):
+            self._segments += self._write_file(self._write_segment, group)
 
     def _sort(self, inputs: CloseInput, is_wanted: Booleans, past: Mapping[str, int], memory: int) -> list[SegmentRef]:
         """Write the wanted events as sorted segments, without those that have expired according to `past`."""
@@ -387,6 +388,18 @@ def _within(mask: Booleans, spans: Iterable[slice]) -> Booleans:
     return result
 
 
+def _in_groups(batches: Iterable[tuple[RowIds, pa.Table]]) -> Iterator[Iterator[pa.Table]]:
+    """Divide batches lazily into groups that are small enough for one later close to sort."""
+    total = 0
+
+    def group_of(rows: pa.Table) -> int:
+        nonlocal total
+        total += len(rows)
+        return 2 * total // _MAX_MERGED_ROWS
+
+    return (group for _, group in groupby((rows for _, rows in batches), group_of))
+
+
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
     """Return a list with one table of all events, or an empty list. Only small batches are copied."""
     batches = (pa.Table.from_batches([batch]) for batch in events)
@@ -410,11 +423,12 @@ def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], 
     retained = classes.pop(0, [])
     merge_groups = []
     for rows, group in classes.items():
-        count = 0
-        if len(group) >= _SIZE_CLASSES[rows]:
-            count = bisect_right([*accumulate(file.rows for file in group)], _MAX_MERGED_ROWS)
-        merge_groups += [group[:count]] if count else []
-        retained += group[count:]
+        fitting = bisect_right([*accumulate(file.rows for file in group)], _MAX_MERGED_ROWS)
+        if len(group) >= _SIZE_CLASSES[rows] and fitting:
+            merge_groups.append(group[:fitting])
+            retained += group[fitting:]
+        else:
+            retained += group
     return retained, merge_groups
 
 

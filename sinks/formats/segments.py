@@ -138,10 +138,10 @@ def open_segment(file: StoredFile, source: str | pa.BufferReader | BlockReader) 
     if not (isinstance(file, SegmentRef) and file.index_size):
         return SegmentReader(batches, file.rows, since, flags)
 
-    index_rows = _ArrowRows(opened, file.index_size)
+    open_index = cache(partial(_ArrowRows, opened, file.index_size))  # only a close reads it
 
     def read_index(columns: Sequence[str]) -> pa.RecordBatch:
-        return index_rows.read(0, columns).cast(pa.schema([SEGMENT.field(name) for name in columns]))
+        return open_index().read(0, columns).cast(pa.schema([SEGMENT.field(name) for name in columns]))
 
     index = SegmentReader([read_index], file.rows, batch_rows=file.rows)
     return SegmentReader(batches, file.rows, since, flags, index, file.batch_rows)

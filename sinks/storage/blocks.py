@@ -15,6 +15,8 @@ from sinks.storage.protocol import BLOCK_BYTES, BlockedFile, damaged_file_error
 _MAX_READ_AHEAD: Final = 32
 """The most blocks that one request downloads."""
 
+_SMALL_FILE_BYTES: Final = 2 << 20
+
 
 class BlockReader(io.RawIOBase):
     """A file that downloads the blocks that are read. `download` takes the start and the end of a range of bytes."""
@@ -65,20 +67,21 @@ class BlockReader(io.RawIOBase):
             raise
         self._number = number
 
-    def _fetch(self, first: int) -> bytes:
-        """Download and return a block. A long scan also caches the next blocks, to save requests."""
-        count = min(1 + self._blocks_in_sequence // 2, _MAX_READ_AHEAD)
-        start = first * BLOCK_BYTES
-        end = min(start + count * BLOCK_BYTES, self._file.size)
-        content = self._download(start, end)
+    def _fetch(self, wanted: int) -> bytes:
+        """Download and return a block. To save requests, also cache what a scan reads next, or all of a small file."""
+        start = wanted * BLOCK_BYTES
+        end = min(start + min(1 + self._blocks_in_sequence // 2, _MAX_READ_AHEAD) * BLOCK_BYTES, self._file.size)
+        if self._file.size <= _SMALL_FILE_BYTES:
+            start, end = 0, self._file.size
+        content = io.BytesIO(self._download(start, end))
 
         checksums = (0, *self._file.block_crcs, self._file.crc32)
-        for number, offset in enumerate(range(0, end - start, BLOCK_BYTES), first):
-            block = content[offset : offset + BLOCK_BYTES]
+        blocks = {at // BLOCK_BYTES: content.read(BLOCK_BYTES) for at in range(start, end, BLOCK_BYTES)}
+        for number, block in blocks.items():
             if zlib_ng.crc32(block, checksums[number]) != checksums[number + 1]:
                 raise damaged_file_error(self._file)
             self._cache.add_piece(self._file.name, block_label(number), block)
-        return content[:BLOCK_BYTES]
+        return blocks[wanted]
 
 
 def block_label(number: int) -> str:

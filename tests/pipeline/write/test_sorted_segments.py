@@ -12,8 +12,10 @@ from pipeline.join.due_times import DueTimes
 from sinks.committing.lineage import open_lake
 from sinks.formats import segments
 from sinks.maintenance.forgetting import UnitRemover
+from sinks.snapshot import take_snapshot
 from tests.support.lake.auditing import audited, replace_manifest
-from tests.support.pipeline.lab import Lab, exposure, outcome
+from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
+from unit_metrics.lake.segment_rows import SegmentRows
 
 
 @pytest.fixture
@@ -106,6 +108,32 @@ def test_a_forgotten_unit_is_in_no_index(small_files):
         assert all("nobody" not in rows["unit_id"].to_pylist() for rows in reader.tables(["unit_id"]))
     lab.checkpoint(writer, close=True, everything=True)
     assert audited(lab).clean
+
+
+def test_a_query_extracts_a_rare_flag_from_a_sorted_segment(small_files, monkeypatch):
+    monkeypatch.setattr("unit_metrics.lake.segment_rows._MAX_SMALL_BYTES", 0)
+    lab = Lab(contracts=(contract(), contract(FLAG.replace("key: route", "key: rare"))))
+    open_lake(lab.storage, lambda: "lake")
+    lab.publish("exposures", exposure("ada", 1, flagKey="rare"), *(exposure(f"u{number}", 1) for number in range(30)))
+    writer = lab.reader()
+    lab.checkpoint(writer, close=False)
+    lab.checkpoint(writer, close=True)
+    assert sorted_rows(writer.base) == 31
+
+    [segment] = SegmentRows(lab.storage, take_snapshot(lab.storage, "rare")).segments()
+    assert [rows["unit_id"].to_pylist() for rows in segment.read(["unit_id"])] == [["ada"]]
+
+
+def test_a_close_writes_no_segment_that_is_too_large_to_sort(monkeypatch):
+    monkeypatch.setattr("pipeline.write.staging._MAX_MERGED_ROWS", 8)
+    monkeypatch.setattr("pipeline.write.staging._CHUNK_ROWS", 1)
+    lab, writer = started()
+    lab.publish("exposures", *(exposure(f"u{number}", 1) for number in range(10)))
+    for _ in range(10):
+        lab.read(writer, "exposures", 1)
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=True)
+    assert [segment.rows for segment in writer.base.segments] == [3, 4, 3]
 
 
 @pytest.mark.parametrize(("unread", "is_sorted"), [(19, True), (20, False)])
