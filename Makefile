@@ -73,6 +73,7 @@ docs: venv ## regenerate docs/commands.md from the help texts
 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.third_day
+	$(BIN)/python -m benchmarks.closes
 	$(BIN)/python -m benchmarks.live 200 2000
 	$(BIN)/python -m benchmarks.outages
 	$(BIN)/python -m benchmarks.backlogs users

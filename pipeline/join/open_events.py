@@ -145,7 +145,7 @@ def scan(
     Skips a file if no flag can have rows in it whose times are in `(after, through]`.
     """
     for source, span in zip(sources, row_id_spans(sources), strict=True):
-        may_match = (latest > after(flag) and source.since <= through(flag) for flag, latest in source.flags.items())
+        may_match = [source.since <= through(flag) for flag, latest in source.flags.items() if latest > after(flag)]
         if source.flags and not any(may_match):
             continue
         first = span.start
@@ -193,7 +193,7 @@ def _read(source: SegmentReader, indices: Integers, columns: Sequence[str]) -> I
         return
     source = source.fastest_for(columns)
     cuts = indices.searchsorted(source.bounds)
-    for number in np.flatnonzero(np.diff(cuts)):
+    for number in np.flatnonzero(np.diff(cuts)).tolist():
         in_batch = indices[cuts[number] : cuts[number + 1]]
         rows = source.batches[number](columns)
         if len(in_batch) < len(rows):

@@ -59,7 +59,7 @@ def split_into_parts(
 
     Raises OutOfMemory if a part needs more than both `memory` and `free()` bytes.
     """
-    events = np.count_nonzero(selection.events)
+    events = int(np.count_nonzero(selection.events))
     if not events:
         return
 

@@ -415,21 +415,28 @@ def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], 
 
     Files whose rows have all expired according to `past` are omitted. Sorted segments are never merged.
     """
-    classes = defaultdict[int, list[_F]](list)
+    classes: dict[int, list[_F]] = defaultdict(list)
     for file in files:
         if _has_needed_rows(file, past):
-            is_sorted = isinstance(file, SegmentRef) and file.index_size > 0
-            classes[next((rows for rows in _SIZE_CLASSES if file.rows < rows and not is_sorted), 0)].append(file)
+            classes[_size_class(file)].append(file)
+
     retained = classes.pop(0, [])
-    merge_groups = []
-    for rows, group in classes.items():
-        fitting = bisect_right([*accumulate(file.rows for file in group)], _MAX_MERGED_ROWS)
-        if len(group) >= _SIZE_CLASSES[rows] and fitting:
-            merge_groups.append(group[:fitting])
-            retained += group[fitting:]
+    merge_groups: list[list[_F]] = []
+    for rows, similar in classes.items():
+        fitting = bisect_right([*accumulate(file.rows for file in similar)], _MAX_MERGED_ROWS)
+        if len(similar) >= _SIZE_CLASSES[rows] and fitting:
+            merge_groups.append(similar[:fitting])
+            retained += similar[fitting:]
         else:
-            retained += group
+            retained += similar
     return retained, merge_groups
+
+
+def _size_class(file: SegmentRef | ResidueRef) -> int:
+    """Return the row limit of the file's size class; 0 if the file is never merged."""
+    if isinstance(file, SegmentRef) and file.index_size:
+        return 0
+    return next((rows for rows in _SIZE_CLASSES if file.rows < rows), 0)
 
 
 def _sort_plan(segments: Sequence[_ReadSegment], decided: int, unread: int) -> list[_ReadSegment]:

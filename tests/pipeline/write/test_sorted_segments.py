@@ -161,7 +161,7 @@ def test_a_close_reads_few_batches_of_sorted_segments(tmp_path, monkeypatch, loa
         partition.advance(1, closes=True)
     before = partition.manifest
 
-    read = segments._ArrowRows.read
+    read = segments._ArrowRows.read  # noqa: SLF001
     batch_rows = Counter()
 
     def counted(self, number, columns):
@@ -170,7 +170,7 @@ def test_a_close_reads_few_batches_of_sorted_segments(tmp_path, monkeypatch, loa
             batch_rows[id(self), number] = len(batch)
         return batch
 
-    monkeypatch.setattr(segments._ArrowRows, "read", counted)
+    monkeypatch.setattr("sinks.formats.segments._ArrowRows.read", counted)
     partition.advance(5, closes=True)
     assert partition.manifest.totals["joined"] > before.totals["joined"]
     assert batch_rows.total() < sorted_rows(before) / 3
