@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from contracts.formatting import duration
 from pipeline.runtime.settings import Settings
@@ -9,6 +10,8 @@ from pipeline.schedule.triggers import close_interval, first_due
 from pipeline.telemetry.health import overdue_after
 from sinks.committing.manifest import Manifest
 from sinks.worker_reports import WorkerReport
+
+_CLOSE_ALL: Final = "evidence worker --stop-at-end --close-windows"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,17 +72,13 @@ def _explain(
     if owners and (relay := owners[-1].relay) and now - relay.through > usual_delay:
         return f"The relay is behind in {relay.topic}, so their events may still come.", "evidence relay"
 
-    is_watermark_behind = manifest.committed_at - (manifest.watermark or 0) > usual_delay
-    if is_watermark_behind and not lags.get(number):
-        age = duration(now - (manifest.watermark or 0) - settings.out_of_orderness)
+    watermark_lag = manifest.committed_at - (manifest.watermark or 0)
+    if manifest.watermark and watermark_lag > usual_delay and not lags.get(number):
         reason = (
-            f"The events of partition {number} end {age} ago. That may be a paused backfill, "
-            "so windows close only as far as newer events or idle time show."
+            f"Partition {number} has no recent events. That may be a paused backfill, so its watermark stays "
+            f"{duration(watermark_lag)} behind the clock."
         )
-        return (
-            reason,
-            "if no more events will come, stop the workers and run: evidence worker --stop-at-end --close-windows",
-        )
+        return reason, "wait; if no more events will come, stop the workers and run: " + _CLOSE_ALL
     if any(report.is_running(now) for report in owners):
         return f"The worker of partition {number} is catching up.", "wait, or add a worker"
     return "No worker is running.", "evidence worker"
