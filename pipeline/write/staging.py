@@ -423,13 +423,18 @@ def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], 
     retained = classes.pop(0, [])
     merge_groups: list[list[_F]] = []
     for rows, similar in classes.items():
-        fitting = bisect_right([*accumulate(file.rows for file in similar)], _MAX_MERGED_ROWS)
+        fitting = _count_mergeable(similar)
         if len(similar) >= _SIZE_CLASSES[rows] and fitting:
             merge_groups.append(similar[:fitting])
             retained += similar[fitting:]
         else:
             retained += similar
     return retained, merge_groups
+
+
+def _count_mergeable(files: Sequence[BlockedFile]) -> int:
+    """Return how many of the first files fit into one merge."""
+    return bisect_right([*accumulate(file.rows for file in files)], _MAX_MERGED_ROWS)
 
 
 def _size_class(file: SegmentRef | ResidueRef) -> int:
