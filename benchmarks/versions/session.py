@@ -19,8 +19,8 @@ from typing import Any, Final
 from benchmarks.versions.differences import Results
 from benchmarks.versions.installation import Installation
 from contracts.columns import KINDS
-from operations.demo.broker import embedded_broker, publish_to_embedded
-from operations.publishing import SyntheticMessage
+from operations.demo.broker import embedded_broker
+from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.settings import PREFIX
 
 _TIMEOUT_S: Final = 600
@@ -108,7 +108,7 @@ class Session:
 
     def publish(self, messages: Sequence[SyntheticMessage]) -> None:
         for shell in self.shells:
-            publish_to_embedded({"bootstrap.servers": shell.broker}, [f"{kind}s" for kind in KINDS], messages)
+            publish({"bootstrap.servers": shell.broker}, {kind: f"{kind}s" for kind in KINDS}, messages)
 
     @contextmanager
     def in_copies(self) -> Iterator["Session"]:

@@ -20,16 +20,17 @@ from typing import Final
 
 from rich.console import Console
 
+from contracts.columns import KINDS
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, load_contract
 from contracts.times import to_datetime
 from operations.child_processes import child_process
-from operations.demo.broker import broker_program, embedded_broker, publish_to_embedded
+from operations.demo.broker import broker_program, embedded_broker
 from operations.demo.planted import PlantedCounts, PlantedTraffic, generate_traffic
 from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
 from operations.demo.traffic import RESOLVED
-from operations.publishing import SyntheticMessage
+from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
@@ -206,11 +207,13 @@ def _run_parts(home: Path, parts: Sequence[_TrafficPart]) -> None:
             flags=home / "flags",
         )
         topics.create_topics(settings, [parts[0].contract], _PARTITIONS, 1)
+        # With a short queue, no record waits so long on a slow machine that it counts as lost.
+        kafka = {**settings.librdkafka(), "queue.buffering.max.messages": 1_000}
         for number, part in enumerate(parts, 1):
             if part.edited_at is not None:
                 _edit_flag_file(home / "lake", part.contract, part.edited_at)
             with _progress_step(f"publish part {number}: {len(part.messages):,} events"):
-                publish_to_embedded(settings.librdkafka(), settings.topics, part.messages)
+                publish(kafka, dict(zip(KINDS, settings.topics, strict=True)), part.messages)
             with _progress_step(f"run the worker on part {number}"):
                 _run_worker(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
 

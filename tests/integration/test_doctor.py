@@ -18,7 +18,6 @@ from tests.support.doctor_traffic import CONTRACT, healthy
 from tests.support.kafka.brokers import PASSWORD, USERNAME, ApacheKafka
 
 PARTITIONS: Final = 6
-SINGLE: Final = {"batch.num.messages": 1}  # for end offsets, the embedded broker counts a batch as one record
 
 
 @pytest.fixture
@@ -50,7 +49,7 @@ def read(report: DoctorReport) -> int:
 
 def test_healthy_traffic_has_no_finding(filled: Deployment) -> None:
     sent = messages()
-    filled.produce(filled.producer(**SINGLE), sent)
+    filled.produce(filled.producer(), sent)
     report = look(filled)
     assert (found(report), read(report)) == ([], len(sent))
 
@@ -63,7 +62,7 @@ def test_the_partitioners_of_librdkafka_are_recognised(
     embedded: str, deploy: Callable[..., Deployment], partitioner: str, seen: str
 ) -> None:
     deployment = deploy(embedded, partitions=PARTITIONS, flag=CONTRACT.text)
-    deployment.produce(deployment.producer(partitioner=partitioner, **SINGLE), messages())
+    deployment.produce(deployment.producer(partitioner=partitioner), messages())
     [finding] = look(deployment).findings
     assert (finding.id, seen in finding.seen) == ("wrong_partitioner", True)
 
@@ -75,11 +74,11 @@ def test_the_command_prints_text_or_json(embedded: str, deploy: Callable[..., De
     reopened = [
         SyntheticMessage("outcome", each["unitId"].encode(), encode(each), sent[0].timestamp_ms) for each in tickets
     ]
-    deployment.produce(deployment.producer(**SINGLE), [*sent, *reopened])
+    deployment.produce(deployment.producer(), [*sent, *reopened])
     fine = deployment.evidence("doctor")
     assert (fine.returncode, fine.stderr) == (0, "")
     assert fine.stdout.splitlines()[-1].startswith("No problems found")
-    deployment.produce(deployment.producer(**SINGLE), [replace(each, value=b"{") for each in messages(20)])
+    deployment.produce(deployment.producer(), [replace(each, value=b"{") for each in messages(20)])
     wrong = deployment.evidence("doctor", "--json", "--records", "500")
     assert wrong.returncode == 1
     [finding] = json.loads(wrong.stdout)["findings"]

@@ -31,7 +31,6 @@ def audited(deployed: Deployment, *arguments: str, clean: bool = True) -> dict[s
 
 
 def test_the_lake_of_the_demo_traffic_passes_the_audit(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
-    """Needs Apache Kafka: the embedded broker reports a wrong end if the last batch has several dead letters."""
     now = time.time_ns() // 1_000_000 * 1_000
     text = contract_for(EXAMPLE.read_text(), datetime.fromtimestamp(now // 1_000_000, UTC).date())
     contract = load_contract(text, "route.yaml")

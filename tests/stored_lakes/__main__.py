@@ -87,12 +87,10 @@ def _environment(variables: dict[str, str]) -> dict[str, str]:
 
 
 def _publish(bootstrap: str, messages: Iterable[Sent]) -> None:
-    producer = Producer(
-        {"bootstrap.servers": bootstrap, "partitioner": "murmur2_random", "batch.num.messages": 1, "acks": "all"}
-    )
+    producer = Producer({"bootstrap.servers": bootstrap, "partitioner": "murmur2_random", "acks": "all"})
     for message in messages:
         producer.produce(message.topic, message.value, message.key, timestamp=message.time_ms)
-        producer.flush(30)  # one record a batch, in order
+        producer.flush(30)  # keeps the order
 
 
 def _letters(bootstrap: str) -> list[dict[str, Any]]:

@@ -5,13 +5,13 @@ Each request to the brokers is answered within `TIMEOUT_S`, or raises KafkaUnava
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
-from confluent_kafka import Consumer, IsolationLevel, KafkaException, TopicCollection, TopicPartition
+from confluent_kafka import Consumer, IsolationLevel, KafkaException, Message, TopicCollection, TopicPartition
 from confluent_kafka import KafkaError as Code
 from confluent_kafka.admin import (
     AclOperation,
@@ -39,6 +39,8 @@ from pipeline.runtime.kafka.topic_checks import (
 from pipeline.runtime.settings import Settings
 
 TIMEOUT_S: Final = 10.0
+
+EMBEDDED_CLUSTER_ID: Final = "tansu_cluster"
 
 _MIN_RETENTION_MS: Final = 7 * 24 * 3_600_000  # leaves a week for repairs, however short the windows are
 _PAUSE_S: Final = 0.1
@@ -120,6 +122,32 @@ class _TopicLayout:
         return NewTopic(name, self.partitions, replication, config=configs)
 
 
+class _EmbeddedBrokerClient(AdminClient):
+    """A client of the embedded broker, whose end offsets count a partition's last batch as one record.
+
+    After one batch of 200 records, the broker lists the end 1. Its answer to a fetch has the true end, 200.
+    """
+
+    def __init__(self, config: Mapping[str, str | int]) -> None:
+        self._config = {**config, "client.id": "evidence-admin", "log_level": 0}
+        super().__init__(self._config)
+
+    def true_ends(self, listed: Mapping[str, Mapping[int, int]]) -> dict[str, dict[int, int]]:
+        """Correct the listed end offsets, which are by topic and partition. Raises KafkaUnavailable."""
+        ends = {topic: dict(by_partition) for topic, by_partition in listed.items()}
+        last_batches = {(topic, number): end - 1 for topic in ends for number, end in ends[topic].items() if end}
+        if not last_batches:
+            return ends
+
+        with closing(_probing_consumer(self._config, "evidence-admin")) as consumer:
+            answered = {place for place, answer in _first_answers(consumer, last_batches) if not answer.error()}
+            if answered != last_batches.keys():
+                raise _ClusterNotReady("cannot read the end offsets of the embedded broker; try again")
+            for topic, number in answered:
+                _, ends[topic][number] = consumer.get_watermark_offsets(TopicPartition(topic, number), cached=True)
+        return ends
+
+
 def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S) -> AdminClient:
     """Return a client of the cluster once a broker answers.
 
@@ -144,7 +172,7 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
     deadline = time.monotonic() + timeout_s
     while True:
         try:
-            client.list_topics(timeout=min(1.0, timeout_s))
+            cluster = client.list_topics(timeout=min(1.0, timeout_s))
         except KafkaException as error:
             client.poll(0)
             if time.monotonic() < deadline and not any(failure.code() in _PERMANENT for failure in errors):
@@ -157,7 +185,7 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
                 f"no Kafka broker answers at {config['bootstrap.servers']} ({(reasons or error.args)[0].str()}); "
                 "start it, or correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*",
             ) from None
-        return client
+        return _EmbeddedBrokerClient(config) if cluster.cluster_id == EMBEDDED_CLUSTER_ID else client
 
 
 def live_brokers(client: AdminClient) -> list[str]:
@@ -329,22 +357,10 @@ def out_of_range(settings: Settings, offsets: Mapping[tuple[str, int], int]) -> 
     """Return the partitions in which the brokers refuse a fetch at the given offset."""
     if not offsets:
         return set()
-    options = {"enable.auto.commit": False, "enable.partition.eof": True, "auto.offset.reset": "error", "log_level": 0}
-    consumer = Consumer({**settings.librdkafka(), **options, "group.id": settings.group, "fetch.wait.max.ms": 10})
-    waiting = set(offsets)
-    refused = set()
-    deadline = time.monotonic() + TIMEOUT_S
-    try:
-        consumer.assign([TopicPartition(*place, offset) for place, offset in offsets.items()])
-        while waiting and time.monotonic() < deadline:
-            if (answer := consumer.poll(_PAUSE_S)) is not None:
-                place = (answer.topic(), answer.partition())
-                waiting.discard(place)
-                if answer.error() and answer.error().code() == Code._AUTO_OFFSET_RESET:  # noqa: SLF001 - documented
-                    refused.add(place)
-    finally:
-        consumer.close()
-    return refused
+    with closing(_probing_consumer(settings.librdkafka(), settings.group)) as consumer:
+        errors = {place: answer.error() for place, answer in _first_answers(consumer, offsets)}
+    refusal = Code._AUTO_OFFSET_RESET  # noqa: SLF001 - documented
+    return {place for place, error in errors.items() if error and error.code() == refusal}
 
 
 def assigned_topics(settings: Settings) -> dict[str, set[str]]:
@@ -459,6 +475,8 @@ def _read_states(client: AdminClient, names: Iterable[str]) -> dict[str, TopicOf
     # In this order, records that arrive between the requests are not taken for an open transaction.
     written = _list_offsets(client, topics.values(), OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
     end = _list_offsets(client, topics.values(), OffsetSpec.latest())
+    if isinstance(client, _EmbeddedBrokerClient):
+        written = end = client.true_ends(end)
     return {
         name: TopicOffsets(topic.topic_id, topic.partitions, first[name], end[name], written[name])
         for name, topic in topics.items()
@@ -478,6 +496,27 @@ def _list_offsets(
         answer = _await_result(future, f"read the offsets of {location.topic} partition {location.partition}")
         offsets.setdefault(location.topic, {})[location.partition] = answer.offset
     return offsets
+
+
+def _probing_consumer(config: Mapping[str, str | int], group: str) -> Consumer:
+    """Return a consumer for `_first_answers`. It neither joins its group nor commits."""
+    options = {"enable.auto.commit": False, "enable.partition.eof": True, "auto.offset.reset": "error", "log_level": 0}
+    return Consumer({**config, **options, "group.id": group, "fetch.wait.max.ms": 10})
+
+
+def _first_answers(
+    consumer: Consumer, offsets: Mapping[tuple[str, int], int]
+) -> Iterator[tuple[tuple[str, int], Message]]:
+    """Fetch at an offset of each partition. Yield each partition that answers in time, with its record or error."""
+    waiting = set(offsets)
+    deadline = time.monotonic() + TIMEOUT_S
+    consumer.assign([TopicPartition(*place, offset) for place, offset in offsets.items()])
+    while waiting and time.monotonic() < deadline:
+        answer = consumer.poll(_PAUSE_S)
+        if answer is not None and (place := (answer.topic(), answer.partition())) in waiting:
+            waiting.remove(place)
+            consumer.pause([TopicPartition(*place)])
+            yield place, answer
 
 
 def _await_result(future: Future[Any], action: str, ignored_code: int | None = None) -> Any:  # noqa: ANN401  # the client is untyped

@@ -160,11 +160,8 @@ class Deployment:
         return dict(zip(KINDS, self.settings.topics, strict=True))[kind]
 
     def publish(self, messages: Iterable[SyntheticMessage], **producer: object) -> None:
-        """Publish the messages to the partitions that Java clients choose, each in a batch of its own.
-
-        The embedded broker reports the right end of a partition only for batches of one record.
-        """
-        kafka = {**self.settings.librdkafka(), "batch.num.messages": 1, **producer}
+        """Publish the messages to the partitions that Java clients choose."""
+        kafka = {**self.settings.librdkafka(), **producer}
         publish(kafka, dict(zip(KINDS, self.settings.topics, strict=True)), messages)
 
     def producer(self, **configuration: object) -> Producer:

@@ -37,9 +37,8 @@ def _make(settings: Settings) -> None:
 
 
 def _publish(settings: Settings, *numbers: int, **more: str) -> None:
-    # The embedded broker gives a batch one offset. Records of a new topic are retried; `max.in.flight` keeps the order.
-    one_by_one = {"batch.num.messages": 1, "max.in.flight": 1}
-    producer = Producer({**settings.librdkafka(), **one_by_one, "compression.type": "lz4", **more})
+    # Records of a new topic are retried; `max.in.flight` keeps the order.
+    producer = Producer({**settings.librdkafka(), "max.in.flight": 1, "compression.type": "lz4", **more})
     if more:
         producer.init_transactions()
         producer.begin_transaction()

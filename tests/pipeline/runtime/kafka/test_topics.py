@@ -44,8 +44,7 @@ def make(settings: Settings, topic: str, partitions: int, configs: dict[str, str
 
 
 def publish(settings: Settings, topic: str, partition: int, count: int) -> None:
-    single = {"batch.num.messages": 1}  # the embedded broker counts a batch as one record
-    producer = Producer(settings.librdkafka() | single)
+    producer = Producer(settings.librdkafka() | {"linger.ms": 1_000})  # one batch
     for _ in range(count):
         producer.produce(topic, b"{}", partition=partition)
     assert producer.flush(30) == 0
@@ -161,6 +160,27 @@ def test_the_first_and_end_offsets_of_topics_are_read(bootstrap: str, settings_f
     assert states[settings.outcomes_topic].first == {0: 0, 1: 0}
     assert states[settings.outcomes_topic].end == {0: 0, 1: 3}
     assert len({state.topic_id for state in states.values()}) == 3
+
+
+def test_the_end_of_the_embedded_broker_includes_all_of_the_last_batch(
+    embedded: str, settings_for: SettingsFor
+) -> None:
+    settings = settings_for(embedded)
+    create_topics(settings, [], partitions=3, replication=1)
+    for partition, count in [(0, 200), (1, 1), (0, 50)]:
+        publish(settings, settings.outcomes_topic, partition, count)
+    state = topic_offsets(settings)[settings.outcomes_topic]
+    assert state.end == state.written == {0: 250, 1: 1, 2: 0}
+
+
+def test_end_offsets_of_apache_kafka_need_no_fetch(
+    apache: ApacheKafka, settings_for: SettingsFor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = settings_for(apache.bootstrap)
+    create_topics(settings, [], partitions=1, replication=1)
+    publish(settings, settings.outcomes_topic, partition=0, count=200)
+    monkeypatch.delattr("pipeline.runtime.kafka.topics.Consumer")
+    assert topic_offsets(settings)[settings.outcomes_topic].end == {0: 200}
 
 
 def test_the_end_offset_stops_before_an_open_transaction(apache: ApacheKafka, settings_for: SettingsFor) -> None:
