@@ -69,6 +69,19 @@ def test_all_views_read_the_lake(release: Release) -> None:
     assert_sound(release)
 
 
+@pytest.mark.parametrize("release", ["0.0.1", "0.0.2", "0.1.0"], indirect=True)  # before and with duplicate keys
+def test_closing_the_windows_changes_no_event_of_events_once(release: Release) -> None:
+    def read_events():
+        with connect(release.lake) as lake:
+            return lake.sql(
+                'SELECT unit_id, kind, event, event_time, "values" FROM events_once ORDER BY ALL'
+            ).fetchall()
+
+    before = read_events()
+    release.close_windows()
+    assert read_events() == before
+
+
 def test_a_selection_by_time_finds_every_row(release: Release) -> None:
     snapshot = list_snapshot(release.storage, "route")
     assert {file.table for file in snapshot.files} >= {"facts", "events", "unjoined", "refused"}

@@ -28,6 +28,7 @@ from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
+from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
@@ -52,6 +53,7 @@ def _template(name: str) -> Template:
 _VIEWS: Final = _template("views.sql").substitute(
     marked=_count_columns("list_contains(flags, {})", MARKS),
     open_units=render("lake/open_units.sql"),
+    unit_event_key=UNIT_EVENT_KEY,
 )
 
 _ACCOUNT: Final = _template("account.sql").substitute(

@@ -129,15 +129,15 @@ WITH keyless AS (
     WHERE checksum IS NULL AND source.may_lack_keys()
 ),
 without_fact AS (
-    FROM source.open_events
+    SELECT *, 'open' AS fate FROM source.open_events
     UNION ALL BY NAME
-    FROM source.unjoined_records
+    SELECT *, 'unjoined' AS fate FROM source.unjoined_records
 ),
 every_record AS (
     -- The join has already removed the duplicates among these events.
     SELECT
         * REPLACE (map_entries(attributes) AS attributes, map_entries("values") AS "values"),
-        window_start AS dated_at, hash(kind, "offset") AS keyless_copy
+        'joined' AS fate, window_start AS dated_at, hash(kind, "offset") AS keyless_copy
     FROM events
     UNION ALL BY NAME
     SELECT *, event_time AS dated_at, if(checksum IS NULL, hash(kind, event_time, event, guardrail, variation, "values"), 0) AS keyless_copy
@@ -148,13 +148,37 @@ SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, severity, confirmed, attributes, segments,
     assignment_unit, trace_id, user_request_id, event_id, settings,
     model_route, prompt_version, retrieval_profile, fallback_used, failed, cancelled, checksum, contract_version, partition,
-    window_start, dated_at,
+    window_start, dated_at, fate, reason, generation, topic, record_partition, "offset",
     CASE
         WHEN event_id IS NOT NULL THEN hash(kind, event_id)
         WHEN checksum IS NULL AND source.may_lack_keys() THEN keyless_copy
         ELSE hash(kind, event_time, checksum)
     END AS copy
 FROM every_record;
+
+-- A row is a valid event, however often it was published. Of its copies, the row is the copy that readouts count.
+CREATE VIEW events_once WITH (defer_binding) AS
+WITH with_flag AS (
+    SELECT * REPLACE (
+        coalesce(record_partition, partition) AS partition,
+        map_from_entries(attributes) AS attributes, coalesce(map_from_entries("values"), MAP {}) AS "values"
+    )
+    FROM source.records
+    QUALIFY 1 = row_number() OVER (
+        PARTITION BY flag_key, unit_id, kind, copy
+        ORDER BY source.value_of(records."values", 'evidence.version') DESC NULLS LAST, event_time, checksum, generation, "offset"
+    )
+),
+without_flag AS (
+    SELECT *, 'by_unit' AS fate
+    FROM source.current_unit_events
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, $unit_event_key ORDER BY generation, "offset")
+)
+SELECT
+    flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,
+    model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, cancelled, trace_id, user_request_id,
+    guardrail, severity, confirmed, fate, reason, contract_version, generation, topic, partition, "offset"
+FROM (FROM with_flag UNION ALL BY NAME FROM without_flag);
 
 -- A row is an exposure whose fact window is still open.
 CREATE VIEW exposures_open WITH (defer_binding) AS
