@@ -1,7 +1,9 @@
 """The command `evidence unit`: prints whether a unit counts, a timeline of its records, and its metrics."""
 
+import sys
 import textwrap
 from collections.abc import Iterator
+from itertools import chain
 from typing import Annotated, Final
 
 import msgspec
@@ -37,33 +39,60 @@ def unit(
     as_json: JsonOption = False,
 ) -> None:
     """Show all records of a unit, how each was processed, and whether the unit counts in the readout."""
-    from readout.observe.unit.path import read_unit_path  # noqa: PLC0415 - loads DuckDB
+    from readout.observe.unit.path import UnitLookup  # noqa: PLC0415 - loads DuckDB
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
     with delayed_progress() as progress:
-        path = read_unit_path(settings.lake, decode_argument(unit_id), progress, engine_for(settings.dask_scheduler))
+        lookup = UnitLookup.read(settings.lake, decode_argument(unit_id), progress)
+    preview = None if as_json else lookup.preview()
+    if preview:
+        print_table(Group(*_render_preview(preview, settings.trace_url)))
+        sys.stdout.flush()
+
+    with delayed_progress() as progress:
+        path = lookup.judge(progress, engine_for(settings.dask_scheduler))
     if as_json:
         print_result(msgspec.json.encode(path).decode())
         return
-    print_table(render_unit(path, output_width(), settings.trace_url))
+    for_flags = (_render_flag(path.unit_id, flag, settings.trace_url, preview) for flag in path.flags)
+    print_table(Group(*chain.from_iterable(for_flags)))
 
 
-def render_unit(path: PathOfUnit, width: int, trace_url: str | None = None) -> RenderableType:
-    """Return what to print, for a terminal of this width; `trace_url` is the pattern for the address of a trace."""
-    return Group(*(part for flag in path.flags for part in _render_flag(path.unit_id, flag, width, trace_url)))
+def _render_preview(preview: PathOfUnit, trace_url: str | None) -> Iterator[RenderableType]:
+    for flag in preview.flags:
+        yield _title(preview.unit_id, flag)
+        yield _timeline(flag)
+        yield from _references(flag, trace_url)
+    yield Text("Reading all units, to find out how this unit counts in the readout. Ctrl-C stops.\n", "dim")
 
 
-def _render_flag(unit: str, flag: UnitUnderFlag, width: int, trace_url: str | None) -> Iterator[RenderableType]:
-    yield Text.assemble((safe_text(unit), "bold"), "  ", safe_text(flag.flag_key or "no flag"), "\n")
+def _render_flag(
+    unit: str, flag: UnitUnderFlag, trace_url: str | None, preview: PathOfUnit | None
+) -> Iterator[RenderableType]:
+    """Yield how a unit counts under a flag, with its records unless the preview has shown them."""
+    is_shown = preview is not None and any(
+        (shown.flag_key, shown.records) == (flag.flag_key, flag.records) for shown in preview.flags
+    )
+    yield _title(unit, flag)
     yield Text(safe_text(headline(flag)), "bold underline")
     if flag.counts_as is not None and flag.why:
         yield Text(safe_text(flag.why))
-    yield Text()
-    yield _timeline(flag, max(width - _FIXED_COLUMNS_WIDTH, _MIN_DETAILS_WIDTH))
+    if not is_shown:
+        yield Text()
+        yield _timeline(flag)
     if flag.metrics:
         yield Text()
         yield _metrics(flag)
+    yield from [Text()] if is_shown else _references(flag, trace_url)
+
+
+def _title(unit: str, flag: UnitUnderFlag) -> Text:
+    return Text.assemble((safe_text(unit), "bold"), "  ", safe_text(flag.flag_key or "no flag"), "\n")
+
+
+def _references(flag: UnitUnderFlag, trace_url: str | None) -> Iterator[Text]:
+    """Yield where to find more about the records: their traces, and their dead letters."""
     if any(record.trace_id for record in flag.records):
         yield Text()
         yield from _traces(flag, trace_url)
@@ -86,7 +115,8 @@ def _traces(flag: UnitUnderFlag, trace_url: str | None) -> Iterator[Text]:
         )
 
 
-def _timeline(flag: UnitUnderFlag, width: int) -> Table:
+def _timeline(flag: UnitUnderFlag) -> Table:
+    width = max(output_width() - _FIXED_COLUMNS_WIDTH, _MIN_DETAILS_WIDTH)
     table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), pad_edge=False, show_edge=False)
     table.add_column("", justify="right", style="dim", no_wrap=True)
     for name in ("time (UTC)", "", "record", "fate", ""):

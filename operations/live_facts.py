@@ -1,11 +1,13 @@
 """The view `live_facts`: all facts, and a provisional fact for each fact window that is still open.
 
 A query runs the worker's own join on the open events, one partition at a time, and writes nothing. So a provisional
-fact is the fact that its window gets if no further event arrives.
+fact is the fact that its window gets if no further event arrives. Units are independent, so a query of one unit
+joins only that unit's events.
 """
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 
 import duckdb
@@ -17,12 +19,13 @@ from pipeline.join.close import close
 from pipeline.join.open_events import CloseInput
 from pipeline.runtime.settings import Settings, load
 from sinks.committing.manifest import Manifest
-from sinks.formats.segments import SegmentReader, open_segment
+from sinks.formats.segments import RESIDUE, SEGMENT, SegmentReader, in_memory_segment, open_segment
 from sinks.formats.tables import FACTS
+from sinks.snapshot import manifests_of_unit
 from sinks.storage import open_storage, parallel_map
 from sinks.storage.protocol import StoredFile
 from unit_metrics.lake.failures import translated_file_errors
-from unit_metrics.lake.lazy import LazyTable
+from unit_metrics.lake.lazy import UnitDataset
 from unit_metrics.tasks.reader import LakePart
 
 _SCHEMA: Final = FACTS.append(pa.field("final_at", TIMESTAMP))
@@ -46,24 +49,28 @@ _VIEW: Final = """
 def create_live_facts(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
     """Create the view; pass this function to `connect`."""
     connection.execute("USE source")
-    connection.from_arrow(LazyTable(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
+    connection.from_arrow(UnitDataset(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
     connection.execute("USE memory.main")
     connection.execute(_VIEW)
 
 
-def _provisional_facts(lake: LakePart) -> Iterator[pa.RecordBatch]:
+def _provisional_facts(lake: LakePart, unit_id: str | None) -> Iterator[pa.RecordBatch]:
     settings = load()
-    for manifest in lake.snapshot.manifests:
+    manifests = lake.snapshot.manifests
+    for manifest in manifests if unit_id is None else manifests_of_unit(manifests, unit_id):
         if manifest.segments:
             with translated_file_errors(lake.location):
-                yield from _join_open_events(lake, manifest, settings)
+                yield from _join_open_events(lake, manifest, settings, unit_id)
 
 
-def _join_open_events(lake: LakePart, manifest: Manifest, settings: Settings) -> list[pa.RecordBatch]:
+def _join_open_events(
+    lake: LakePart, manifest: Manifest, settings: Settings, unit_id: str | None
+) -> list[pa.RecordBatch]:
     storage = open_storage(lake.location)
 
-    def open_all(files: Sequence[StoredFile]) -> list[SegmentReader]:
-        return [*map(open_segment, files, parallel_map(storage.source, files))]
+    def open_all(files: Sequence[StoredFile], schema: pa.Schema = SEGMENT) -> list[SegmentReader]:
+        sources = [*map(open_segment, files, parallel_map(storage.source, files))]
+        return sources if unit_id is None else _only_unit(sources, unit_id, schema)
 
     # An analyst's machine may not have the workers' settings.
     lateness = manifest.closes[-1].allowed_lateness if manifest.closes else settings.allowed_lateness
@@ -79,7 +86,7 @@ def _join_open_events(lake: LakePart, manifest: Manifest, settings: Settings) ->
         contracts={version: contracts[version] for version in manifest.contracts},
         old=open_all([segment for segment in manifest.segments if not manifest.is_new(segment)]),
         new=open_all([segment for segment in manifest.segments if manifest.is_new(segment)]),
-        residue=open_all(manifest.residue),
+        residue=open_all(manifest.residue, RESIDUE),
         everything=True,
         strict_through=manifest.strict_through,
         generation=manifest.generation,
@@ -93,3 +100,13 @@ def _join_open_events(lake: LakePart, manifest: Manifest, settings: Settings) ->
 
     close(inputs, keep_facts, settings.memory_limit)
     return batches
+
+
+def _only_unit(sources: Sequence[SegmentReader], unit_id: str, schema: pa.Schema) -> list[SegmentReader]:
+    """Return the rows of one unit. Other columns than the ID are read only from the batches that have the unit."""
+    unit_rows = []
+    for read in chain.from_iterable(source.batches for source in sources):
+        is_of_unit = pc.equal(read(["unit_id"])["unit_id"], unit_id)
+        if is_of_unit.true_count:
+            unit_rows.append(in_memory_segment(pa.table(read(schema.names).filter(is_of_unit))))
+    return unit_rows

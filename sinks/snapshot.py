@@ -192,9 +192,8 @@ def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: i
     return replace(snapshot, files=newer.files, segments=newer.segments, missing=(), end_offsets=end_offsets)
 
 
-def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
-    """Return a snapshot of the files that may have records of a unit: its partition's files, and all of `refused`."""
-    manifests = newest_manifests(storage)
+def manifests_of_unit(manifests: Sequence[Manifest], unit: str) -> list[Manifest]:
+    """Return the manifests of the partitions that have had a unit, given the manifests of all partitions."""
     logs = [log for manifest in manifests for log in manifest.logs()]
     partition_counts = {log.generation: log.partition + 1 for log in sorted(logs, key=lambda log: log.partition)}
     partition_counts |= {
@@ -205,11 +204,17 @@ def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
     }
 
     # After a move to fewer partitions, a manifest also lists the offsets and files of partitions that no longer exist.
-    owners = [
+    return [
         manifest
         for manifest in manifests
         if any((log.generation, log.partition) in unit_partitions for log in manifest.logs())
     ]
+
+
+def snapshot_of_unit(storage: Storage, unit: str) -> LakeSnapshot:
+    """Return a snapshot of the files that may have records of a unit: its partition's files, and all of `refused`."""
+    manifests = newest_manifests(storage)
+    owners = manifests_of_unit(manifests, unit)
     others = [manifest for manifest in manifests if all(manifest is not owner for owner in owners)]
     files = _as_files(_list_files(storage, owners))
     files += _as_files(_list_files(storage, others).filter(pc.field("table") == "refused"))

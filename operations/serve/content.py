@@ -16,7 +16,7 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.live_result import ModelHealth, RecentActivity
 from readout.observe.step_readouts import read_release_readouts
-from readout.observe.unit.path import read_unit_path
+from readout.observe.unit.path import UnitLookup
 from readout.result import BaseReadout, FullReadout
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
@@ -195,7 +195,12 @@ def render_readout(settings: Settings, flag_key: str, experiment: str | None) ->
     return replace(rendered, duration_s=time.monotonic() - began)
 
 
-def render_unit(settings: Settings, unit_id: str) -> str:
-    """Return the page of a unit. Raises UnknownUnit if the lake has no record of it."""
-    path = read_unit_path(settings.lake, unit_id, open_engine=engine_for(settings.dask_scheduler))
-    return unit_page(path, settings.trace_url)
+def render_unit(settings: Settings, unit_id: str, *, in_full: bool) -> str:
+    """Return the page of a unit. Raises UnknownUnit if the lake has no record of it.
+
+    In a large lake, the page has only the unit's records, and links to the page `in_full`.
+    """
+    lookup = UnitLookup.read(settings.lake, unit_id)
+    if not in_full and (preview := lookup.preview()):
+        return unit_page(preview, settings.trace_url, is_preview=True)
+    return unit_page(lookup.judge(open_engine=engine_for(settings.dask_scheduler)), settings.trace_url)

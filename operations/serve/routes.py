@@ -75,7 +75,8 @@ class SiteRoutes:
     async def _overview(self, request: web.Request) -> web.Response:
         """Serve the list of all flags, or the page of one unit if the query has `?unit=ID`."""
         if unit_id := request.query.get("unit", "").strip():
-            return _html_response(await self._site.look_up(partial(render_unit, self._site.settings, unit_id)))
+            render_page = partial(render_unit, self._site.settings, unit_id, in_full="full" in request.query)
+            return _html_response(await self._site.look_up(render_page))
         rows, letters = await self._overview_rows()
         page = overview_page(rows, datetime.now(UTC), letters)
         return self._live_html(page, self._site.catalog.age)

@@ -6,6 +6,8 @@ import pytest
 
 import evidence_pipeline
 from contracts.flags import load_contract
+from pipeline.join.close import close
+from pipeline.join.open_events import count_rows
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import FLAG, Lab, exposure, outcome
@@ -20,6 +22,30 @@ def test_a_long_window_has_a_row_at_once_and_says_when_it_is_final(tmp_path):
 
     [row] = lake.sql("SELECT metrics['resolved'], is_final, final_at::VARCHAR FROM live_facts").to_pylist()
     assert [*row.values()] == [1, False, "2026-07-05 01:01:00+00"]
+
+
+@pytest.mark.parametrize(
+    ("condition", "units", "joined_events"),
+    [
+        ("unit_id = 'u1'", 1, 1),
+        ("unit_id = 'u1' AND NOT is_final AND variation = 'control'", 1, 1),
+        ("unit_id = 'nobody'", 0, 0),
+        ("unit_id = 'u1' OR variation = 'control'", 3, 3),
+    ],
+)
+def test_a_query_of_one_unit_joins_only_its_events(tmp_path, monkeypatch, condition, units, joined_events):
+    lab = Lab()
+    lab.publish("exposures", *(exposure(f"u{number}", 0) for number in range(3)))
+    lake = evidence_pipeline.open_lake(joined(tmp_path, lab))
+    counts = []
+
+    def count_and_close(inputs, *arguments):
+        counts.append(count_rows(inputs.sources))
+        return close(inputs, *arguments)
+
+    monkeypatch.setattr("operations.live_facts.close", count_and_close)
+    assert len(lake.sql(f"FROM live_facts WHERE {condition}")) == units
+    assert sum(counts) == joined_events
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -39,6 +65,9 @@ def test_the_rows_are_the_facts_after_all_windows_have_closed(tmp_path, seed):
     lake = evidence_pipeline.open_lake(tmp_path)
     live = lake.sql("FROM live_facts ORDER BY ALL")
     assert {*live["is_final"].to_pylist()} == {True, False}
+
+    of_one_unit = lake.sql("FROM live_facts WHERE unit_id = 'u1' AND exposures > 0 ORDER BY ALL")
+    assert of_one_unit.to_pylist() == [row for row in live.to_pylist() if row["unit_id"] == "u1"]
 
     lab.checkpoint(writer, close=True, everything=True)
     final = lake.sql("FROM facts ORDER BY ALL").drop("checkpoint")

@@ -50,7 +50,7 @@ class EntrySet:
         reader = history.survey.reader_for(reader, query.unit)
         call_counts = history.survey.calls_per_part(reader)
         if query.only:  # a single unit fits into one task
-            reader, call_counts = reader.undivided, [0]
+            reader, call_counts = reader.for_unit(query.only), [0]
 
         plan = EntryPlan(history, query)
         parts = zip(reader.parts, call_counts, strict=True)

@@ -88,6 +88,8 @@ class ReadingConverter:
 
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
         """Return the readings of some units among events with a flag."""
+        if units.only is not None:  # converting the events of all other units would take most of the time
+            rows = filter_batch(rows, units.contains(hash_ids(rows["unit_id"])))
         events = NamedEvents(rows)
         columns = {name: rows[name] for name in ("unit_id", "event_time", "copy", "event_id")} | {
             "arrival": _order_of_copies(events),

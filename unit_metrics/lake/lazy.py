@@ -46,6 +46,28 @@ class LazyDataset(ds.InMemoryDataset):  # type: ignore[misc]
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, batches))
 
 
+class UnitDataset(ds.InMemoryDataset):  # type: ignore[misc]
+    """Like `LazyTable`, but it computes only one unit for a query with the filter `unit_id = …`.
+
+    `batches` takes that ID, or None for all units.
+    """
+
+    def __init__(self, schema: pa.Schema, batches: Callable[[str | None], Iterable[pa.RecordBatch]]) -> None:
+        super().__init__(schema.empty_table())
+        self._batches = batches
+
+    def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
+        """Return an object whose `to_reader` reads these columns and rows."""
+        schema = pa.schema(map(self.schema.field, columns or self.schema.names))
+        if filter is None:
+            batches = self._batches(None)
+        else:
+            unit_id = ds.get_partition_keys(filter).get("unit_id")
+            batches = (batch.filter(filter) for batch in self._batches(unit_id))
+        selected = (batch.select(schema.names) for batch in batches)
+        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, selected))
+
+
 class ExperimentDataset(ds.InMemoryDataset):  # type: ignore[misc]
     """Like `LazyDataset`, but it computes only the experiments that a query's filter on `experiment_key` allows.
 

@@ -10,7 +10,7 @@ import duckdb
 
 from contracts.errors import FilesReplaced
 from contracts.relay_markers import VERSION_MARKER
-from sinks.snapshot import LakeSnapshot, group_partitions, locate_files, with_newer_files
+from sinks.snapshot import LakeSnapshot, group_partitions, locate_files, manifests_of_unit, with_newer_files
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 from unit_metrics.lake.connection import LakeSource, translated_errors
@@ -131,6 +131,14 @@ class SnapshotReader:
     def undivided(self) -> Self:
         """A reader of the same snapshot in a single part."""
         return replace(self, parts=[self.whole])
+
+    def for_unit(self, unit_id: str) -> Self:
+        """Return a reader of one part that has all rows of an assigned unit."""
+        owners = {manifest.partition for manifest in manifests_of_unit(self.whole.snapshot.manifests, unit_id)}
+        for part in self.parts:
+            if owners <= {manifest.partition for manifest in part.snapshot.manifests}:
+                return replace(self, parts=[part])
+        return self.undivided
 
     def has_row_versions(self) -> bool:
         """Return whether any flagless event is a version of a database row, which may have moved to another unit."""

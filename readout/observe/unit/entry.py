@@ -49,7 +49,7 @@ class UnitEntry:
         contract = history.contract
         control = contract.control or next(iter(contract.variations))
         phase = history.phase_at(time.time_ns() // 1_000)
-        population = ExperimentPopulation(reader, history, phase, control)
+        population = ExperimentPopulation(reader, history, phase, control, is_phase_only=attribute is None)
         units_by_variation = population.units_by_variation(attribute, unit_id)
         variation = next((name for name, units in units_by_variation.items() if len(units)), None)
         return cls(population, unit_id, attribute, variation)

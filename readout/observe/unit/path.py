@@ -1,6 +1,7 @@
 """Reads from the lake what became of one unit."""
 
 from collections.abc import Collection, Sequence
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -9,11 +10,12 @@ import duckdb
 import msgspec
 
 from contracts.errors import UnknownUnit
+from contracts.flags import Contract
 from contracts.partitioners import murmur2_partition
 from contracts.times import format_time
 from readout.observe.unit.explanations import NO_FLAG
 from readout.observe.unit.under_flag import Row, UnitRows, as_assigned_unit, as_other_units
-from readout.unit_result import PathOfUnit, RecordOfUnit, UnitUnderFlag
+from readout.unit_result import PathOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
@@ -22,6 +24,9 @@ from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import query_unit, read_experiment, read_with_retries
+
+MAX_QUICK_RECORDS: Final = 500_000
+"""In a lake with up to this many records, judging a unit takes at most about two seconds."""
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
@@ -44,87 +49,125 @@ _SIMILAR_IDS: Final = """
 _ByFlag = dict[str | None, list[Row]]
 
 
-class _RowsOfId(NamedTuple):
-    """The rows that name a unit's ID."""
+class UnitLookup(NamedTuple):
+    """The rows of a lake that name an ID. Finding them reads one partition; `judge` reads all units of their flags."""
 
+    lake: str | Path
+    unit: str
     records: _ByFlag
     """The key is None for records that belong to no known flag."""
     windows: list[Row]
     flags_with_other_units: list[str]
     """The flags that have a metric per customer, or per another unit that an attribute names."""
+    lake_records: int
+    """How many records the lake has read."""
+
+    @classmethod
+    def read(cls, lake: str | Path, unit: str, progress: Progress = no_progress) -> "UnitLookup":
+        """Find the rows of an ID. Raises the errors of `connect`."""
+        progress("Finding records", None)
+        return query_unit(lake, partial(_find_unit, lake, unit), unit)
+
+    def preview(self) -> PathOfUnit | None:
+        """Return the records and windows to show before `judge`; None if there are none, or if the lake is small."""
+        if self.lake_records <= MAX_QUICK_RECORDS or not self.records:
+            return None
+        flags = [
+            UnitUnderFlag(
+                flag_key=flag_key,
+                counts_as=None,
+                why="",
+                windows=msgspec.convert(self._windows_of(flag_key), list[UnitWindow]),
+                records=msgspec.convert(rows, list[RecordOfUnit]),
+            )
+            for flag_key, rows in self.records.items()
+        ]
+        return PathOfUnit(unit_id=self.unit, flags=flags)
+
+    def judge(self, progress: Progress = no_progress, open_engine: OpenEngine = LocalEngine) -> PathOfUnit:
+        """Return how the ID counts, by flag: first as a customer or similar, then as an assigned unit.
+
+        Raises UnknownUnit, and the errors of `connect`.
+        """
+        results = _read_as_other_units(self, progress, open_engine)
+        flags_as_other_unit = {result.flag_key for result in results}
+
+        records_by_flag = dict(self.records)
+        if results:  # they already show the events that name a unit but no flag, whose fate is `by_unit`
+            remaining = [row for row in records_by_flag.pop(None, []) if row["fate"] != "by_unit"]
+            if remaining:
+                records_by_flag[None] = remaining
+
+        for flag_key, rows in records_by_flag.items():
+            if flag_key is None:
+                records = msgspec.convert(rows, list[RecordOfUnit])
+                results.append(UnitUnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
+                continue
+
+            read = partial(as_assigned_unit, UnitRows(self.unit, flag_key, rows, self._windows_of(flag_key)))
+            result = read_experiment(self.lake, flag_key, read, open_engine=open_engine, progress=progress)
+            was_assigned = result.windows or result.counts_as
+            if was_assigned or flag_key not in flags_as_other_unit:
+                results.append(result)
+
+        if not results:
+            raise UnknownUnit(explain_unknown_unit(self.lake, self.unit))
+        return PathOfUnit(unit_id=self.unit, flags=results)
+
+    def _windows_of(self, flag_key: str | None) -> list[Row]:
+        return [window for window in self.windows if window["flag_key"] == flag_key]
 
 
-def read_unit_path(
-    lake: str | Path, unit: str, progress: Progress = no_progress, open_engine: OpenEngine = LocalEngine
-) -> PathOfUnit:
-    """Return all that the lake knows of an ID, by flag: first as a customer or similar, then as an assigned unit.
-
-    Raises UnknownUnit, and the errors of `connect`.
-    """
-    progress("Finding records", None)
-    id_rows = query_unit(lake, partial(_find_unit, unit), unit)
-    results = _read_as_other_units(lake, unit, id_rows, progress, open_engine)
-    flags_as_other_unit = {result.flag_key for result in results}
-
-    records_by_flag = dict(id_rows.records)
-    if results:  # they already show the events that name a unit but no flag, whose fate is `by_unit`
-        remaining = [row for row in records_by_flag.pop(None, []) if row["fate"] != "by_unit"]
-        if remaining:
-            records_by_flag[None] = remaining
-
-    for flag_key, rows in records_by_flag.items():
-        if flag_key is None:
-            records = msgspec.convert(rows, list[RecordOfUnit])
-            results.append(UnitUnderFlag(flag_key=None, counts_as=None, why=NO_FLAG, records=records))
-            continue
-
-        windows = [window for window in id_rows.windows if window["flag_key"] == flag_key]
-        read = partial(as_assigned_unit, UnitRows(unit, flag_key, rows, windows))
-        result = read_experiment(lake, flag_key, read, open_engine=open_engine, progress=progress)
-        was_assigned = result.windows or result.counts_as
-        if was_assigned or flag_key not in flags_as_other_unit:
-            results.append(result)
-
-    if not results:
-        raise UnknownUnit(explain_unknown_unit(lake, unit))
-    return PathOfUnit(unit_id=unit, flags=results)
+def read_unit_path(lake: str | Path, unit: str) -> PathOfUnit:
+    """Return all that the lake knows of an ID. Raises UnknownUnit, and the errors of `connect`."""
+    return UnitLookup.read(lake, unit).judge()
 
 
-def _read_as_other_units(
-    lake: str | Path, unit: str, id_rows: _RowsOfId, progress: Progress, open_engine: OpenEngine
-) -> list[UnitUnderFlag]:
+def _read_as_other_units(lookup: UnitLookup, progress: Progress, open_engine: OpenEngine) -> list[UnitUnderFlag]:
     """Return how an ID counts under each flag as a metric's own unit, such as a customer.
 
     That takes a pass over each flag's events. So it is done only if the ID may be a customer's: it has events that name
     no flag, or no records under any flag.
     """
-    rows_of_any_flag = next(iter(id_rows.records.values()), [])  # each flag lists all events that name no flag
+    rows_of_any_flag = next(iter(lookup.records.values()), [])  # each flag lists all events that name no flag
     without_flag = [row for row in rows_of_any_flag if row["fate"] == "by_unit"]
-    has_known_flag = any(flag_key is not None for flag_key in id_rows.records)
+    has_known_flag = any(flag_key is not None for flag_key in lookup.records)
     if has_known_flag and not without_flag:
         return []
 
     results: list[UnitUnderFlag] = []
-    for flag_key in id_rows.flags_with_other_units:
-        unit_rows = UnitRows(unit, flag_key, id_rows.records.get(flag_key, without_flag))
+    for flag_key in lookup.flags_with_other_units:
+        unit_rows = UnitRows(lookup.unit, flag_key, lookup.records.get(flag_key, without_flag))
         read = partial(as_other_units, unit_rows)
-        results += read_experiment(lake, flag_key, read, open_engine=open_engine, progress=progress)
+        results += read_experiment(lookup.lake, flag_key, read, open_engine=open_engine, progress=progress)
     return results
 
 
-def _find_unit(unit: str, connection: duckdb.DuckDBPyConnection) -> _RowsOfId:
+def _find_unit(lake: str | Path, unit: str, connection: duckdb.DuckDBPyConnection) -> UnitLookup:
     """Return the unit's records by flag, its windows, and the flags that have a metric per customer or similar."""
-    newest_files = connection.sql(
-        "SELECT DISTINCT ON (flag_key) contract_version, text FROM source.contracts ORDER BY flag_key, rowid DESC"
+    texts = dict(connection.sql("SELECT contract_version, text FROM source.contracts").fetchall())
+
+    def contract_of(version: str) -> Contract:
+        return stored_contract(contract_name(version), texts[version].encode())
+
+    newest_versions = connection.sql(
+        "SELECT DISTINCT ON (flag_key) contract_version FROM source.contracts ORDER BY flag_key, rowid DESC"
     )
-    contracts = (stored_contract(contract_name(version), text.encode()) for version, text in newest_files.fetchall())
+    contracts = (contract_of(version) for (version,) in newest_versions.fetchall())
     with_other_units = [
         contract.flag_key for contract in contracts if any(metric.unit for metric in contract.all_metrics)
     ]
 
+    def with_end(window: Row) -> Row:
+        """Add the end of an open window, which follows from its flag file."""
+        length = timedelta(microseconds=contract_of(window["contract_version"]).window_us)
+        return {**window, "end": window["end"] or window["start"] + length}
+
     records = _rows(connection, _RECORDS, unit=unit)
-    windows = _rows(connection, _WINDOWS, unit=unit)
-    return _RowsOfId(_records_by_flag(records, windows, flag_keys(connection)), windows, with_other_units)
+    windows = [*map(with_end, _rows(connection, _WINDOWS, unit=unit))]
+    by_flag = _records_by_flag(records, windows, flag_keys(connection))
+    [(lake_records,)] = connection.sql("SELECT sum(next_offset - first_offset) FROM source.logs").fetchall()
+    return UnitLookup(lake, unit, by_flag, windows, with_other_units, lake_records or 0)
 
 
 def _records_by_flag(records: Sequence[Row], windows: Sequence[Row], known_flags: Collection[str]) -> _ByFlag:

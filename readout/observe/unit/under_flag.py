@@ -41,7 +41,7 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
     """Return how an ID counts as the unit that the flag assigns: for which variation, with which values, or why not."""
     unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
-    windows = _to_windows(unit_rows.windows, history)
+    windows = msgspec.convert(unit_rows.windows, list[UnitWindow])
 
     entry = UnitEntry.read(reader, history, unit, None)
     not_counted = UnitUnderFlag(flag_key=flag_key, counts_as=None, why=NOT_COMPARED, windows=windows, records=records)
@@ -123,16 +123,6 @@ def _with_cause(result: UnitUnderFlag, unit_rows: UnitRows, entry: UnitEntry) ->
 
     why = explain_not_counted(result.windows, result.records, entry.explain_no_entry, has_segments=bool(stored))
     return msgspec.structs.replace(result, why=why)
-
-
-def _to_windows(rows: Sequence[Row], history: ExperimentHistory) -> list[UnitWindow]:
-    """Convert rows to windows. An open window has no end yet, so it gets the length that its flag file gives it."""
-    lengths = {version.contract.version: _duration(version.contract.window_us) for version in history.versions}
-    windows = []
-    for row in rows:
-        end = row["end"] or row["start"] + lengths[row["contract_version"]]
-        windows.append(msgspec.convert({**row, "end": end}, UnitWindow))
-    return windows
 
 
 def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:

@@ -13,6 +13,8 @@ from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
 from contracts.durations import DAY
 from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
+from operations.serve.content import render_unit
+from pipeline.runtime.settings import Settings
 from readout.observe.unit.path import explain_unknown_unit, read_unit_path
 from readout.show.unit_words import headline, metric_value
 from readout.show.web.unit import unit_page
@@ -25,6 +27,7 @@ from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outc
 from tests.support.readout.lakes import joined
 from tests.support.readout.releases import COST, SOLVED, Play, metric
 from tests.support.readout.unit_lakes import HOSTILE, written
+from unit_metrics.views import read_experiment
 
 TWICE: Final = """\
 twice  route
@@ -174,6 +177,40 @@ def test_exposures_link_to_their_traces(
         read_unit_path(lake, "fell back"), pattern
     )
     assert "trace a/&lt;b&gt;" in unit_page(read_unit_path(lake, "fell back"))
+
+
+@pytest.mark.slow
+def test_in_a_large_lake_the_records_are_printed_before_all_units_are_read(lake, monkeypatch, capsys) -> None:
+    monkeypatch.setattr("readout.observe.unit.path.MAX_QUICK_RECORDS", 1)
+    printed_first = []
+
+    def note_and_read(*arguments, **options):
+        printed_first.append(capsys.readouterr().out)
+        return read_experiment(*arguments, **options)
+
+    monkeypatch.setattr("readout.observe.unit.path.read_experiment", note_and_read)
+    assert run(lake, monkeypatch, "twice") == 0
+
+    title, verdict, records, metrics = TWICE.split("\n\n")
+    assert printed_first[0].startswith(f"{title}\n\n{records}\n\nReading all units")
+    assert capsys.readouterr().out.strip() == f"{title}\n\n{verdict}\n\n{metrics}".strip()
+
+    assert run(lake, monkeypatch, "twice", "--json") == 0
+    assert printed_first[1] == ""
+    assert json.loads(capsys.readouterr().out)["flags"][0]["counts_as"] == "control"
+
+
+@pytest.mark.slow
+def test_in_a_large_lake_the_page_has_the_records_and_links_to_the_rest(lake, monkeypatch) -> None:
+    monkeypatch.setattr("readout.observe.unit.path.MAX_QUICK_RECORDS", 1)
+    settings = Settings(lake=lake)
+    assert "Counts in the readout as" in render_unit(settings, "fell back", in_full=True)
+
+    monkeypatch.delattr("readout.observe.unit.path.read_experiment")
+    page = render_unit(settings, "fell back", in_full=False)
+    assert "a fallback" in page
+    assert '<a href="./?unit=fell%20back&amp;full">' in page
+    assert "Does not count" not in page
 
 
 @pytest.mark.slow
