@@ -1,7 +1,9 @@
 """Reads the events that are new in the lake, each file once for all flags."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -16,9 +18,10 @@ from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from sinks.formats.file_index import ANY_FLAG, flag_tag
-from sinks.formats.segments import open_segment, with_unit_hashes
+from sinks.formats.segments import UNIT_HASH, open_segment
 from sinks.formats.tables import UNIT_EVENTS, day_of, read_table_file
 from sinks.storage import Storage
+from unit_metrics.kernel.arrays import hash_texts
 from unit_metrics.kernel.spans import ALL_TIME
 
 SEGMENTS_SOURCE: Final = "segments"
@@ -27,7 +30,12 @@ UNIT_EVENTS_SOURCE: Final = "unit_events"
 
 _TABLES: Final = ("events", "unjoined", UNIT_EVENTS_SOURCE)
 
-_DICTIONARY_COLUMNS: Final = [column.name for column in EVENT if pa.types.is_dictionary(column.type)]
+_CODED_COLUMNS: Final = [
+    *(column.name for column in EVENT if pa.types.is_dictionary(column.type)),
+    "unit_id",
+    "values.key_value.key",
+]
+"""The texts that repeat in table files. As dictionary codes, they are quicker to read, to hash and to search."""
 
 _BATCH_ROWS: Final = 250_000
 """How many events are in memory with all their columns. Smaller batches are slower: each batch has a cost per rule."""
@@ -86,6 +94,8 @@ class NewEvents:
     event_filter: EventFilter
     positions: dict[int, ReadPosition] = field(default_factory=dict)
     """The read position of each partition, which `read` advances."""
+    sample: Callable[[str, pa.Table], pa.Table] = lambda _source, events: events
+    """Takes a source and some of its events, and returns those to yield. It sees them before they are copied."""
 
     def read(self, manifests: Iterable[Manifest]) -> Iterator[tuple[str, pa.Table]]:
         """Yield batches of events, each with its source. Raises FileNotFoundError if a file of the lake is lost."""
@@ -93,7 +103,7 @@ class NewEvents:
         rows = 0
         for manifest in manifests:
             for source, events in self._read_partition(manifest):
-                pending.setdefault(source, []).append(events)
+                pending.setdefault(source, []).append(self.sample(source, events))
                 rows += len(events)
                 if rows >= _BATCH_ROWS:
                     yield from _take_batches(pending)
@@ -175,7 +185,7 @@ class NewEvents:
             return (events.rename_columns({"origin_generation": "generation"}) for events in batches)
 
         names = UNIT_EVENTS.names if file.table == UNIT_EVENTS_SOURCE else sorted({*columns, "generation"})
-        return read_table_file(self.storage, file, names, _DICTIONARY_COLUMNS)
+        return map(_hash_unit_ids, read_table_file(self.storage, file, names, _CODED_COLUMNS))
 
 
 def find_offsets(
@@ -208,12 +218,17 @@ def find_offsets(
     return tuple(sorted(ranges, key=lambda offsets: (offsets.topic, offsets.partition)))
 
 
+def _hash_unit_ids(events: pa.Table) -> pa.Table:
+    """Replace the column `unit_id` by `unit_hash`, as segments have it."""
+    hashes = hash_texts(events["unit_id"]).view(np.uint64)
+    return events.drop_columns("unit_id").append_column(UNIT_HASH, pa.array(hashes))
+
+
 def _has_unread(segment: SegmentRef, next_offsets: Mapping[str, int]) -> bool:
     return any(last >= next_offsets.get(topic, 0) for topic, (_, last) in segment.offsets.items())
 
 
 def _take_batches(pending: dict[str, list[pa.Table]]) -> Iterator[tuple[str, pa.Table]]:
     for source in sorted(pending, key=UNIT_EVENTS_SOURCE.__eq__):
-        tables = pending.pop(source)
-        events = pa.concat_tables(tables, promote_options="default").unify_dictionaries().combine_chunks()
-        yield source, events if source == SEGMENTS_SOURCE else with_unit_hashes(events).drop_columns("unit_id")
+        for _, tables in groupby(pending.pop(source), attrgetter("schema")):  # older files may have other types
+            yield source, pa.concat_tables(tables).unify_dictionaries().combine_chunks()

@@ -11,10 +11,10 @@ from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, E
 from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.unit_values.observations import EventArrays, concatenate
 from sinks.committing.manifest import Manifest
-from sinks.formats.arrays import DictionaryColumn, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER
-from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
+from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT, truncate_unit_hashes
 
 MAX_EVENTS: Final = 1_000_000
 """The maximum events per rule that compares with control. More would cost CPU time and add little statistical power."""
@@ -67,6 +67,35 @@ class _RuleBuffer:
         if len(self.parts) != 1:
             self.parts = [concatenate(self.parts)]
         return self.parts[0]
+
+
+class _SharedSample:
+    """The units that any rule has in its sample. The events of other units are dropped as soon as they are read.
+
+    Sampling factors only double during a read, so no rule needs a dropped unit later.
+    """
+
+    def __init__(self) -> None:
+        self._factors: dict[tuple[str, str], int] = {}
+        """By flag and variation: the least sampling factor of all rules."""
+
+    def follow(self, buffers: Mapping[Detector[Any], _RuleBuffer]) -> None:
+        """Adopt the sampling factors that the rules have now."""
+        self._factors = {}
+        for detector, buffer in buffers.items():
+            for variation, factor in zip(sorted(detector.contract.variations), buffer.factors.tolist(), strict=True):
+                key = detector.contract.flag_key, variation
+                allowed = factor if detector.keeps_unit_ids else 1
+                self._factors[key] = min(allowed, self._factors.get(key, allowed))
+
+    def select(self, source: str, events: pa.Table) -> pa.Table:
+        """Return the events that some rule may keep."""
+        if source == UNIT_EVENTS_SOURCE or max(self._factors.values(), default=1) == 1:
+            return events
+        groups = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(events["variation"]))
+        factors = groups.map_to_integers(lambda *key: self._factors.get(key, 1))
+        units = truncate_unit_hashes(events["unit_hash"].to_numpy().view(np.int64))
+        return events.take(np.flatnonzero(_is_sampled(units, factors)))
 
 
 class RecentEvents:
@@ -140,12 +169,14 @@ class RecentEvents:
             detector: _RuleBuffer(buffer.factors, [*buffer.parts]) for detector, buffer in self._buffers.items()
         }
 
-        reader = NewEvents(self._storage, wanted, dict(positions))
+        sample = _SharedSample()
+        reader = NewEvents(self._storage, wanted, dict(positions), sample.select)
         for source, events in reader.read(manifests):
             for detector, observations in self._observe(detectors, source, events):
                 needed = observations.at(observations.time >= since - self._lookback(detector))
                 buffers[detector].parts.append(buffers[detector].sample(needed))
             self._enforce_limits(buffers, since)
+            sample.follow({detector: buffers[detector] for detector in detectors})
         self._buffers = buffers
         return reader.positions
 
@@ -195,7 +226,11 @@ class RecentEvents:
 
 def sample_units(observations: EventArrays, one_in: Integers | int) -> EventArrays:
     """Return the events of one unit in `one_in`, chosen by the unit's hash. Each event may have its own factor."""
-    return observations.at((observations.unit >> _LOW_BITS) % one_in == 0)
+    return observations.at(_is_sampled(observations.unit, one_in))
+
+
+def _is_sampled(units: Integers, one_in: Integers | int) -> Booleans:
+    return (units >> _LOW_BITS) % one_in == 0
 
 
 def _split_by_readers(

@@ -58,6 +58,10 @@ class ControlComparisonDetector(Detector[_Rule]):
         )
 
     @property
+    def keeps_unit_ids(self) -> bool:
+        return self.metric.unit is None
+
+    @property
     def outcomes_key(self) -> str:
         return self.rule.metric
 

@@ -200,6 +200,11 @@ class Detector(ABC, Generic[Rule]):
         return None
 
     @property
+    def keeps_unit_ids(self) -> bool:
+        """Whether each observation has the unit of its event, so that events can be sampled before `observe`."""
+        return True
+
+    @property
     def outcomes_key(self) -> object:
         """Detectors of a flag that have the same key observe outcomes alike, and so share their observations."""
         return self

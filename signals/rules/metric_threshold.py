@@ -69,6 +69,10 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return super().lookback + self._lead_time
 
     @property
+    def keeps_unit_ids(self) -> bool:
+        return self.metric.unit is None
+
+    @property
     def outcomes_key(self) -> str:
         return self.rule.metric
 

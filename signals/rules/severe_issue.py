@@ -78,6 +78,10 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         is_positive[row[np.abs(values.to_numpy()) >= _MIN_POSITIVE_SCORE]] = True
         return is_issue & is_positive
 
+    @property
+    def keeps_unit_ids(self) -> bool:
+        return False  # every report counts, whichever units are sampled
+
     def observe(self, events: pa.Table) -> EventArrays:
         """Return the reports of issues, and the exposures, which are needed to detect a restart of the variation."""
         rows = events.filter(pa.array(self.is_reported(events)))

@@ -185,13 +185,14 @@ def read_table_file(
 ) -> Iterator[pa.Table]:
     """Yield a file's rows by row group. Requested columns that its table does not have are skipped.
 
-    For columns that an older file lacks, see `absent_column`. Texts of the `coded` columns stay dictionary codes.
+    For columns that an older file lacks, see `absent_column`. Texts of the `coded` leaf columns stay dictionary codes.
     """
     schema = TABLES[file.table]
     wanted = [name for name in columns if name in schema.names]
     path = table_file_path(storage, file)
     metadata = pq.read_metadata(path)
-    source = pq.ParquetFile(path, metadata=metadata, read_dictionary=[*{*coded} & {*metadata.schema.names}])
+    leaves = {metadata.schema.column(number).path for number in range(metadata.num_columns)}
+    source = pq.ParquetFile(path, metadata=metadata, read_dictionary=[*leaves.intersection(coded)])
     present = [name for name in wanted if name in source.schema_arrow.names]
     for group in range(source.num_row_groups):
         rows = source.read_row_group(group, present, use_threads=False)

@@ -129,6 +129,30 @@ def test_a_sample_of_units_is_kept_if_not_all_events_fit() -> None:
     assert estimate == pytest.approx(share, abs=0.05)
 
 
+@pytest.mark.parametrize("detector", DETECTORS, ids=lambda detector: detector.key)
+def test_sampling_while_reading_keeps_the_same_events(detector, monkeypatch: pytest.MonkeyPatch) -> None:
+    lake = Lake(EVENTS, flag_key=CONTRACT.flag_key)
+    for number in range(PARTITIONS):
+        lake.checkpoint(number, END)
+    monkeypatch.setattr("signals.evaluation.new_events._BATCH_ROWS", 1)
+    observe = type(detector).observe
+
+    def read():
+        counts = []
+        monkeypatch.setattr(
+            type(detector), "observe", lambda self, rows: counts.append(len(rows)) or observe(self, rows)
+        )
+        kept = RecentEvents(lake.storage, 500).read([*lake.manifests()], [detector], START)[detector]
+        return sum(counts), sorted(zip(kept.time.tolist(), kept.unit.tolist(), strict=True))
+
+    observed_few, kept = read()
+    is_sampled_early = detector.keeps_unit_ids
+    monkeypatch.setattr(type(detector), "keeps_unit_ids", False)
+    observed_all, expected = read()
+    assert kept == expected
+    assert (observed_few < observed_all) == is_sampled_early
+
+
 def test_events_that_a_close_moves_to_another_segment_count_once() -> None:
     lake = Lake(EVENTS, flag_key=CONTRACT.flag_key)
     recent, counts = RecentEvents(lake.storage), []
