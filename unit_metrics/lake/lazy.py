@@ -25,51 +25,64 @@ class LazyTable:
         return reader.__arrow_c_stream__(requested_schema)
 
 
-class LazyDataset(ds.InMemoryDataset):  # type: ignore[misc]
-    """Like `LazyTable`, but it reads only the columns that a query needs; `batches` takes their schema.
+class _ComputedDataset(ds.InMemoryDataset):  # type: ignore[misc]
+    """Like `LazyTable`, but a subclass computes only what a query needs.
 
     It relies on DuckDB calling `scanner(columns=, filter=).to_reader()` on any subclass of a data set. A batch is read
     only when the query asks for it, whereas Arrow's own data sets read ahead, however slow the query is.
     """
 
-    def __init__(self, schema: pa.Schema, batches: Callable[[pa.Schema], Iterable[pa.RecordBatch]]) -> None:
+    def __init__(self, schema: pa.Schema) -> None:
         super().__init__(schema.empty_table())
-        self._batches = batches
 
     def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
         """Return an object whose `to_reader` reads these columns and rows."""
         schema = pa.schema(map(self.schema.field, columns or self.schema.names))
         if filter is None:
-            batches = self._batches(schema)
+            batches = self._compute(schema.names, pc.scalar(True))  # noqa: FBT003
         else:
-            batches = (batch.filter(filter).select(schema.names) for batch in self._batches(self.schema))
-        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, batches))
-
-
-class UnitDataset(ds.InMemoryDataset):  # type: ignore[misc]
-    """Like `LazyTable`, but it computes only one unit for a query with the filter `unit_id = …`.
-
-    `batches` takes that ID, or None for all units.
-    """
-
-    def __init__(self, schema: pa.Schema, batches: Callable[[str | None], Iterable[pa.RecordBatch]]) -> None:
-        super().__init__(schema.empty_table())
-        self._batches = batches
-
-    def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
-        """Return an object whose `to_reader` reads these columns and rows."""
-        schema = pa.schema(map(self.schema.field, columns or self.schema.names))
-        if filter is None:
-            batches = self._batches(None)
-        else:
-            unit_id = ds.get_partition_keys(filter).get("unit_id")
-            batches = (batch.filter(filter) for batch in self._batches(unit_id))
+            names = [name for name in self.schema.names if name in schema.names or self._reads(filter, name)]
+            batches = (batch.filter(filter) for batch in self._compute(names, filter))
         selected = (batch.select(schema.names) for batch in batches)
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, selected))
 
+    def _compute(self, names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
+        """Return batches with at least these columns, and at least the rows that meet the condition."""
+        raise NotImplementedError
 
-class ExperimentDataset(ds.InMemoryDataset):  # type: ignore[misc]
-    """Like `LazyDataset`, but it computes only the experiments that a query's filter on `experiment_key` allows.
+    def _reads(self, condition: pc.Expression, name: str) -> bool:
+        """Return whether a condition reads a column. Arrow cannot list these, but refuses a schema that lacks one."""
+        try:
+            ds.Scanner.from_batches([], schema=self.schema.remove(self.schema.names.index(name)), filter=condition)
+        except pa.ArrowInvalid:
+            return True
+        return False
+
+
+class LazyDataset(_ComputedDataset):
+    """Reads only the columns that a query needs; `batches` takes their names."""
+
+    def __init__(self, schema: pa.Schema, batches: Callable[[Sequence[str]], Iterable[pa.RecordBatch]]) -> None:
+        super().__init__(schema)
+        self._batches = batches
+
+    def _compute(self, names: Sequence[str], _condition: pc.Expression) -> Iterable[pa.RecordBatch]:
+        return self._batches(names)
+
+
+class UnitDataset(_ComputedDataset):
+    """Computes only one unit for a query with the filter `unit_id = …`. `batches` takes that ID, or None for all."""
+
+    def __init__(self, schema: pa.Schema, batches: Callable[[str | None], Iterable[pa.RecordBatch]]) -> None:
+        super().__init__(schema)
+        self._batches = batches
+
+    def _compute(self, _names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
+        return self._batches(ds.get_partition_keys(condition).get("unit_id"))
+
+
+class ExperimentDataset(_ComputedDataset):
+    """Computes only the experiments that a query's filter on `experiment_key` allows.
 
     `batches` takes the keys of these experiments, and the names of the columns that the query needs.
     """
@@ -80,29 +93,12 @@ class ExperimentDataset(ds.InMemoryDataset):  # type: ignore[misc]
         keys: Iterable[str | None],
         batches: Callable[[Sequence[str | None], Sequence[str]], Iterable[pa.RecordBatch]],
     ) -> None:
-        super().__init__(schema.empty_table())
+        super().__init__(schema)
         self._keys = [*dict.fromkeys(keys)]
         self._batches = batches
 
-    def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
-        """Return an object whose `to_reader` reads these columns and rows."""
-        schema = pa.schema(map(self.schema.field, columns or self.schema.names))
-        if filter is None:
-            batches = self._batches(self._keys, schema.names)
-        else:
-            keys = [key for key in self._keys if self._may_match(key, filter)]
-            names = [name for name in self.schema.names if name in schema.names or self._reads(filter, name)]
-            batches = (batch.filter(filter) for batch in self._batches(keys, names))
-        selected = (batch.select(schema.names) for batch in batches)
-        return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, selected))
-
-    def _reads(self, condition: pc.Expression, name: str) -> bool:
-        """Return whether a condition reads a column. Arrow cannot list these, but refuses a schema that lacks one."""
-        try:
-            ds.Scanner.from_batches([], schema=self.schema.remove(self.schema.names.index(name)), filter=condition)
-        except pa.ArrowInvalid:
-            return True
-        return False
+    def _compute(self, names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
+        return self._batches([key for key in self._keys if self._may_match(key, condition)], names)
 
     def _may_match(self, key: str | None, condition: pc.Expression) -> bool:
         """Ask Arrow whether it would read a partition that has only this key. No file is opened."""

@@ -134,8 +134,8 @@ class SegmentRows:
         return len(self._small) + len(self._large)
 
     def all(self) -> LazyDataset:
-        def read(schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-            return combine_batches(batch for segment in self.segments() for batch in segment.read(schema.names))
+        def read(names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+            return combine_batches(batch for segment in self.segments() for batch in segment.read(names))
 
         return LazyDataset(COLUMNS, read)
 

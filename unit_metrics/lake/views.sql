@@ -158,16 +158,26 @@ FROM every_record;
 
 -- A row is a valid event, however often it was published. Of its copies, the row is the copy that readouts count.
 CREATE VIEW events_once WITH (defer_binding) AS
-WITH with_flag AS (
+WITH repeated AS (
+    -- A row is an event with several copies. Sorting only these is twice as fast as sorting all events.
+    SELECT flag_key, unit_id, copy FROM source.records GROUP BY ALL HAVING count(*) > 1
+),
+surplus AS (
+    -- A row is a copy that does not count.
+    SELECT flag_key, unit_id, generation, topic, "offset", true AS is_surplus
+    FROM source.records JOIN repeated USING (flag_key, unit_id, copy)
+    QUALIFY 1 < row_number() OVER (
+        PARTITION BY flag_key, unit_id, copy
+        ORDER BY source.value_of("values", 'evidence.version') DESC NULLS LAST, event_time, checksum, generation, "offset"
+    )
+),
+with_flag AS (
     SELECT * REPLACE (
         coalesce(record_partition, partition) AS partition,
         map_from_entries(attributes) AS attributes, coalesce(map_from_entries("values"), MAP {}) AS "values"
     )
-    FROM source.records
-    QUALIFY 1 = row_number() OVER (
-        PARTITION BY flag_key, unit_id, kind, copy
-        ORDER BY source.value_of(records."values", 'evidence.version') DESC NULLS LAST, event_time, checksum, generation, "offset"
-    )
+    FROM source.records LEFT JOIN surplus USING (flag_key, unit_id, generation, topic, "offset")
+    WHERE is_surplus IS NULL  -- unlike an anti join, this passes a query's filters on to `surplus`
 ),
 without_flag AS (
     SELECT *, 'by_unit' AS fate
