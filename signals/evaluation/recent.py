@@ -230,7 +230,7 @@ def sample_units(observations: EventArrays, one_in: Integers | int) -> EventArra
 
 
 def _is_sampled(units: Integers, one_in: Integers | int) -> Booleans:
-    return (units >> _LOW_BITS) % one_in == 0
+    return np.asarray((units >> _LOW_BITS) % one_in == 0)
 
 
 def _split_by_readers(

@@ -122,7 +122,7 @@ class _TopicLayout:
         return NewTopic(name, self.partitions, replication, config=configs)
 
 
-class _EmbeddedBrokerClient(AdminClient):
+class _EmbeddedBrokerClient(AdminClient):  # type: ignore[misc]
     """A client of the embedded broker, whose end offsets count a partition's last batch as one record.
 
     After one batch of 200 records, the broker lists the end 1. Its answer to a fetch has the true end, 200.

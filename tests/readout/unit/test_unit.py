@@ -13,6 +13,7 @@ from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
 from contracts.durations import DAY
 from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
+from contracts.partitioners import murmur2_partition
 from operations.serve.content import render_unit
 from pipeline.runtime.settings import Settings
 from readout.observe.unit.path import explain_unknown_unit, read_unit_path
@@ -26,6 +27,7 @@ from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import FLAG, NOON, Lab, contract, exposure, outcome
 from tests.support.readout.lakes import joined
 from tests.support.readout.releases import COST, SOLVED, Play, metric
+from tests.support.readout.slicing import PartitionedPlay
 from tests.support.readout.unit_lakes import HOSTILE, written
 from unit_metrics.views import read_experiment
 
@@ -211,6 +213,21 @@ def test_in_a_large_lake_the_page_has_the_records_and_links_to_the_rest(lake, mo
     assert "a fallback" in page
     assert '<a href="./?unit=fell%20back&amp;full">' in page
     assert "Does not count" not in page
+
+
+@pytest.mark.slow
+def test_a_unit_is_read_from_its_own_part_of_a_large_lake(tmp_path, monkeypatch) -> None:
+    play = PartitionedPlay(tmp_path)
+    play.traffic(0, 1, 30)
+    play.work()
+    monkeypatch.setattr("unit_metrics.tasks.reader.ROWS_PER_PART", 1)
+
+    units = [f"u{number}" for number in range(1, 10)]
+    one_per_partition = dict(zip(murmur2_partition(units, 3).tolist(), units, strict=True))
+    costs = dict(play.ask("SELECT unit_id, metrics['cost'] FROM facts"))
+    assert len(one_per_partition) == 3
+    for unit in one_per_partition.values():
+        assert read_unit_path(tmp_path, unit).flags[0].metrics[1].value == costs[unit]
 
 
 @pytest.mark.slow
