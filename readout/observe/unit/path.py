@@ -26,7 +26,7 @@ from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import query_unit, read_experiment, read_with_retries
 
 MAX_QUICK_RECORDS: Final = 500_000
-"""In a lake with up to this many records, judging a unit takes at most about two seconds."""
+"""In a lake with up to this many records, judging a unit takes a few seconds at most."""
 
 _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
@@ -160,8 +160,10 @@ def _find_unit(lake: str | Path, unit: str, connection: duckdb.DuckDBPyConnectio
 
     def with_end(window: Row) -> Row:
         """Add the end of an open window, which follows from its flag file."""
+        if not window["is_open"]:
+            return window
         length = timedelta(microseconds=contract_of(window["contract_version"]).window_us)
-        return {**window, "end": window["end"] or window["start"] + length}
+        return {**window, "end": window["start"] + length}
 
     records = _rows(connection, _RECORDS, unit=unit)
     windows = [*map(with_end, _rows(connection, _WINDOWS, unit=unit))]
