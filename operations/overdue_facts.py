@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from contracts.durations import DAY
 from contracts.formatting import duration
 from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import close_interval, first_due
@@ -23,6 +24,8 @@ class OverdueFacts:
     """When the oldest of these facts was due, at the earliest."""
     reason: str
     fix: str
+    needs_attention: bool
+    """Whether they are over a day late, and no events are coming in. A nightly run or a running backfill is fine."""
 
 
 def waiting_partitions(reports: Sequence[WorkerReport]) -> dict[int, int]:
@@ -49,7 +52,8 @@ def find_overdue_facts(
 
     since, manifest = min(overdue, key=lambda entry: entry[0])
     reason, fix = _explain(settings, manifest, reports, lags, now)
-    return OverdueFacts(manifest.partition, since, reason, fix)
+    is_idle = now >= (manifest.idle_from or 0)
+    return OverdueFacts(manifest.partition, since, reason, fix, needs_attention=is_idle and now - since > DAY)
 
 
 def _usual_delay(settings: Settings, manifest: Manifest) -> int:

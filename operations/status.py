@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import DAY, HOUR
+from contracts.durations import HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.flags import Contract, ContractBook
 from contracts.formatting import duration
@@ -156,7 +156,7 @@ class PipelineStatus:
     health: PipelineHealth = field(default_factory=PipelineHealth)
     """How far each flag is guarded. Its problems are among `problems`."""
     overdue_facts: OverdueFacts | None = None
-    """They are also the first of the `risks`, or after a day one of the `problems`."""
+    """They are also one of the `problems` if they need attention, and otherwise the first of the `risks`."""
 
     @property
     def fine(self) -> bool:
@@ -186,8 +186,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
     lags = {partition.number: sum(partition.lag.values()) for partition in partitions}
     overdue = find_overdue_facts(settings, [*manifests.values()], records.reports, lags, now)
     overdue_blockers = [_overdue_blocker(overdue, now)] if overdue else []
-    # A nightly worker's watermark may be up to a day behind the clock.
-    is_long_overdue = overdue is not None and now - overdue.since > DAY
+    is_overdue_problem = overdue is not None and overdue.needs_attention
 
     harm = [*_open_signals(storage, flags.contracts, now)]
     owners = {contract.flag_key: contract.owner for contract in flags.contracts}
@@ -219,7 +218,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
             *health_blockers(health, partitions),
             *transaction_blockers(kafka.held_partitions, kafka.topics),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity == "error"),
-            *(overdue_blockers if is_long_overdue else ()),
+            *(overdue_blockers if is_overdue_problem else ()),
         ],
         totals=dict(sorted(totals.items())),
         harm=[signal for signal in harm if not isinstance(signal, StoppedHarm)],
@@ -232,7 +231,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         health=health,
         overdue_facts=overdue,
         risks=[
-            *(() if is_long_overdue else overdue_blockers),
+            *(() if is_overdue_problem else overdue_blockers),
             *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"),
         ],

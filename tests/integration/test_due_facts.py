@@ -77,12 +77,13 @@ def test_a_nightly_worker_closes_the_windows_that_idle_time_has_ended(apache, de
     deployment.publish([exposure("ada", 0)])
     deployment.read_to_end()
     assert deployment.facts() == [], "old events alone may be a paused backfill"
+
+    idle_from = max(manifest.idle_from for manifest in deployment.manifests().values() if manifest.segments)
+    until(lambda: time.time() > idle_from / 1e6 + 2)
     overdue = status(deployment)
     assert "paused backfill" in overdue["overdue_facts"]["reason"]
     assert any("--close-windows" in problem["fix"] for problem in overdue["problems"])
 
-    idle_from = max(manifest.idle_from for manifest in deployment.manifests().values())
-    until(lambda: time.time() > idle_from / 1e6 + 2)
     deployment.read_to_end()
     assert [fact["unit_id"] for fact in deployment.facts()] == ["ada"]
     assert status(deployment)["overdue_facts"] is None
