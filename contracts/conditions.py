@@ -13,6 +13,7 @@ from uuid import UUID
 
 from pydantic import AfterValidator, WithJsonSchema
 
+from contracts.spellings import find_number
 from contracts.wire_forms import as_number
 
 GUARDRAIL_CONDITION_FIELDS: Final = ("severity", "confirmed")
@@ -100,7 +101,7 @@ class Condition:
 
     def holds(self, texts: Mapping[str, str], numbers: Mapping[str, float]) -> bool:
         """Return whether an event with these text attributes and numeric values meets the condition."""
-        return self.matches_stored(texts.get(self.field), numbers.get(self.field))
+        return self.matches_stored(texts.get(self.field), find_number(numbers, self.field))
 
     def matches_stored(self, text: str | None, number: float | None) -> bool:
         """Return whether a field of a stored event meets the condition.

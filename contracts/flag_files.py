@@ -235,6 +235,11 @@ class MetricDefinition(_Block):
         description="Value of units without any event, such as `0` for refunds, which most units do not have. Without "
         "this field, such units have no value.",
     )
+    default: bool | float | None = Field(
+        None,
+        description="Value of `field` in an outcome that lacks it, such as `0` if the service leaves out `false` and "
+        "`0`, as Go and Protobuf do. Without a default, such outcomes do not count.",
+    )
     after: WindowLength | None = Field(
         None,
         description="Delay after the first exposure before events count, such as `1d`. Must be shorter than `window`.",

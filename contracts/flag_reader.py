@@ -364,12 +364,22 @@ def _check_metric(
         yield (*path, named[-1]), f"cannot be combined with {named[0]}; remove one of them"
     yield from _check_field(metric, path) if metric.table is None else _check_columns(metric, path)
     yield from _check_kind(metric, path)
+    yield from _check_default(metric, (*path, "default"))
     yield from _check_conditions(metric, path)
     yield from _check_minimum_window(metric, (*path, "minimumWindow"))
     if metric.after is not None and metric.after >= metric.window:
         yield (*path, "after"), "must be shorter than window, which is also measured from the first exposure"
     if attributes is not None and metric.unit not in {None, *attributes}:  # facts would not keep it
         yield (*path, "unit"), f"{metric.unit!r} is not in experiment.attributes; add it there"
+
+
+def _check_default(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:
+    if metric.default is None:
+        return
+    if metric.field is None or metric.aggregate in _FIELDLESS_AGGREGATES:
+        yield path, "is only for a metric that reads the values of an outcome's field; remove it"
+    elif metric.kind == "proportion" and metric.default not in {0, 1}:
+        yield path, "must be 0 (no) or 1 (yes) for a proportion"
 
 
 def _check_minimum_window(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProblem]:

@@ -40,9 +40,11 @@ from contracts.flag_reader import read_flag_file
 from contracts.formatting import count_of
 from contracts.margins import Margin
 from contracts.model_names import model_name_pattern
+from contracts.relay_markers import UNREADABLE_PREFIX
 from contracts.release_plan import ReleasePlan
 from contracts.request_fields import COST_FIELD, StepRule, step_rule_of
 from contracts.route_settings import read_settings, step_models
+from contracts.spellings import call_field, find_number
 from contracts.times import MAX_TIME, to_microseconds
 from contracts.windows import MetricWindow
 from contracts.wire_forms import as_text
@@ -205,6 +207,17 @@ class Metric:
     """Whether a readout has found that the values of this mean are shares, and shows them as percentages."""
     step_rule: StepRule | None = dataclasses.field(default=None, repr=False)
     """How the steps of a request become one value, if the metric reads the call outcome."""
+    default: float | None = dataclasses.field(default=None, repr=False)
+    """The value of the field in an outcome that lacks it; None if such an outcome does not count."""
+
+    def read(self, values: Mapping[str, float]) -> float | None:
+        """Return the metric's field among an event's values, or else its default; 1 if the metric has no field."""
+        if self.field is None:
+            return 1.0
+        number = find_number(values, self.field)
+        if number is None and find_number(values, UNREADABLE_PREFIX + self.field) is None:
+            return self.default
+        return number
 
     @property
     def window(self) -> MetricWindow:
@@ -661,21 +674,22 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key:
         role=role,
         reads=reads,
         missing=missing,
+        default=None if definition.default is None else float(definition.default),
         margin=definition.margin,
         unit=definition.unit,
         table=_build_table(definition, flag_key),
         where=conditions,
         after_us=definition.after or 0,
         measured_in=measured_in,
-        step_rule=step_rule_of(definition.field, aggregate) if reads_calls else None,
+        step_rule=step_rule_of(call_field(definition.field), aggregate) if reads_calls else None,
     )
 
 
 def _unit_from_field_name(field: str | None) -> str | None:
     """Return the unit of measurement with which the name of a field ends."""
-    if field == COST_FIELD:  # our client sets it, from list prices in US dollars
+    if call_field(field) == COST_FIELD:  # our client sets it, from list prices in US dollars
         return "USD"
-    last_word = re.split(r"[_.-]|(?<=[a-z])(?=[A-Z])", field or "")[-1]
+    last_word = re.split(r"[_.-]|(?<=[a-z])(?=[A-Z])", call_field(field) or field or "")[-1]
     return _MEASURES.get(last_word.lower())
 
 

@@ -27,7 +27,6 @@ from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, UNREADABLE_
 from contracts.row_changes import PlaceholderCheck, TableIdentity
 from contracts.source_files import (
     ATTRIBUTE_PREFIX,
-    EVENT_FIELDS,
     MAP_PREFIXES,
     REQUIRED_FIELDS,
     Changes,
@@ -35,6 +34,7 @@ from contracts.source_files import (
     FieldOrigin,
     paths_of,
 )
+from contracts.spellings import EVENT_FIELDS
 from contracts.times import MIN_TIME, to_datetime, to_microseconds
 from contracts.wire_forms import as_number
 

@@ -1,5 +1,6 @@
 """What the definition of a metric implies about the events that it expects."""
 
+from contracts.aggregates import aggregate_traits
 from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric
 
@@ -13,6 +14,33 @@ def is_expense(metric: Metric) -> bool:
 def is_expected_per_request(metric: Metric) -> bool:
     """Return whether a metric may need an event for every request, as a sum of costs or a safety check does."""
     return metric.aggregate == "sum" or metric.reads == "guardrail"
+
+
+def omissible_field(metric: Metric) -> str | None:
+    """Return the field whose false or 0 a metric needs: its `field`, or that of `where: {solved: false}` in a count."""
+    if metric.reads != "outcome":
+        return None
+    if aggregate_traits(metric.aggregate).reads_values:
+        return metric.field
+    wanted_as_false = (condition for condition in metric.where if condition.needs_field and condition.numbers == (0,))
+    return None if metric.field else next((condition.field for condition in wanted_as_false), None)
+
+
+def may_ignore_zeros(metric: Metric) -> bool:
+    """Return whether a metric would be wrong if the service left out false and 0.
+
+    A sum, `max` or `any` with `missing: 0` is right even then.
+    """
+    traits = aggregate_traits(metric.aggregate)
+    needs_no_zeros = traits.reads_values and traits.reduction.trend == "rises" and metric.missing == 0
+    return omissible_field(metric) is not None and metric.default is None and not needs_no_zeros
+
+
+def omission_fix(metric: Metric) -> str:
+    """Return the edit of a flag file after which a metric that `may_ignore_zeros` reads an absent field as 0."""
+    if metric.field:
+        return f"add default: 0 to the metric {metric.name}"
+    return f"write {omissible_field(metric)}: [0, null] in the where of the metric {metric.name}"
 
 
 def silence_counts_as_gap(metric: Metric, *, has_cleared: bool) -> ControlAndCandidate[bool]:

@@ -16,11 +16,14 @@ StepRule = Literal["add", "span", "last"]
 They add up; or they span the time from the request's start to its end; or the value of the last step counts.
 """
 
-_STEP_RULES: Final[Mapping[str | None, StepRule]] = {
+_STEP_RULES: Final[Mapping[str, StepRule]] = {
     LATENCY_FIELD: "span",
     **dict.fromkeys([COST_FIELD, "inputTokens", "outputTokens", "modelCalls"], "add"),
     **dict.fromkeys(FAULT_FIELDS, "last"),
 }
+
+CALL_FIELDS: Final = (*_STEP_RULES, "timeToFirstTokenMs", "hedged")
+"""All standard fields of a call outcome. `contracts.spellings` has their other spellings."""
 
 
 def step_rule_of(field: str | None, aggregate: Aggregate) -> StepRule | None:
@@ -28,6 +31,6 @@ def step_rule_of(field: str | None, aggregate: Aggregate) -> StepRule | None:
 
     A count counts events, and a sum of costs is the same however the costs are grouped.
     """
-    rule = _STEP_RULES.get(field)
+    rule = _STEP_RULES.get(field or "")
     is_plain_sum = aggregate == "sum" and rule == "add"
     return rule if aggregate_traits(aggregate).reads_values and not is_plain_sum else None

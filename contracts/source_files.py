@@ -15,20 +15,16 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Discriminator, Field
 from contracts.columns import Kind
 from contracts.conditions import WhereValue
 from contracts.errors import ContractError
-from contracts.events import MODELS, Name
+from contracts.events import Name
 from contracts.flag_reader import FieldProblem, field_problem
 from contracts.record_paths import lists_in
+from contracts.spellings import EVENT_FIELDS
 from contracts.yaml_lines import YamlFile, read_yaml
 
 Format = Literal["json", "avro", "protobuf"]
 
 Texts = Mapping[str, str | ContractError]
 """The text of each file by its name, or why it cannot be read."""
-
-EVENT_FIELDS: Final[Mapping[Kind, frozenset[str]]] = {
-    kind: frozenset(str(info.alias) for info in model.model_fields.values()) for kind, model in MODELS.items()
-}
-"""The fields of each kind, as JSON names them. Further fields of an outcome are its values."""
 
 REQUIRED_FIELDS: Final[Mapping[Kind, tuple[str, ...]]] = {
     "exposure": ("event", "unitId", "variation", "assignmentUnit"),

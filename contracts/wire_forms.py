@@ -21,6 +21,7 @@ from pydantic_core import from_json
 from contracts.columns import Kind
 from contracts.events import MODELS, Event
 from contracts.limits import MAX_NAME_LENGTH
+from contracts.spellings import canonical_field
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 
 Json = Any  # a parsed JSON value
@@ -58,6 +59,9 @@ FieldReader = Callable[[Json, list[OddField]], Json]
 
 NO_FALLBACK: Final = OddField("fallbackUsed", "left out, read as false")
 
+FIELDS_KEPT_AS_VALUES: Final = frozenset({"eventId", "traceId", "timestamp"})
+"""An outcome with `"event_id": 7` has the ID "7". It also has the value `event_id`, which a metric may read."""
+
 
 def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
     """Parse an event from JSON.
@@ -90,25 +94,48 @@ def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], t
 
     metrics = {}
     for name, value in extra_fields.items():
-        canonical = canonical_field(kind, name, value)
-        if canonical is not None and fields.get(canonical) is None:
+        canonical = canonical_field(kind, name)
+        is_value = kind == "outcome" and is_number(value)
+        if canonical is not None and fields.get(canonical) is None and not is_value:
             fields[canonical] = readers[canonical](value, odd)
         elif (number := read_extra_field(kind, name, value, odd)) is not None:
             metrics[name] = number
+    if kind == "outcome":
+        _fill_from_numbers(fields, metrics, extra_fields)
     if kind == "exposure" and fields.get("fallbackUsed") is None:
         fields["fallbackUsed"] = False
         odd.append(NO_FALLBACK)
     return fields | metrics, tuple(odd)
 
 
-def canonical_field(kind: Kind, name: str, value: Json) -> str | None:
-    """Return the standard name of an event field, such as `unitId` for `unit_id`; None for a custom field.
+def is_number(value: Json) -> bool:
+    """Return whether a value is a number or a boolean, which an outcome stores among its values."""
+    return isinstance(value, _NUMBER_TYPES)
 
-    A numeric field of an outcome is a custom metric, even if its name resembles a standard name.
+
+def _fill_from_numbers(fields: dict[str, Json], metrics: dict[str, Json], sent: Mapping[str, Json]) -> None:
+    """Fill in the standard fields that an outcome has only as numbers in another spelling, such as `"unit_id": 42`.
+
+    Such a number may be a custom metric instead, as in `"Variation": 0.3`. So it replaces its value only if the outcome
+    is invalid without that field. One of the `FIELDS_KEPT_AS_VALUES` is both.
     """
-    if kind == "outcome" and isinstance(value, _NUMBER_TYPES):
-        return None
-    return _FIELDS_BY_NORMALISED_NAME[kind].get(_normalise_name(name))
+    numbers = {canonical_field("outcome", name): name for name in metrics if is_number(sent[name])}
+    absent = {name for name in FIELD_READERS["outcome"] if fields.get(name) is None}
+    needed = {"event", "unitId"}
+    if not absent >= {"flagKey", "experimentKey"}:
+        needed.add("variation")
+    elif "variation" not in absent:
+        needed |= {"flagKey", "experimentKey"}
+
+    for field in absent & numbers.keys():
+        name = numbers[field]
+        if field in needed:
+            fields[field] = as_text(sent[name])
+            del metrics[name]
+        elif field in FIELDS_KEPT_AS_VALUES and isinstance(
+            text := FIELD_READERS["outcome"][field](sent[name], []), str
+        ):
+            fields[field] = text
 
 
 def read_extra_field(kind: Kind, name: str, value: Json, odd: list[OddField]) -> bool | float | None:
@@ -154,16 +181,11 @@ def is_other_kind(kind: Kind, raw: Mapping[str, Json]) -> bool:
     if kind != "outcome":
         return False
 
-    numbers = {name for name, value in raw.items() if isinstance(value, _NUMBER_TYPES)}
+    numbers = {name for name, value in raw.items() if is_number(value)}
     return any(
         required <= raw.keys() and numbers <= FIELD_READERS[other].keys()
         for other, required in _DISTINCTIVE_FIELDS.items()
     )
-
-
-def _normalise_name(name: str) -> str:
-    """Return `unitid` for `unitId`, `unit_id` and `UnitID`."""
-    return name.replace("_", "").replace("-", "").lower()
 
 
 # ── Forms of single values ────────────────────────────────────────────────────────────────────────────────────────────
@@ -309,6 +331,3 @@ _DISTINCTIVE_FIELDS: Final[Mapping[Kind, frozenset[str]]] = {
     "guardrail": frozenset({"guardrail", "value", "severity"}),
 }
 """The fields by which an exposure or a guardrail is recognised in the outcomes topic."""
-_FIELDS_BY_NORMALISED_NAME: Final[Mapping[Kind, Mapping[str, str]]] = {
-    kind: {_normalise_name(name): name for name in readers} for kind, readers in FIELD_READERS.items()
-}

@@ -7,7 +7,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Final, Literal, get_args
+from typing import Final, Literal, NamedTuple, get_args
 
 from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.exclusions import Exclusion
@@ -175,6 +175,29 @@ class UnitUsage:
     """
 
 
+class FieldUse(NamedTuple):
+    """Sums over the units of a variation that have a metric's event."""
+
+    units: int
+    with_field: int
+    with_zero: int
+    with_one: int
+    with_amount: int
+    """The units that have any reading, a reading of 0 or false, of 1 or true, and of any other number."""
+    absent: float
+    """The sum of the shares of each unit's events that lack the field."""
+    ignored: float
+    """The part of `absent` that failed calls do not explain, and that the metric does not count as 0 anyway."""
+
+    @property
+    def absent_share(self) -> float:
+        return self.absent / max(self.units, 1)
+
+    @property
+    def ignored_share(self) -> float:
+        return self.ignored / max(self.units, 1)
+
+
 @dataclass(frozen=True, slots=True)
 class MetricStats:
     """A metric of a candidate and of control."""
@@ -213,6 +236,8 @@ class MetricStats:
     """The samples of all units, whether or not their windows have ended."""
     recount: SamplePair | None = None
     """Like `overall`, but with the candidate's `doubted_ids` overruled; None if there are none."""
+    field_use: Mapping[str, ControlAndCandidate[FieldUse]] = field(default_factory=dict)
+    """By the name of the metric, or of each part of a ratio; only for metrics that need the zeros of a field."""
 
 
 @dataclass(frozen=True, slots=True)

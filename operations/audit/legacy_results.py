@@ -5,13 +5,17 @@ If a stored value is what that version computed, the audit's expected value is c
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import fields, replace
 from itertools import chain
 from typing import Any
 
 from contracts.fates import MARKS
 from contracts.flags import Contract, Metric
+from contracts.request_fields import CALL_FIELDS
+from contracts.spellings import call_field, canonical_field
+from operations.audit.events import AuditedEvent
 from operations.audit.packed_rows import RowList
-from operations.audit.rows import ROUNDING, TableRow, aggregate, fact_key, position
+from operations.audit.rows import ROUNDING, TableRow, aggregate, fact_key, fact_metrics, position
 
 
 def allow_drift(
@@ -122,6 +126,67 @@ def allow_ignored_request_ids(unit_rows: Mapping[str, Any]) -> None:
     for row in chain(unit_rows["events"], unit_rows["unjoined"]) if with_id else ():
         if row["user_request_id"] is None and (event := with_id.get(position(row))):
             event.user_request_id = None
+
+
+def allow_ignored_numbers(unit_rows: Mapping[str, Any]) -> None:
+    """Give an outcome its stored ID or time, if it has that field as a number such as `"event_id": 7`.
+
+    Releases before lake format 8 read such a number only as a value.
+    """
+    columns = {"eventId": "event_id", "timestamp": "event_time"}
+    names = {name for event in unit_rows["records"] for name in event.values}
+    column_of = {name: columns[field] for name in names if (field := canonical_field("outcome", name)) in columns}
+    if not column_of:
+        return
+    events = {(event.topic, event.offset): event for event in unit_rows["records"]}
+    for row in chain(unit_rows["segments"], unit_rows["events"], unit_rows["unjoined"]):
+        if event := events.get(position(row)):
+            for name in column_of.keys() & event.values.keys():
+                setattr(event, column_of[name], row[column_of[name]])
+
+
+def allow_exact_names(
+    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+) -> None:
+    """Change expected metrics to the stored values, if a release before lake format 8 computed those.
+
+    Those releases read another spelling of a call field, such as `latency_ms`, as a custom field.
+    """
+    stored_metrics = {fact_key(row): row["metrics"] for row in stored}
+    for fact in facts:
+        if stored_metrics.get(fact_key(fact), fact["metrics"]) == fact["metrics"]:
+            continue
+        window = (fact["variation"], fact["window_start"])
+        rows = [row for row in events if (row["fact_variation"], row["window_start"]) == window]
+        exposures = [_with_custom_names(row) for row in rows if row["kind"] == "exposure"]
+        outcomes = [_with_custom_names(row) for row in rows if row["kind"] == "outcome" and not row["mismatched"]]
+
+        contract = contracts[fact["contract_version"]]
+        contract = replace(contract, fact_metrics=tuple(map(_reading_custom_names, contract.fact_metrics)))
+        legacy_values = fact_metrics(exposures, outcomes, contract)
+        for name in [*fact["metrics"]]:
+            stored_value = stored_metrics[fact_key(fact)].get(name)
+            if stored_value is None and name not in legacy_values:
+                del fact["metrics"][name]
+            elif stored_value is not None and math.isclose(stored_value, legacy_values.get(name, math.nan)):
+                fact["metrics"][name] = stored_value
+
+
+def _as_custom(name: str) -> str:
+    """Return a name that is no spelling of a call field, unless it is the standard name."""
+    return f"custom.{name}" if call_field(name) and name not in CALL_FIELDS else name
+
+
+def _with_custom_names(row: TableRow) -> AuditedEvent:
+    columns = {field.name: row[field.name] for field in fields(AuditedEvent) if field.name in row}
+    values = {_as_custom(name): number for name, number in row["values"].items()}
+    return AuditedEvent(**columns | {"values": values}, value=b"")
+
+
+def _reading_custom_names(metric: Metric) -> Metric:
+    field = metric.field and _as_custom(metric.field)
+    conditions = tuple(replace(condition, field=_as_custom(condition.field)) for condition in metric.where)
+    return replace(metric, field=field, where=conditions, step_rule=metric.step_rule if field == metric.field else None)
 
 
 def allow_steps(

@@ -145,12 +145,18 @@ FROM refused
     JOIN starts USING (topic)
 WHERE (refused.reason IS NOT NULL OR read.reason IS NOT NULL) AND "offset" >= start_offset;
 
+-- Releases before lake format 8 read a number such as "event_id": 7 only as a value, and not also as the standard field.
+CREATE MACRO has_number(numbers, field) AS
+list_contains(list_transform(map_keys(numbers), lambda name: lower(translate(name, '_-', ''))), field);
+
 CREATE MACRO contents(events) AS TABLE
 SELECT
     topic,
     "offset",
     row(
-        unit_id, kind, event, event_time, event_id, guardrail, severity, confirmed, record_time,
+        unit_id, kind, event, guardrail, severity, confirmed, record_time,
+        if(has_number("values", 'timestamp'), NULL, event_time),
+        if(has_number("values", 'eventid'), NULL, event_id),
         list_sort(map_entries("values")),
         -- Whether such an event kept a text depends on the flag files at that moment, which the lake does not record.
         list_sort(list_filter(coalesce(map_entries(attributes), []), lambda entry: NOT list_contains(names, entry.key)))

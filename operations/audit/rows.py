@@ -8,7 +8,9 @@ from typing import Any, Final, assert_never
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
+from contracts.relay_markers import UNREADABLE_PREFIX
 from contracts.route_settings import read_settings, step_models
+from contracts.spellings import find_number
 from operations.audit.events import AuditedEvent
 from operations.audit.steps import find_steps, values_by_request
 
@@ -101,7 +103,9 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "retrieval_profile": opener.retrieval_profile or "",
         "outcomes": len(outcomes),
         "guardrails": len(counted) - len(exposures) - len(outcomes),
-        "metrics": _metrics(exposures, [event for event in outcomes if event.variation == opener.variation], contract),
+        "metrics": fact_metrics(
+            exposures, [event for event in outcomes if event.variation == opener.variation], contract
+        ),
         "flags": [mark for mark, applies in marks.items() if applies],
         "clean": not any(marks.values()),
         "attributes": _kept_attributes(opener, contract),
@@ -174,7 +178,7 @@ def _is_excluded(exposure: AuditedEvent, contract: Contract) -> bool:
     return bool(segments) and contract.eligible_segment is not None and contract.eligible_segment not in segments
 
 
-def _metrics(
+def fact_metrics(
     exposures: Sequence[AuditedEvent], outcomes: Sequence[AuditedEvent], contract: Contract
 ) -> dict[str, float]:
     """Return the value of each metric that has outcomes in its window. All windows start at the first exposure."""
@@ -186,10 +190,8 @@ def _metrics(
     metrics = {}
     for metric in contract.fact_metrics:
         events = [event for event in outcomes if _is_read_by(metric, event, age=event.event_time - start)]
-        if metric.step_rule and steps:
-            numbers = values_by_request(metric, events, steps)
-        else:  # a metric without a field reads 1 from each event
-            numbers = [1.0 if metric.field is None else event.values[metric.field] for event in events]
+        readings = {event: number for event in events if (number := _reading(metric, event)) is not None}
+        numbers = values_by_request(metric, readings, steps) if metric.step_rule and steps else [*readings.values()]
         if numbers:
             metrics[metric.name] = aggregate(metric, numbers)
     return metrics
@@ -201,9 +203,16 @@ def _is_read_by(metric: Metric, outcome: AuditedEvent, age: int) -> bool:
         return False
     if metric.after_us and age < metric.after_us:
         return False
-    if metric.field is not None and metric.field not in outcome.values:
-        return False
     return all(condition.holds(outcome.attributes or {}, outcome.values) for condition in metric.where)
+
+
+def _reading(metric: Metric, outcome: AuditedEvent) -> float | None:
+    """Return the number that a metric takes from an outcome, if any. A metric without a field takes 1."""
+    if metric.field is None:
+        return 1.0
+    number = find_number(outcome.values, metric.field)
+    is_left_out = number is None and find_number(outcome.values, UNREADABLE_PREFIX + metric.field) is None
+    return metric.default if is_left_out else number
 
 
 def aggregate(metric: Metric, numbers: Sequence[float]) -> float:  # noqa: C901 - a case for each aggregate

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from contracts.durations import HOUR, MINUTE, SECOND
 from contracts.flags import ALLOWED_EARLINESS, Metric
+from contracts.spellings import find_number
 from operations.audit.events import AuditedEvent
 
 _MAX_PAUSE: Final = 5 * SECOND
@@ -43,14 +44,14 @@ def find_steps(exposures: Sequence[AuditedEvent], calls: Sequence[AuditedEvent])
 
 
 def values_by_request(
-    metric: Metric, outcomes: Sequence[AuditedEvent], steps: Mapping[AuditedEvent, Step]
+    metric: Metric, readings: Mapping[AuditedEvent, float], steps: Mapping[AuditedEvent, Step]
 ) -> list[float]:
     """Return a metric's field for each request, in order of their last outcomes. The outcomes are in time order."""
     requests: dict[object, list[tuple[float, float]]] = {}
-    for outcome in outcomes:
+    for outcome, number in readings.items():
         request, delay_ms = steps.get(outcome, (outcome, 0.0))
         earlier_steps = requests.pop(request, [])
-        requests[request] = [*earlier_steps, (delay_ms, outcome.values[str(metric.field)])]
+        requests[request] = [*earlier_steps, (delay_ms, number)]
     return [_combine(metric, request) for request in requests.values()]
 
 
@@ -89,8 +90,12 @@ def _named_id(call: AuditedEvent) -> str:
     return event_id.removesuffix(".call") if event_id.endswith(".call") else event_id.replace(f"#{call.event}", "")
 
 
+def _latency(call: AuditedEvent) -> float | None:
+    return find_number(call.values, "latencyMs")
+
+
 def _duration(call: AuditedEvent) -> int:
-    return int(min(max(call.values.get("latencyMs", 0), 0) * 1_000, HOUR))
+    return int(min(max(_latency(call) or 0, 0) * 1_000, HOUR))
 
 
 def _nearest_attempt(call: AuditedEvent, attempts: Sequence[AuditedEvent]) -> AuditedEvent | None:
@@ -126,7 +131,7 @@ def _split_at_pauses(
     is_conversation = False
     busy_until = 0
     for attempt, following in pairwise(attempts):
-        durations = [_duration(call) for call in calls_of[attempt] if "latencyMs" in call.values]
+        durations = [_duration(call) for call in calls_of[attempt] if _latency(call) is not None]
         busy_until = max(busy_until, attempt.event_time + max(durations, default=0))
         pause = following.event_time - busy_until
 

@@ -33,7 +33,7 @@ _KEYS: Final[Mapping[str, Callable[[TableRow], tuple[Any, ...]]]] = {
 _QUERIES: Final = {
     # Leaves out refused records, because a refusal may depend on worker settings that the audit does not know.
     "records": 'FROM records ANTI JOIN refused USING (topic, "offset")',
-    "segments": 'SELECT topic, "offset", flag_key, unit_id, contract_version FROM segments',
+    "segments": 'SELECT topic, "offset", flag_key, unit_id, contract_version, event_id, event_time FROM segments',
     "removed_units": "FROM removed_units",
     "facts": "FROM facts",
     "events": "SELECT * EXCLUDE (generation) FROM events",
@@ -118,6 +118,7 @@ def compare_units(
                 continue
 
             legacy_results.allow_numbers(unit_rows)
+            legacy_results.allow_ignored_numbers(unit_rows)
             legacy_results.allow_ignored_request_ids(unit_rows)
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions), closes, history.contracts, partition
@@ -154,6 +155,7 @@ def _allow_known_differences(
         unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
     legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_wrong_state(joined.facts, unit_rows["facts"], contracts)
+    legacy_results.allow_exact_names(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_steps(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], contracts)

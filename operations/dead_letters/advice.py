@@ -22,6 +22,7 @@ from contracts.events import MODELS, Event, Exposure
 from contracts.flags import Contract, ContractBook
 from contracts.lookalikes import closest_name
 from contracts.records import Record
+from contracts.spellings import is_same_field
 from contracts.times import MAX_TIME, to_microseconds
 from contracts.wire_forms import FIELD_READERS, standardize
 from operations.dead_letters.corrections import RecordCorrection
@@ -332,7 +333,7 @@ def _events_like(fields: Mapping[str, Any], kind: Kind, contracts: list[Contract
     if kind != "outcome":
         return [kind]
     metrics = [metric for contract in contracts for metric in contract.outcome_metrics]
-    return sorted({metric.event for metric in metrics if metric.field in fields})
+    return sorted({metric.event for metric in metrics if any(is_same_field(name, metric.field) for name in fields)})
 
 
 def _is_optional(kind: Kind, name: str) -> bool:

@@ -21,8 +21,9 @@ from contracts.errors import SettingsError
 from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.records import Header
+from contracts.spellings import canonical_field
 from contracts.times import format_time, parse_time
-from contracts.wire_forms import canonical_field, standardize
+from contracts.wire_forms import standardize
 from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, open_envelope
 
 _EVENT_FIELDS: Final = {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}
@@ -113,7 +114,7 @@ class RecordCorrection:
         changes = renamed | dict(self.fields)
         # Drop an alias such as `flag_key`, which would compete with a corrected `flagKey`.
         for name in event.keys() - _EVENT_FIELDS:
-            if canonical_field(kind, name, event[name]) in changes:
+            if canonical_field(kind, name) in changes:
                 del event[name]
         event |= changes
         if self.zone:

@@ -85,8 +85,8 @@ class EventLog:
         # example, has no cost.
         fields = self._fields[subject]
         fields.update(dict(event["values"] or ()))
-        metrics_with_value = [metric.name for metric in readers if metric.field in fields]
-        lacking = dict.fromkeys(f"the field {metric.field}" for metric in readers if metric.field not in fields)
+        metrics_with_value = [metric.name for metric in readers if metric.read(fields) is not None]
+        lacking = dict.fromkeys(f"the field {metric.field}" for metric in readers if metric.read(fields) is None)
         line = f"{subject}, read by {join_names(metrics_with_value or ['no metric'])}."
         return f"{line} It lacks {join_names(lacking)}." if lacking else line
 

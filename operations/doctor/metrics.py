@@ -13,6 +13,8 @@ from contracts.durations import HOUR
 from contracts.flags import Metric
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
+from contracts.metric_traits import may_ignore_zeros, omissible_field, omission_fix
+from contracts.spellings import find_number, is_same_field
 from contracts.times import format_time
 from operations.doctor.findings import (
     MIN_FAULTY_RECORDS,
@@ -57,18 +59,22 @@ def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
 def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -> FindingDetail | NotChecked | None:
     """Return a metric's first problem, or why it cannot be checked yet; None if it is fine."""
     events = _events_for(metric, flag)
+    omission = _check_omission(metric, events, flag)
+    if isinstance(omission, FindingDetail):
+        return omission
+
     problem = _check_flagless(metric, flag) or _check_conditions(metric, events, flag)
     # Events of other names stay, since one of them may be the metric's event under a misspelt name.
     events = [event for event in events if event.name != metric.event or _meets_conditions(metric, event)]
     problem = problem or _check_ignored_field(metric, events) or _check_event_and_field(metric, events, flag)
     if not problem:
-        with_value = [event for event in events if event.name == metric.event]
-        if metric.field is not None:
-            with_value = [event for event in with_value if metric.field in event.values]
+        with_value = [event for event in events if event.name == metric.event and metric.read(event.values) is not None]
         if not with_value:
             return _explain_no_values(metric, events, flag)
         problem = _check_values(metric, with_value, delays)
-    return FindingDetail(f"{metric.name}: {problem}") if problem else None
+    if problem and omission:  # omitted zeros may be the cause
+        problem += f"; if an absent {omissible_field(metric)} means 0, {omission_fix(metric)}"
+    return FindingDetail(f"{metric.name}: {problem}") if problem else omission
 
 
 def _explain_no_values(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> FindingDetail | NotChecked:
@@ -134,7 +140,8 @@ def _check_conditions(metric: Metric, events: Sequence[SampledEvent], flag: Flag
     for condition in _custom_conditions(metric):
         field = condition.field
         sent_values = {event.attributes[field] for event in metric_events if field in event.attributes}
-        if condition.needs_field and not sent_values and not any(field in event.values for event in metric_events):
+        is_number = any(find_number(event.values, field) is not None for event in metric_events)
+        if condition.needs_field and not sent_values and not is_number:
             sent_fields = {name for event in metric_events for name in event.values}
             sent_fields |= {odd.name for event in metric_events for odd in event.odd_fields}
             similar_name = closest_name(field, sent_fields)
@@ -152,7 +159,7 @@ def _check_conditions(metric: Metric, events: Sequence[SampledEvent], flag: Flag
 def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str | None:
     """Return why workers ignore the field of a metric, if they often do."""
     metric_events = [event for event in events if event.name == metric.event]
-    reasons = [odd.why for event in metric_events for odd in event.odd_fields if odd.name == metric.field]
+    reasons = [odd.why for event in metric_events for odd in event.odd_fields if is_same_field(odd.name, metric.field)]
     share = SampleShare(len(reasons), len(metric_events))
     return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.is_substantial else None
 
@@ -165,19 +172,15 @@ def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag:
     if (field := metric.field) is None:
         return None
     used_fields = {(other.event, other.field) for other in flag.contract.plain_metrics}
-    lacking = [event for event in metric_events if field not in event.values]
+    lacking = [event for event in metric_events if find_number(event.values, field) is None]
     unused_fields = {name for event in lacking for name in event.values if (metric.event, name) not in used_fields}
     if similar_name := closest_name(field, unused_fields):
         renamed = SampleShare(sum(similar_name in event.values for event in lacking), len(metric_events))
         if renamed.is_substantial:
             return f"{renamed} {metric.event} have {similar_name} in place of {field}"
     do_only_some_lack_it = 0 < len(lacking) < len(metric_events)
-    if do_only_some_lack_it:
-        return (
-            _check_disappearance(field, metric_events)
-            or _check_field_balance(field, metric_events, flag)
-            or _check_omitted_false(metric, field, metric_events)
-        )
+    if do_only_some_lack_it and metric.default is None:
+        return _check_disappearance(field, metric_events) or _check_field_balance(field, metric_events, flag)
     return None
 
 
@@ -205,7 +208,7 @@ def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | No
     If a share p of events had the field, n in a row lack it with probability (1 - p)^n. With p = 50%, that is below
     e^-20 from 29 events on.
     """
-    indexes_with_field = [index for index, event in enumerate(events) if field in event.values]
+    indexes_with_field = [index for index, event in enumerate(events) if find_number(event.values, field) is not None]
     before = events[: indexes_with_field[-1] + 1]
     after = events[indexes_with_field[-1] + 1 :]
     # The + 1 keeps the share below 1, where the logarithm is undefined.
@@ -224,30 +227,49 @@ def _check_disappearance(field: str, events: Sequence[SampledEvent]) -> str | No
 
 def _check_field_balance(field: str, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
     """Return a problem if the variations differ in the share of units that have the field."""
-    shares = shares_by_variation(flag, events, {event.unit for event in events if field in event.values})
+    units_with_field = {event.unit for event in events if find_number(event.values, field) is not None}
+    shares = shares_by_variation(flag, events, units_with_field)
     counts = ", ".join(f"{name} {share}" for name, share in shares.items())
     return f"the variations differ in how many units have {field}: {counts}" if are_uneven(shares) else None
 
 
-def _check_omitted_false(metric: Metric, field: str, events: Sequence[SampledEvent]) -> str | None:
-    """Return a problem if a boolean field is never false but often missing."""
-    if metric.kind != "proportion" or metric.missing is not None:
+def _check_omission(
+    metric: Metric, events: Sequence[SampledEvent], flag: FlagSample
+) -> FindingDetail | NotChecked | None:
+    """Return a problem if a field is often absent, and otherwise always true.
+
+    A number that is never 0 may be optional, like a rating, so the sample cannot tell whether its zeros are left out.
+    """
+    field = omissible_field(metric)
+    if field is None or not may_ignore_zeros(metric):
         return None
-    units = {event.unit for event in events}
-    values = {event.unit: event.values[field] for event in events if field in event.values}
-    lacking = SampleShare(len(units - values.keys()), len(units))
-    is_never_false = len(values) >= MIN_TRUE_UNITS and all(values.values())
-    is_often_missing = lacking.part >= MIN_LACKING_SHARE * lacking.total
-    if not (is_never_false and is_often_missing):
+    events = [event for event in events if event.name == metric.event]
+    if metric.field:
+        events = [event for event in events if _meets_conditions(metric, event)]
+    present = [(event.unit, number) for event in events if (number := find_number(event.values, field)) is not None]
+    numbers = {number for _, number in present}
+    units_with_field = {unit for unit, _ in present}
+
+    absent = SampleShare(len(events) - len(present), len(events))
+    ignored = absent.part
+    if metric.field and metric.missing == 0:  # a unit that never has the field already counts as 0
+        ignored -= sum(event.unit not in units_with_field for event in events)
+    unanswered = sum(not request.is_answered for request in flag.requests) / max(len(flag.requests), 1)
+    if not present or 0 in numbers or ignored < (MIN_LACKING_SHARE + unanswered) * len(events):
         return None
-    return f"{field} is never false, and {lacking} units lack it: the service seems to leave out false"
+
+    fix = omission_fix(metric)
+    if numbers == {1} and len(units_with_field) >= MIN_TRUE_UNITS:
+        cause = f"{field} is always true, and {absent} {metric.event} lack it: the service seems to leave out false"
+        return FindingDetail(f"{metric.name}: {cause}; {fix}")
+    return NotChecked(f"whether {field} is 0 in the {absent} {metric.event} that lack it; if so, {fix}")
 
 
 def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mapping[str, int]) -> str | None:
     """Return a problem if a proportion's values are not booleans, or most values come after the metric window."""
     if metric.reads != "outcome" or metric.field is None:
         return None
-    non_booleans = Counter(value for event in events if (value := event.values[metric.field]) not in {0, 1})
+    non_booleans = Counter(value for event in events if (value := metric.read(event.values)) not in {0, 1})
     if metric.kind == "proportion" and SampleShare(non_booleans.total(), len(events)).is_substantial:
         [(value, count)] = non_booleans.most_common(1)
         share = SampleShare(count, len(events))

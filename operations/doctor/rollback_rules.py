@@ -22,6 +22,7 @@ from contracts.flag_files import (
 )
 from contracts.lookalikes import closest_name
 from contracts.request_fields import COST_FIELD, LATENCY_FIELD
+from contracts.spellings import find_number
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample
 from signals.rule_fit import find_shortage
@@ -206,6 +207,6 @@ def _unmeasured_by_guard(rule_name: str, flag: FlagSample) -> Iterator[NotChecke
     """Yield a result for latency and for cost, if a variation has answers but no outcome with that field."""
     answered = {request.last_attempt.variation for request in flag.requests if request.is_answered}
     for field, harm in ((LATENCY_FIELD, "slow"), (COST_FIELD, "expensive")):
-        measured = {outcome.variation for outcome in flag.outcomes if field in outcome.values}
+        measured = {outcome.variation for outcome in flag.outcomes if find_number(outcome.values, field) is not None}
         if unmeasured := ", ".join(sorted(answered - measured)):
             yield NotChecked(f"{rule_name}, which misses {harm} answers of {unmeasured} because no outcome has {field}")

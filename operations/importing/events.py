@@ -6,7 +6,7 @@ The bytes of events stay as they are, so an event that was also published live c
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import lru_cache
 from itertools import islice
 from typing import Any, Final
@@ -21,9 +21,9 @@ from contracts.flags import ContractBook
 from contracts.mapping import SourceMapping, mark_unreadable
 from contracts.record_paths import Fields
 from contracts.relay_markers import DELETED_MARKER, MARKER_PREFIX, SEQUENCE_MARKER
-from contracts.source_files import EVENT_FIELDS
+from contracts.spellings import EVENT_FIELDS, canonical_field
 from contracts.times import MIN_TIME, to_datetime
-from contracts.wire_forms import standardize
+from contracts.wire_forms import FIELDS_KEPT_AS_VALUES, standardize
 from operations.importing.spool import EventSpool, SkippedRow, SpooledEvent
 from operations.importing.starter import FieldProfile, FlagProfile
 from unit_metrics.files.delimited import BadRow
@@ -136,16 +136,18 @@ class EventReader:
             profile.variations[event.variation] += 1
         elif type(event) is Outcome:
             for name, number in event.metrics.items():
-                if not name.startswith(MARKER_PREFIX):
+                if not name.startswith(MARKER_PREFIX) and canonical_field("outcome", name) not in FIELDS_KEPT_AS_VALUES:
                     field_profile = profile.fields.setdefault((event.event, name), FieldProfile())
                     field_profile.is_binary &= number in {0, 1}
 
 
 def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:
     """Parse the fields as an event, as they are or else in their standard form. Raises ValueError with the reason."""
-    try:
+    event = None
+    with suppress(ValidationError):
         event = MODELS[kind].model_validate(fields)
-    except ValidationError:
+    # An outcome with `"event_id": 7` is valid as it is, but has its ID only in the standard form.
+    if event is None or any(canonical_field(kind, name) for name in event.model_extra or ()):
         try:
             event = MODELS[kind].model_validate(standardize(kind, fields)[0])
         except ValidationError as invalid:

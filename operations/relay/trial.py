@@ -20,6 +20,7 @@ from contracts.record_paths import Fields, elements_of, list_paths, make_finder
 from contracts.records import Record
 from contracts.relay_markers import UNREADABLE_PREFIX
 from contracts.source_files import EventEntry, Format, paths_of
+from contracts.spellings import is_same_field
 from operations.relay.connect import is_row_change
 from operations.relay.formats import SourceDecoders
 from operations.relay.framing import UnreadableRecord
@@ -255,7 +256,7 @@ def _unusable_values(event: MappedEvent, book: ContractBook) -> Iterator[str]:
             if (
                 isinstance(metric, Metric)
                 and metric.event == event.name
-                and f"{UNREADABLE_PREFIX}{metric.field}" in event.fields
+                and any(is_same_field(name, f"{UNREADABLE_PREFIX}{metric.field}") for name in event.fields)
             ):
                 yield (
                     f"the metric {metric.name} of {contract.flag_key} needs a number or a boolean in {metric.field}; "

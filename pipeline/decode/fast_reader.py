@@ -17,6 +17,7 @@ from pydantic import StringConstraints
 
 from contracts.columns import Kind
 from contracts.events import MODELS, Event, EventTime, Number, Outcome
+from contracts.spellings import canonical_field
 from contracts.times import format_time
 
 Struct = Any  # a struct made at run time: fields of the model in snake_case, and `metric_0`, `metric_1`, ...
@@ -74,9 +75,7 @@ class FastReader:
         self._model = MODELS[kind]
         model_fields = self._model.model_fields
 
-        standard_names = {info.alias for info in model_fields.values()}
-        metric_names = {name for name in metrics if is_plain_name(name) and name not in standard_names}
-        self.metrics = tuple(sorted(metric_names)) if kind == "outcome" else ()
+        self.metrics = tuple(sorted(filter(_can_be_struct_field, {*metrics}))) if kind == "outcome" else ()
         self._max_metrics = len(self.metrics) + _MAX_METRICS
 
         self._known_values = {name: {_NOT_LEARNED_YET} for name in _LEARNED_FIELDS if name in model_fields}
@@ -92,7 +91,7 @@ class FastReader:
                 values.add(value)
                 changed = True
         if isinstance(event, Outcome):
-            new_metrics = sorted(filter(is_plain_name, set(event.metrics).difference(self.metrics)))
+            new_metrics = sorted(filter(_can_be_struct_field, set(event.metrics).difference(self.metrics)))
             if new_metrics and len(self.metrics) + len(new_metrics) <= self._max_metrics:
                 self.metrics = (*self.metrics, *new_metrics)
                 changed = True
@@ -107,6 +106,11 @@ class FastReader:
         metrics = event.metrics if isinstance(event, Outcome) else {}
         fields |= {f"metric_{i}": metrics[name] for i, name in enumerate(self.metrics) if name in metrics}
         return self.wide_struct(**fields, others={name: metrics[name] for name in metrics if name not in self.metrics})
+
+    def with_values(self, event: Struct, values: dict[str, float]) -> Struct:
+        """Return a copy of an event with further values, which have no struct field."""
+        fields = {field.attribute: getattr(event, field.attribute) for field in self.fields.values()}
+        return self.wide_struct(**fields, others=values)
 
     def _define_structs(self) -> None:
         self.fields = {str(info.alias): self._define_field(name) for name, info in self._model.model_fields.items()}
@@ -148,6 +152,11 @@ def define_struct(fields: Mapping[str, StructField]) -> type[Struct]:
 def is_plain_name(name: str) -> bool:
     """Return whether the name needs no escapes in JSON, as msgspec requires of field names."""
     return json.dumps(name, ensure_ascii=False) == f'"{name}"'
+
+
+def _can_be_struct_field(metric: str) -> bool:
+    """Return whether a name is always a metric. `event_id` is not: in some outcomes, it is also the `eventId`."""
+    return is_plain_name(metric) and canonical_field("outcome", metric) is None
 
 
 def _to_msgspec_type(hint: Any) -> Any:  # noqa: ANN401 -- types are values here

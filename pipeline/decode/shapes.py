@@ -18,8 +18,9 @@ from contracts.columns import Kind
 from contracts.flags import ContractBook
 from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.records import Record
+from contracts.spellings import canonical_field
 from contracts.times import MAX_TIME, MIN_TIME, parse_time
-from contracts.wire_forms import FIELD_READERS, Json, as_text, canonical_field, is_other_kind
+from contracts.wire_forms import FIELD_READERS, Json, as_text, is_number, is_other_kind
 from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
 from pipeline.decode.validator import implied_time
 
@@ -110,11 +111,11 @@ def _classify_fields(kind: Kind, names: tuple[str, ...], types: tuple[type, ...]
 
     sent_as = {}
     for name, value in example.items():
-        standard = canonical_field(kind, name, None)
+        standard = canonical_field(kind, name)
         if standard is None or standard in _DESCRIPTIVE:
             continue
-        is_metric = name != standard and canonical_field(kind, name, value) is None
-        if is_metric or standard in sent_as or isinstance(value, dict | list):
+        may_be_metric = kind == "outcome" and standard not in {name, "unitId"} and is_number(value)
+        if may_be_metric or standard in sent_as or isinstance(value, dict | list):
             return None
         sent_as[standard] = name
 

@@ -15,14 +15,17 @@ import msgspec
 
 from contracts.columns import Kind
 from contracts.limits import MAX_RECORD_DEPTH
+from contracts.spellings import canonical_field
 from contracts.wire_forms import (
     FIELD_READERS,
+    FIELDS_KEPT_AS_VALUES,
     NO_FALLBACK,
     FieldReader,
     Json,
     OddField,
-    canonical_field,
+    as_text,
     fields_of_similar_kinds,
+    is_number,
     is_other_kind,
     read_extra_field,
     unix_time,
@@ -37,6 +40,8 @@ _MAX_FIELDS: Final = 100  # converted fields per spelling; each takes 0.1 µs, e
 
 _ABSENT: Final = object()
 _NO_NUMBER: Final = str | list[Any] | dict[str, Any] | None
+_NUMBERED_FIELDS: Final = FIELDS_KEPT_AS_VALUES | {"event", "unitId"}
+"""A number in another spelling of these fields has one meaning. In other fields of outcomes, it may be a metric."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +66,7 @@ class ProducerSpelling:
         names: dict[str, str] = {}
         converted_fields: set[str] = set()
         for name, value in sent.items():
-            standard_name = name if name in readers else canonical_field(kind, name, value)
+            standard_name = canonical_field(kind, name)
             if standard_name in names or not is_plain_name(name):
                 return None
             if standard_name is not None:
@@ -69,10 +74,6 @@ class ProducerSpelling:
                 if not _is_same(readers[standard_name](value, []), value):
                     converted_fields.add(standard_name)
             elif not _is_same(read_extra_field(kind, name, value, []), value) or value is None:
-                # A name such as `unit_id` is a metric if its value is a number, and otherwise a standard field. A
-                # struct cannot express that, so such events always get full validation.
-                if canonical_field(kind, name, None) is not None:
-                    return None
                 converted_fields.add(name)
         if kind == "exposure" and sent.get(names.get("fallbackUsed", "")) is None:
             converted_fields.add("fallbackUsed")
@@ -145,18 +146,16 @@ def _is_same(standard: Json, sent: Json) -> bool:
 def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Callable[[bytes], SpelledEvent]:
     """Return a function that reads JSON texts in this spelling, and raises ValueError for other texts."""
     readers = FIELD_READERS[kind]
-    renamed = set(spelling.names.values()).difference(readers)
+    renamed = {standard for standard, name in spelling.names.items() if kind == "outcome" and name != standard}
     fields: dict[str, StructField] = {}
     steps: list[tuple[str, FieldReader]] = []
 
     for standard, known in reader.fields.items():
         name = spelling.names.get(standard, standard)
-        if standard in renamed:  # the producer uses this metric's name for a standard field
-            continue
         if standard not in spelling.converted_fields:
             fields[name] = known
         elif standard in readers:
-            is_metric_if_number = canonical_field(kind, name, 0) is None and name != standard
+            is_metric_if_number = standard in renamed - _NUMBERED_FIELDS
             fields[name] = StructField(known.attribute, _NO_NUMBER if is_metric_if_number else Any, None)
             steps.append((known.attribute, _FAST_FIELD_READERS.get(standard, readers[standard])))
         else:
@@ -164,7 +163,7 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
             steps.append((known.attribute, partial(_read_metric, name)))
     # The readers of standard fields pass unreadable values through, so their results must be validated afterwards.
     unchecked_fields = readers.keys() - _FAST_FIELD_READERS.keys()
-    is_checked = spelling.converted_fields.isdisjoint(unchecked_fields) and renamed.isdisjoint(reader.metrics)
+    is_checked = spelling.converted_fields.isdisjoint(unchecked_fields)
 
     for number, name in enumerate(sorted(spelling.converted_fields.difference(reader.fields))):
         fields[name] = StructField(f"other_{number}", Any, _ABSENT)
@@ -172,19 +171,35 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
 
     decode = msgspec.json.Decoder(define_struct(fields)).decode
     if ambiguous_names := fields_of_similar_kinds(kind, fields.keys()):
-        distinctive_metrics = [
-            fields[name].attribute for name in reader.metrics if name not in ambiguous_names | renamed
-        ]
+        distinctive_metrics = [fields[name].attribute for name in reader.metrics if name not in ambiguous_names]
         decode = partial(_decode_ambiguous_outcome, decode, distinctive_metrics)
+
+    kept_fields = renamed & spelling.converted_fields & FIELDS_KEPT_AS_VALUES
+    kept_attributes = {spelling.names[standard]: reader.fields[standard].attribute for standard in kept_fields}
 
     def read(text: bytes) -> SpelledEvent:
         event = decode(text)
+        values = _read_kept_values(event, kept_attributes) if kept_attributes else None
+
         odd: list[OddField] = []
         for attribute, read_field in steps:
             setattr(event, attribute, read_field(getattr(event, attribute), odd))
-        return event if is_checked else reader.validate(event), tuple(odd)
+        if not is_checked:
+            event = reader.validate(event)
+        return reader.with_values(event, values) if values else event, tuple(odd)
 
     return read
+
+
+def _read_kept_values(event: Struct, attributes: Mapping[str, str]) -> dict[str, float]:
+    """Return the numbers that were sent in `FIELDS_KEPT_AS_VALUES`, given the struct's attribute for each name."""
+    values = {}
+    for name, attribute in attributes.items():
+        if is_number(value := getattr(event, attribute)):
+            if not isinstance(as_text(value), str):
+                raise ValueError("the number is no ID, so the event needs full validation")
+            values[name] = float(value)
+    return values
 
 
 def _read_timestamp(value: Json, _odd: list[OddField]) -> str | int | None:

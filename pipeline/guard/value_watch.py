@@ -9,11 +9,11 @@ from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 from pydantic_core import from_json
 
 from contracts.flag_files import DEFAULT_CALL_EVENT
 from contracts.flags import ContractBook
+from contracts.spellings import is_same_field
 from contracts.wire_forms import OddField, OddText
 from pipeline.decode.decoder import DecodedBatch
 from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
@@ -29,7 +29,7 @@ from signals.lost_values import (
     watched_fields,
 )
 from signals.signal import Signal
-from sinks.formats.arrays import Booleans, Integers, to_microseconds
+from sinks.formats.arrays import Booleans, Integers, number_lookup, to_microseconds
 
 _CPU_SHARE: Final = 0.0005
 _BURST_S: Final = 0.1
@@ -138,9 +138,7 @@ class _Outcomes:
     def have(self, name: str) -> Booleans:
         """Return which rows have a value in a field."""
         if name not in self._have:
-            entries = self._events["values"]
-            positions = np.flatnonzero(np.asarray(pc.equal(entries.keys, name)))
-            self._have[name] = np.diff(np.searchsorted(positions, entries.offsets.to_numpy())) > 0
+            self._have[name] = np.asarray(number_lookup(self._events["values"], name).is_valid())
         return self._have[name]
 
     def lacks(self, name: str, rows: Integers) -> list[Lack]:
@@ -150,7 +148,7 @@ class _Outcomes:
         lacks = []
         other_form = None
         for row, offset in zip(rows.tolist(), self._events["offset"].to_numpy()[rows].tolist(), strict=True):
-            odd = next((field for field in self._odd_fields.get(offset, ()) if field.name == name), None)
+            odd = next((field for field in self._odd_fields.get(offset, ()) if is_same_field(field.name, name)), None)
             if odd is None:
                 form = ABSENT
             elif isinstance(odd, OddText):
@@ -165,7 +163,7 @@ class _Outcomes:
         sent = None
         with suppress(InvalidRecord, ValueError, AttributeError):  # some envelopes need more than the value to open
             envelope = open_envelope("outcome", value, ()) or EnvelopeContent(value)
-            sent = from_json(envelope.text).get(name)
+            sent = next((sent for key, sent in from_json(envelope.text).items() if is_same_field(key, name)), None)
         match sent:
             case float(number):
                 return "NaN" if math.isnan(number) else "infinite"

@@ -5,7 +5,7 @@ aggregate reduces the readings of a cell to its value. All cells are numbered to
 NumPy calls, however many windows and flags there are.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import zip_longest
@@ -17,6 +17,7 @@ import pyarrow as pa
 from contracts.aggregates import aggregate_traits
 from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
+from contracts.spellings import other_spellings
 from pipeline.join.steps import FactSteps
 from sinks.formats.arrays import (
     DictionaryColumn,
@@ -28,6 +29,7 @@ from sinks.formats.arrays import (
     to_microseconds,
 )
 from unit_metrics.kernel.aggregating import Numbers, aggregate_groups
+from unit_metrics.kernel.event_readings import read_field
 from unit_metrics.kernel.steps import Steps
 
 OUTCOME_COLUMNS: Final = ["event", "event_id", "event_time", "checksum", "values", "attributes"]
@@ -41,6 +43,14 @@ class _Fields:
     outcome: Integers
     name: DictionaryColumn
     value: Numbers
+
+
+@dataclass(frozen=True, slots=True)
+class _DerivedField:
+    """The name under which `_Fields` has the numbers of a metric that does not read a stored field as it is."""
+
+    field: str | None
+    default: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,13 +98,14 @@ class FactMetrics:
             self._steps.add_outcomes(outcomes, window)
 
         fields = _fields_of(outcomes)
-        if any(metric.field is None for metric in self._cells.metrics):
-            fields = _with_counter(fields, len(outcomes))
+        derived = _derived_fields(self._cells.metrics, fields.name.values)
+        for name, metric in derived.items():
+            fields = _with_field(fields, name, read_field(metric, outcomes["values"]))
 
         event = self._contract.take(window).zip_with(DictionaryColumn.encode(outcomes["event"]))
         # The contract, event name and field name determine which metrics read a value.
         source = event.take(fields.outcome).zip_with(fields.name)
-        readers_by_source = [self._cells.readers(*combination) for combination in source.values]
+        readers_by_source = [self._cells.readers(derived, *combination) for combination in source.values]
         time = to_microseconds(outcomes["event_time"])
         since_start = (time - self._start[window])[fields.outcome]
 
@@ -201,12 +212,19 @@ class _Cells:
         self._first_cell: Integers = np.append(0, np.cumsum(cells_per_window))
         self.count = int(self._first_cell[-1])
 
-    def readers(self, contract: Contract, event: str, field: str | None) -> Sequence[_Reader]:
+    def readers(
+        self, derived: Collection[_DerivedField], contract: Contract, event: str, field: str | _DerivedField
+    ) -> Sequence[_Reader]:
         """Return the metrics of a contract that read a field of an event."""
+
+        def field_of(metric: Metric) -> str | _DerivedField | None:
+            name = _DerivedField(metric.field, metric.default)
+            return name if name in derived else metric.field
+
         return [
             _Reader(position, metric.window_us, metric.after_us, metric.where)
             for position, metric in enumerate(self._metrics_of[contract])
-            if metric.event == event and metric.field == field
+            if metric.event == event and field_of(metric) == field
         ]
 
     def number(self, window: Integers, position: Integers) -> Integers:
@@ -242,13 +260,23 @@ def _fields_of(outcomes: pa.Table) -> _Fields:
     return _Fields(outcome, DictionaryColumn.encode(names), values.to_numpy())
 
 
-def _with_counter(fields: _Fields, outcomes: int) -> _Fields:
-    """Give each outcome one more field, with the name None and the value 1, for the metrics that count events."""
-    code = len(fields.name.values)
+def _derived_fields(metrics: Sequence[Metric], stored_names: Sequence[str]) -> dict[_DerivedField, Metric]:
+    """Return the metrics that count events, have a default, or read a field that is stored in another spelling."""
+    return {
+        _DerivedField(metric.field, metric.default): metric
+        for metric in metrics
+        if metric.field is None or metric.default is not None or other_spellings(metric.field, stored_names)
+    }
+
+
+def _with_field(fields: _Fields, name: _DerivedField, numbers: Numbers) -> _Fields:
+    """Give the outcomes one more field, given its number in each outcome, or NaN."""
+    outcomes = np.flatnonzero(~np.isnan(numbers))
+    codes = np.full(len(outcomes), len(fields.name.values))
     return _Fields(
-        outcome=np.append(fields.outcome, np.arange(outcomes)),
-        name=DictionaryColumn(np.append(fields.name.codes, np.full(outcomes, code)), [*fields.name.values, None]),
-        value=np.append(fields.value, np.ones(outcomes)),
+        outcome=np.append(fields.outcome, outcomes),
+        name=DictionaryColumn(np.append(fields.name.codes, codes), [*fields.name.values, name]),
+        value=np.append(fields.value, numbers[outcomes]),
     )
 
 

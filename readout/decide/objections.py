@@ -159,6 +159,16 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "Every value for {metrics} is yes, and {share:share} of the units have none: does the service leave out false?",
         "If so, add missing: 0 to the metric.",
     ),
+    "omitted_false": CauseWording(
+        "unfit",
+        "The field {field:name} is always true{place}, and is absent from {absent}: does the service leave out false?",
+        "If so, {fix}. That also corrects the results so far.",
+    ),
+    "omitted_zero": CauseWording(
+        "unfit",
+        "The field {field:name} is never 0{place}, and is absent from {absent}: does the service leave out 0?",
+        "If so, {fix}. If the field is optional, add {optional} instead.",
+    ),
     "unusable_source": CauseWording("coverage", "No figures for {metrics}: {problem}."),
     "no_value_yet": CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
     "values_pending": CauseWording(

@@ -24,7 +24,7 @@ from readout.decide.outline import (
     build_outline,
     tested_routes,
 )
-from readout.decide.proofs.data_quality import describe_dominants, describe_gaps, describe_responses
+from readout.decide.proofs.data_quality import describe_dominants, describe_gaps, describe_omissions, describe_responses
 from readout.decide.proofs.hidden_harm import harm_row
 from readout.decide.proofs.proof import Proof
 from readout.decide.release.proposal import with_release
@@ -145,6 +145,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         proofs[name] = prove(assessment)
         advice[name] = advise(assessment, proofs[name])
         notes += [*describe_gaps(assessment), *describe_responses(assessment), *describe_dominants(assessment)]
+        notes += describe_omissions(assessment)
     advice = choose_winner(assessments, advice)
 
     # A dropped candidate keeps its result, but the headline is about the candidates that still run.

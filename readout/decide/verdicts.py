@@ -12,9 +12,11 @@ from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric, margin_problem
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.decide.missing_data import MissingData
+from readout.decide.omissions import Omission, find_omissions
 from readout.decide.silences import SilentSubgroup, find_silence
 from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SamplePair
 from readout.result import GOOD_VERDICTS, Verdict
+from readout.statistics import proportions_differ
 from readout.thresholds import (
     COMPLETE_SHARE,
     MAX_HIDDEN_MARGIN_SHARE,
@@ -30,6 +32,7 @@ VerdictCause = Literal[
     "lost_field",
     "no_values",
     "only_yes",
+    "never_zero",
     "not_comparable",
     "shortfall",
     "stopped_source",
@@ -79,6 +82,8 @@ class MetricVerdict(NamedTuple):
     """The unit or customer without which the verdict would be different."""
     without_dominant: MetricComparison | None = None
     """For the cause `dominant`: the comparison without that unit."""
+    omission: Omission | None = None
+    """For the causes `only_yes` and `never_zero`: the field; None if whole events are left out."""
 
     @property
     def possible_loss(self) -> float | None:
@@ -135,12 +140,14 @@ class _Analysis:
         """Return the verdict of the first check that applies, or else the finding of the confidence interval."""
         checks = (
             self._check_usable,
+            self._check_omitted_false,
             self._check_recount,
             self._check_harm,
             self._check_margin,
             self._check_values,
             self._check_comparable,
             self._check_missing_data,
+            self._check_omitted_zeros,
             self._check_stopped_source,
             self._check_sample_size,
             self._check_inconclusive,
@@ -157,6 +164,13 @@ class _Analysis:
         if self.context.is_guessed:
             return self._verdict("open", "guessed")
         return self._verdict("open", "unusable_source") if self.stats.coverage.problem else None
+
+    def _check_omitted_false(self) -> MetricVerdict | None:
+        """Return `unfit` if a field is only ever true, and otherwise absent."""
+        for omission in self._omissions:
+            if omission.left_out == "false" and omission.is_certain:
+                return MetricVerdict("unfit", "only_yes", self._comparison, omission=omission)
+        return None
 
     def _check_recount(self) -> MetricVerdict | None:
         """Return `unfit` if only the recount shows harm, or if dropped events explain all of the harm.
@@ -198,13 +212,27 @@ class _Analysis:
         if not summaries and self.context.has_waited and units >= MIN_UNITS_FOR_ABSENCE:
             return self._verdict("unfit", "no_values")
 
-        # A service that leaves out `false` gives 100% yes, and no value for the other units.
-        is_always_yes = self.metric.kind == "proportion" and all(summary.value == 1 for summary in summaries)
+        return self._verdict("unfit", "only_yes") if self._may_report_only_yes() else None
+
+    def _may_report_only_yes(self) -> bool:
+        """Return whether the service seems to publish the metric's event only for a yes.
+
+        Then every value is yes, and many units have none. A check that always passes looks the same. So this matters
+        only if a yes is bad, or if the variations differ in how many units have one.
+        """
+        summaries = [sample.summary for sample in self.pair if sample.summary]
+        is_always_yes = all(summary.value == 1 for summary in summaries)
         is_incomplete = any(sample.value_share < COMPLETE_SHARE for sample in self.pair if sample.summary)
         value_count = sum(summary.count for summary in summaries)
-        if is_always_yes and is_incomplete and value_count >= MIN_UNITS_FOR_ABSENCE:
-            return self._verdict("unfit", "only_yes")
-        return None
+        if not (is_always_yes and is_incomplete and value_count >= MIN_UNITS_FOR_ABSENCE):
+            return False
+
+        is_proportion = self.metric.kind == "proportion"
+        if is_proportion and self.metric.goal == "decrease":
+            return True
+        with_rows = [sample.units_with_rows for sample in self.pair]
+        are_uneven = proportions_differ(with_rows, [sample.units for sample in self.pair], self.criteria.level.alpha)
+        return are_uneven and (is_proportion or self.metric.role == "primary")
 
     def _check_comparable(self) -> MetricVerdict | None:
         """Return `too_few` until both variations have had randomly assigned units at the same time."""
@@ -230,6 +258,13 @@ class _Analysis:
                 return MetricVerdict("unfit", "shortfall", comparison, missing_data=missing)
         return None
 
+    def _check_omitted_zeros(self) -> MetricVerdict | None:
+        """Return `unfit` if a number is never 0, or a rare field never false, and its absence may hide harm."""
+        for omission in self._omissions:
+            if omission.may_hide_harm(self.metric, self._comparison, self.criteria.level.alpha):
+                return MetricVerdict("unfit", "never_zero", self._comparison, omission=omission)
+        return None
+
     def _check_stopped_source(self) -> MetricVerdict | None:
         """Return `unfit` if the metric's events have stopped for one variation: for all its units, or in a subgroup."""
         if self.stats.coverage.stop:
@@ -240,7 +275,8 @@ class _Analysis:
 
     def _check_sample_size(self) -> MetricVerdict | None:
         """Return `too_few` if there are too few values for an interval, or fewer units than `minimumUnits`."""
-        has_enough = self._comparison.has_enough and self.context.has_minimum_units
+        has_only_true = any(omission.left_out == "false" for omission in self._omissions)  # so far, perhaps by chance
+        has_enough = self._comparison.has_enough and self.context.has_minimum_units and not has_only_true
         return None if has_enough else self._verdict("too_few", "too_few")
 
     def _check_inconclusive(self) -> MetricVerdict | None:
@@ -293,6 +329,10 @@ class _Analysis:
     @cached_property
     def _comparison(self) -> MetricComparison:
         return compare(self.pair, self.metric, self.criteria)
+
+    @cached_property
+    def _omissions(self) -> list[Omission]:
+        return [*find_omissions(self.metric, self.stats)]
 
     @cached_property
     def _recount(self) -> MetricComparison | None:

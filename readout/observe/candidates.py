@@ -15,6 +15,7 @@ from readout.observe.arrivals import new_customers_per_unit
 from readout.observe.calls import read_calls, with_recounted_rates
 from readout.observe.days import days_with_values
 from readout.observe.dilution import measure_dilution
+from readout.observe.field_use import read_field_use
 from readout.observe.influential_units import InfluenceFinder
 from readout.observe.live.values import provisional_values
 from readout.observe.moves import count_moved, current_split
@@ -123,6 +124,7 @@ class CandidateReader:
             coverage=coverage_of(self.population, cohort, metric, measured),
             trend=_read_trend(replace(sampler, undiluted=None), overall),
             dominant_units=self._influence_finder(metric.unit).of_metric(sampler, metric),
+            field_use=read_field_use(cohort, metric, measured.values),
             usage=usage_of(cohort, metric),
             per_unit=sample_after_attrition(sampler, metric),
             alongside={rival: sampler.without(spans).pair() for rival, spans in self._spans_without_rival.items()},

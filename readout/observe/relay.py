@@ -12,18 +12,19 @@ from readout.observed import RecordLosses
 from sinks.relay_losses import RelayLetter, RelayLosses
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.conditions import in_entries, in_map, number_sql
 
 _UNREADABLE: Final = f"""
     WITH marked AS (
         -- A row is an outcome that is marked as unreadable, or a version that may replace such an outcome.
         SELECT
-            unit_id, copy, event_time, source.value_of("values", $mark) AS mark,
+            unit_id, copy, event_time, {{in_entries}} AS mark,
             source.value_of("values", '{VERSION_MARKER}') AS version
         FROM source.records
         WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event AND coalesce(mark, version) IS NOT NULL
         QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY version DESC NULLS LAST) = 1
         UNION ALL
-        SELECT unit_id, hash(event_id), event_time, "values"[$mark] AS mark, NULL
+        SELECT unit_id, hash(event_id), event_time, {{in_map}} AS mark, NULL
         FROM source.current_unit_events
         WHERE kind = 'outcome' AND event = $event AND mark IS NOT NULL
             AND ($has_other_unit OR unit_id IN (SELECT unit_id FROM source.records WHERE flag_key = $flag_key))
@@ -103,10 +104,11 @@ def _count_unreadable(population: ExperimentPopulation, metric: Metric, entered:
     parameters = {
         "flag_key": population.history.contract.flag_key,
         "event": metric.event,
-        "mark": f"{UNREADABLE_PREFIX}{metric.field}",
         "has_other_unit": metric.unit is not None,
         "since": entered.since,
         "until": entered.until + metric.window_us,
     }
-    [(count,)] = population.reader.undivided.query(_UNREADABLE, parameters)
+    mark = f"{UNREADABLE_PREFIX}{metric.field}"
+    query = _UNREADABLE.format(in_entries=number_sql(mark, in_entries), in_map=number_sql(mark, in_map))
+    [(count,)] = population.reader.undivided.query(query, parameters)
     return int(count)

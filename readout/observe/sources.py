@@ -18,15 +18,16 @@ from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.attribute_names import read_attribute_names
 from unit_metrics.history.silences import MIN_EXPECTED_HITS
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.conditions import field_sql, in_entries, in_map
 from unit_metrics.lake.warehouse_views import relation_name
 from unit_metrics.tasks.summaries import Extent, merge_all
 
 _EVENTS: Final = """
-    SELECT unit_id, event_time, $field IS NULL OR source.value_of("values", $field) IS NOT NULL AS has_field
+    SELECT unit_id, event_time, {in_entries} IS NOT NULL AS has_field
     FROM source.records
     WHERE flag_key = $flag_key AND kind = 'outcome' AND event = $event
     UNION ALL
-    SELECT unit_id, event_time, $field IS NULL OR "values"[$field] IS NOT NULL
+    SELECT unit_id, event_time, {in_map} IS NOT NULL
     FROM source.current_unit_events
     WHERE kind = 'outcome' AND event = $event
 """
@@ -124,8 +125,8 @@ def _read_delivered(population: ExperimentPopulation, metric: Metric, entered: T
     if metric.table:
         rows = f"SELECT unit_id, event_time, true AS has_field FROM {relation_name(metric)}"
     else:
-        rows = _EVENTS
-        parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event, "field": metric.field}
+        rows = _EVENTS.format(in_entries=field_sql(metric, in_entries), in_map=field_sql(metric, in_map))
+        parameters |= {"flag_key": population.history.contract.flag_key, "event": metric.event}
     [counts] = population.reader.undivided.query(_SUMMARY.format(rows=rows), parameters)
     return _DeliveredRows(*counts)
 

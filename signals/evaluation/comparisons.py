@@ -170,13 +170,14 @@ class ComparisonEvaluator:
         contract = detector.contract
         records = {}
         parts = [replace(part, role="other", margin=None) for part in detector.metric.parts]
+        defaults = [(part.name, part.default) for part in parts if part.default is not None]  # not in a metric's repr
         for candidate in detector.candidates:
             routes = [contract.variations[name] for name in (str(contract.control), candidate)]
             record = _Record(
                 routes=json.dumps(
                     [(route.model_route, route.prompt_version, route.retrieval_profile) for route in routes]
                 ),
-                question=repr((*parts, detector.rule.worse_by)),
+                question=repr((*parts, detector.rule.worse_by, *defaults)),
                 state=SavedState(0),
                 version=contract.version,
             )

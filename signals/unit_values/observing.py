@@ -46,11 +46,13 @@ from sinks.formats.arrays import (
     map_entries,
     map_lookup,
     meet_conditions,
+    number_lookup,
     to_microseconds,
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
+from unit_metrics.kernel.event_readings import read_field
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
 
 RANDOMISED_STATES: Final = frozenset({"canary", "ab", "decision"})
@@ -251,14 +253,13 @@ def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArra
 
 def _read_values(metric: Metric, events: pa.Table) -> Floats:
     """Return the number that each event contributes to a metric, or `IGNORED`, or `UNREADABLE_VALUE`."""
-    values = np.ones(len(events))
-    if metric.field is not None:
-        values = map_lookup(events["values"], metric.field).fill_null(IGNORED).to_numpy()
+    numbers = read_field(metric, events["values"])
+    values = np.where(np.isnan(numbers), IGNORED, numbers)
 
     if aggregate_traits(metric.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     if metric.field is not None and metric.missing is not None:
-        is_unreadable = map_lookup(events["values"], UNREADABLE_PREFIX + metric.field).is_valid()
+        is_unreadable = number_lookup(events["values"], UNREADABLE_PREFIX + metric.field).is_valid()
         values = np.where(is_unreadable, UNREADABLE_VALUE, values)
 
     meets_conditions = np.ones(len(events), bool)

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 
 from contracts.columns import plain_type
 from contracts.conditions import Condition
+from contracts.spellings import call_field, other_spellings
 
 Integers = npt.NDArray[np.int64]
 Booleans = npt.NDArray[np.bool_]
@@ -212,6 +213,16 @@ def map_lookup(maps: pa.ChunkedArray | pa.Array, key: str) -> pa.Array:
     return values.take(pa.array(entry_of_row, mask=entry_of_row < 0))
 
 
+def number_lookup(values: pa.ChunkedArray | pa.Array, field: str) -> pa.Array:
+    """Return a field among each event's values, in any accepted spelling; null if the event lacks the field."""
+    numbers = map_lookup(values, field)
+    if numbers.null_count and call_field(field):
+        names, _ = as_entry_lists(values).flatten().flatten()
+        for name in other_spellings(field, names.unique().to_pylist()):
+            numbers = pc.coalesce(numbers, map_lookup(values, name))
+    return numbers
+
+
 def as_entry_lists(maps: pa.ChunkedArray | pa.Array) -> pa.ListArray:
     """Return maps as lists of entries, without a copy."""
     array = as_array(maps)
@@ -233,7 +244,7 @@ def meet_conditions(conditions: Iterable[Condition], events: pa.Table) -> Boolea
     is_met = np.ones(len(events), np.bool_)
     for condition in conditions:
         texts = DictionaryColumn.encode(map_lookup(events["attributes"], condition.field))
-        numbers = DictionaryColumn.encode(map_lookup(events["values"], condition.field))
+        numbers = DictionaryColumn.encode(number_lookup(events["values"], condition.field))
         is_met &= texts.zip_with(numbers).where(condition.matches_stored)
     return is_met
 

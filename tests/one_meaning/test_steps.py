@@ -1,17 +1,21 @@
 """Cutting a request into steps changes no figure of facts, views, readouts, rules and their queries.
 
+Neither does another spelling of the call fields, nor a zero that is left out of a field with a default.
+
 `MEANING_SEEDS=50` draws more lakes.
 """
 
 import os
 import random
 from contextlib import closing
+from functools import partial
 from itertools import count
 from typing import NamedTuple
 
 import pytest
 
 from contracts.durations import HOUR, SECOND
+from contracts.request_fields import CALL_FIELDS
 from contracts.times import to_microseconds
 from operations.audit.audit import audit
 from operations.results.api import open_lake
@@ -25,6 +29,7 @@ from signals.rules.route_traffic import RouteTraffic
 from sinks.committing.lineage import newest_manifests
 from tests.support.lake.auditing import topics_of, wrong
 from tests.support.readout.releases import BEGIN, MINUTE, SOLVED, Play, metric, row
+from tests.support.spellings import SPELLINGS
 from unit_metrics.views import connect
 
 pytestmark = pytest.mark.slow
@@ -43,6 +48,8 @@ METRICS = {
     "first_cost": of_calls("estimatedCost", "first", missing=0),
     "latency": of_calls("latencyMs", "each", "quantile", quantile=0.9),
     "waited": of_calls("latencyMs", "sum"),
+    "snake_latency": of_calls("latency_ms", "mean"),
+    "retries": metric("retries", "mean", "mean", "decrease", default=0),
     "team_latency": of_calls("latencyMs", "max", where={"plan": "team"}),
     "tokens": of_calls("outputTokens", "last"),
     "refused": of_calls("refused", "each", "proportion"),
@@ -77,7 +84,14 @@ def as_one_call(steps):
     return [Step(steps[0].start, steps[-1].end, sum(step.cost for step in steps), steps[-1].refused)]
 
 
-def publish(root, requests, identify, rng):
+def respell(rng, fields):
+    """Return an event's fields with the call fields in any spelling, and without a zero for `retries`."""
+    spell = rng.choice([*SPELLINGS.values()])
+    spelled = {spell(name) if name in CALL_FIELDS else name: value for name, value in fields.items()}
+    return {name: value for name, value in spelled.items() if (name, value) != ("retries", 0)}
+
+
+def publish(root, requests, identify, rng, write=dict):
     """Return a release with these calls, whose events come in random order, and some of them twice."""
     play = Play(root, metrics={"solved": SOLVED, "ratio": RATIO} | METRICS, rollbackWhen=RULES)
     suffixes = {unit: rng.choice([None, ".call", "#ai_model_call"]) for unit, _, _ in requests}
@@ -91,8 +105,10 @@ def publish(root, requests, identify, rng):
             values |= {"estimatedCost": call.cost / 4, "outputTokens": call.cost, **attributes}
             values |= {"event": "ai_model_call", "eventId": call_id and call_id + suffixes[unit]}
             events.append(("outcomes", call.end, unit, variation, values))
-        events.append(("outcomes", calls[-1].end, unit, variation, {"event": "done", "solved": number % 3 > 0}))
+        done = {"event": "done", "solved": number % 3 > 0, "retries": number % 4}
+        events.append(("outcomes", calls[-1].end, unit, variation, done))
 
+    events = [(*event, write(fields)) for *event, fields in events]
     events += rng.sample(events, len(events) // 10)
     rng.shuffle(events)
     for topic, second, unit, variation, fields in events:
@@ -128,7 +144,7 @@ def plays(request, tmp_path_factory):
     whole = [(unit, variation, as_one_call(steps)) for unit, variation, steps in requests]
     return [
         publish(tmp_path_factory.mktemp("whole"), whole, lambda _: {}, rng),
-        publish(tmp_path_factory.mktemp("steps"), requests, identify, rng),
+        publish(tmp_path_factory.mktemp("steps"), requests, identify, rng, partial(respell, rng)),
     ]
 
 

@@ -99,9 +99,10 @@ def test_omitting_false_in_all_variations_is_reported(tmp_path):
 
     _, found, why = proposal(tmp_path, SOLVED, outcomes)
     assert found == "pause"
-    assert "does the service leave out false? If so, add missing: 0" in why
-    counted = SOLVED.replace("window", "missing: 0, window")
-    assert proposal(tmp_path / "counted", counted, outcomes)[1] == "continue"
+    assert "does the service leave out false? If so, add default: 0" in why
+    for fix in ("default", "missing"):  # with one event per unit, both are right
+        counted = SOLVED.replace("window", f"{fix}: 0, window")
+        assert proposal(tmp_path / fix, counted, outcomes)[1] == "continue"
 
 
 def test_a_renamed_field_does_not_hide_a_tripled_cost(tmp_path):

@@ -14,6 +14,7 @@ from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.measuring import ONLY_UNREADABLE
 from unit_metrics.kernel.arrays import Floats
+from unit_metrics.lake.metrics import needs_every_value
 
 
 class RequestFailures(NamedTuple):
@@ -75,7 +76,7 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         is_due,
         is_read,
         total,
-        share_without_field=group.metric_column(metric.name, "_lacking"),
+        share_without_field=group.metric_column(metric.name, "_lacking") if needs_every_value(metric) else None,
         reports=None if events is None else ReportingCounts(events, group.answers(metric.window, per_step=per_step)),
         failures=RequestFailures(group["unanswered"], group["requests"]),
     )

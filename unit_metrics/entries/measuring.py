@@ -2,18 +2,21 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from enum import IntFlag
 from typing import Any, Final
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import ALLOWED_EARLINESS
+from contracts.metric_traits import may_ignore_zeros
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Integers, filter_array, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
-from unit_metrics.kernel.arrays import list_ranges, min_by_group
+from unit_metrics.kernel.arrays import Floats, list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
-from unit_metrics.kernel.ranges import EntryWindows, UnitEvents
+from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents
 from unit_metrics.kernel.steps import Steps
 from unit_metrics.lake.metrics import MAX_COUNT, MetricColumn, MetricGroup, needs_every_value
 
@@ -24,6 +27,15 @@ UNNAMED: Final = -1
 """The variation of a reading without a flag."""
 
 _BY_REQUEST: Final = "_by_request"
+
+
+class ReadingForm(IntFlag):
+    """The bits of a metric's column `_forms`, which says what values a unit's readings have."""
+
+    ZERO = 1
+    ONE = 2
+    AMOUNT = 4
+    """Any other number."""
 
 
 def combine_steps(readings: UnitEvents, steps: Steps, source: MetricGroup) -> UnitEvents:
@@ -131,6 +143,8 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
     known = in_window.among(is_known)
     values = filter_array(counted, is_known)
 
+    if may_ignore_zeros(metric):
+        yield "_forms", _find_forms(values, known)
     if metric.per_call:
         values = as_counted(metric, values)
         yield "", sum_ranges(values, known.start, known.stop)
@@ -149,8 +163,19 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
             total = np.where(has_unreadable & (known.sizes == 0), ONLY_UNREADABLE, total)
         yield "", total
 
-    if needs_every_value(metric):
+    if needs_every_value(metric) or may_ignore_zeros(metric):
         with_field = in_window.count(~np.isnan(readings[column.name])) if has_steps else known.sizes
         yield "_lacking", np.divide(read_counts - with_field, np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
+
+
+def _find_forms(values: Floats, ranges: EventRanges) -> npt.NDArray[np.uint8]:
+    """Return the `ReadingForm` of each range of values."""
+    zeros = ranges.count(values == 0)
+    ones = ranges.count(values == 1)
+    forms = np.zeros(len(zeros), np.uint8)
+    forms[zeros > 0] |= ReadingForm.ZERO.value
+    forms[ones > 0] |= ReadingForm.ONE.value
+    forms[ranges.sizes > zeros + ones] |= ReadingForm.AMOUNT.value
+    return forms

@@ -18,7 +18,8 @@ from contracts.durations import HOUR
 from contracts.flag_files import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, map_lookup
+from contracts.spellings import call_field
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, number_lookup
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts, is_set, unit_time_keys
 from unit_metrics.kernel.calls import Attempts, Codes
 from unit_metrics.kernel.event_readings import NamedEvents
@@ -65,7 +66,7 @@ class TimedOutcomes(EventRows):
         """Return a row for each outcome with the `TIMED_COLUMNS`, given its time, unit and variation."""
         names = DictionaryColumn.encode(outcomes["event"])
         call_id, is_from_client = hash_call_ids(outcomes["event_id"], names, np.ones(len(rows), bool))
-        latency = map_lookup(outcomes["values"], LATENCY_FIELD).fill_null(np.nan).to_numpy()
+        latency = number_lookup(outcomes["values"], LATENCY_FIELD).fill_null(np.nan).to_numpy()
         return TimedOutcomes(rows.time, rows.unit, rows.variation, call_id, is_from_client, latency)
 
     def find_attempts(self, attempts: Attempts) -> Integers:
@@ -111,7 +112,7 @@ def has_any_fault(faults: Codes) -> Booleans:
 def outcome_preferences(contract: Contract, call_event: str) -> dict[str, OutcomePreference]:
     """Return the preference of the clients' outcome, and of the flag file's sources of latency or cost."""
     parts = (part for metric in contract.all_metrics for part in metric.parts if part.reads == "outcome")
-    read_by_metrics = {part.event for part in parts if part.field in {LATENCY_FIELD, COST_FIELD} and not part.table}
+    read_by_metrics = {part.event for part in parts if call_field(part.field) in {LATENCY_FIELD, COST_FIELD}}
     return {
         DEFAULT_CALL_EVENT: OutcomePreference.DEFAULT_NAME,
         **dict.fromkeys(sorted(read_by_metrics), OutcomePreference.READ_BY_METRIC),

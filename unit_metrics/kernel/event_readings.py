@@ -1,5 +1,6 @@
 """Computes what outcomes and guardrails add to a metric in a readout. `metrics.sql` has the equivalent in SQL."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -9,7 +10,9 @@ import pyarrow as pa
 from contracts.aggregates import aggregate_traits
 from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.flags import Metric
-from sinks.formats.arrays import Booleans, DictionaryColumn, map_entries, map_lookup
+from contracts.relay_markers import UNREADABLE_PREFIX
+from contracts.spellings import other_spellings
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_entries, map_lookup, number_lookup
 from unit_metrics.kernel.arrays import Floats
 
 NAME_COLUMNS: Final = ("kind", "event", "guardrail")
@@ -36,12 +39,13 @@ class NamedEvents:
         return self.kinds.where(metric.reads.__eq__) & names.where(lambda name: name == metric.event)
 
     def numbers(self, field: str) -> Floats:
-        """Return a field of the events; NaN where it is missing."""
+        """Return a field of the events, in any accepted spelling; NaN where it is missing."""
         if field not in self._numbers:
             keys, values, row = self._entries
-            entries = np.flatnonzero(keys == self._codes.get(field, -1))
             self._numbers[field] = np.full(len(self.rows), np.nan)
-            self._numbers[field][row[entries]] = values[entries]
+            for name in reversed([field, *other_spellings(field, self._codes)]):  # the last assignment counts
+                entries = np.flatnonzero(keys == self._codes.get(name, -1))
+                self._numbers[field][row[entries]] = values[entries]
         return self._numbers[field]
 
     def readings(self, metric: Metric) -> pa.Array:
@@ -56,7 +60,7 @@ class NamedEvents:
         if not is_read.any():
             return pa.nulls(len(is_read), pa.float64())
 
-        values = np.ones(len(is_read)) if metric.field is None else self.numbers(metric.field)
+        values = _read_field(metric, self.numbers, len(is_read))
         if traits.counts_events:
             values = np.where(np.isnan(values), np.nan, 1.0)
 
@@ -75,9 +79,24 @@ class NamedEvents:
             is_met = stored.where(condition.matches)
         else:
             texts = DictionaryColumn.encode(map_lookup(self.rows["attributes"], condition.field))
-            stored = texts.zip_with(DictionaryColumn.encode(map_lookup(self.rows["values"], condition.field)))
+            stored = texts.zip_with(DictionaryColumn.encode(number_lookup(self.rows["values"], condition.field)))
             is_met = stored.where(condition.matches_stored)
         return np.where(stored.where(partial(_is_unknown, condition)), np.nan, is_met)
+
+
+def read_field(metric: Metric, values: pa.ChunkedArray) -> Floats:
+    """Return `Metric.read` for a column of events' values, with NaN for None."""
+    return _read_field(metric, lambda field: number_lookup(values, field).fill_null(np.nan).to_numpy(), len(values))
+
+
+def _read_field(metric: Metric, numbers_of: Callable[[str], Floats], event_count: int) -> Floats:
+    if metric.field is None:
+        return np.ones(event_count)
+    numbers = numbers_of(metric.field)
+    if metric.default is None:
+        return numbers
+    is_absent = np.isnan(numbers) & np.isnan(numbers_of(UNREADABLE_PREFIX + metric.field))
+    return np.where(is_absent, metric.default, numbers)
 
 
 def _is_unknown(condition: Condition, *stored: object) -> bool:

@@ -1,10 +1,12 @@
-"""Translates the `where` of metrics to SQL. `sinks.formats.arrays` has the equivalent for Arrow."""
+"""Translates the `field` and `where` of metrics to SQL. `sinks.formats.arrays` has the equivalent for Arrow."""
 
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from contracts.conditions import BOOLEAN_WORDS, GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.flags import Metric
+from contracts.relay_markers import UNREADABLE_PREFIX
+from contracts.spellings import call_field, normalise_name
 from sinks.sql_text import literal, quote_identifier
 
 _MAX_EXACT_INT: Final = 2**53  # a double cannot represent every larger integer
@@ -22,6 +24,27 @@ def in_entries(column: str, name: str) -> str:
     return f"source.value_of({column}, {name})"
 
 
+def number_sql(field: str, lookup: Lookup) -> str:
+    """Return SQL that looks up a field among an event's values, in any accepted spelling."""
+    number = lookup('"values"', literal(field))
+    if not call_field(field):
+        return number
+    entries = 'map_entries("values")' if lookup is in_map else '"values"'
+    is_spelling = f"lower(replace(replace(entry.key, '_', ''), '-', '')) = {literal(normalise_name(field))}"
+    return f"coalesce({number}, list_sort(list_filter({entries}, lambda entry: {is_spelling}))[1].value)"
+
+
+def field_sql(metric: Metric, lookup: Lookup) -> str:
+    """Return `Metric.read` in SQL."""
+    if metric.field is None:
+        return "1::DOUBLE"
+    number = number_sql(metric.field, lookup)
+    if metric.default is None:
+        return number
+    is_readable = f"{number_sql(UNREADABLE_PREFIX + metric.field, lookup)} IS NULL"
+    return f"coalesce({number}, if({is_readable}, '{metric.default!r}'::DOUBLE, NULL))"
+
+
 def conditions_sql(metric: Metric, lookup: Lookup = in_map) -> str:
     """Return whether an event meets all conditions of a metric; NULL if that is unknown, because it lacks a field."""
     tests = []
@@ -30,7 +53,7 @@ def conditions_sql(metric: Metric, lookup: Lookup = in_map) -> str:
             tests.append(cell_matches_sql(quote_identifier(condition.field), condition))
             continue
         text = lookup("attributes", literal(condition.field))
-        number = lookup('"values"', literal(condition.field))
+        number = number_sql(condition.field, lookup)
         is_text = f"{number} IS NULL"
         if condition.quoted_numbers:
             is_text += f" OR {number} = {_as_number(text)}"

@@ -10,7 +10,7 @@ from contracts.metric_traits import is_expected_per_request
 from contracts.relay_markers import UNREADABLE_PREFIX
 from contracts.windows import MetricWindow
 from unit_metrics.kernel.aggregating import aggregate_sql, as_counted_sql
-from unit_metrics.lake.conditions import conditions_sql, in_entries, in_map
+from unit_metrics.lake.conditions import conditions_sql, field_sql, in_entries, in_map, number_sql
 
 EventName = tuple[str, str]
 """The kind of an event, and its `event` or `guardrail`."""
@@ -53,6 +53,14 @@ class MetricColumn:
         if metric.reads != "outcome" or metric.table or metric.field is None or metric.missing is None:
             return None
         return UNREADABLE_PREFIX + metric.field
+
+    def field(self, *, has_maps: bool) -> str:
+        """Return the SQL for the metric's field in an event."""
+        return field_sql(self.metric, in_map if has_maps else in_entries)
+
+    def is_unreadable(self, *, has_maps: bool) -> str:
+        """Return the SQL for whether an event has the `unreadable_mark`."""
+        return f"{number_sql(self.unreadable_mark or '', in_map if has_maps else in_entries)} IS NOT NULL"
 
     def meets(self, *, has_maps: bool) -> str:
         """Return the SQL for whether an event meets the metric's conditions.
@@ -137,10 +145,9 @@ def _reads_every_value(metric: Metric) -> bool:
 
 def has_same_definition(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics have the same value for the same events."""
-    return all(
-        getattr(metric, name) == getattr(other, name)
-        for name in ("name", "event", "field", "aggregate", "window_us", "reads", "unit", "table", "where", "after_us")
-    )
+    source = ("event", "field", "default", "reads", "unit", "table", "where")
+    names = ("name", *source, "aggregate", "window_us", "after_us")
+    return all(getattr(metric, name) == getattr(other, name) for name in names)
 
 
 def is_stored_in_facts(metric: Metric, version: Contract) -> bool:

@@ -30,9 +30,8 @@ What an event adds to a metric; NULL if the metric does not read the event. An e
 adds 0 to a count, since it shows that its source is delivering. An event that lacks a condition's field is unknown: NaN.
 #}
 {% macro event_reading(column, has_maps) -%}
-{% set field = (column.metric.field or "") | literal %}
-{% set value = reading(column, '"values"[' ~ field ~ "]" if has_maps else 'source.value_of("values", ' ~ field ~ ")") %}
-if({{ is_read(column) }}, 1, NULL) *
+{% set value = reading(column, column.field(has_maps=has_maps)) %}
+CASE WHEN {{ is_read(column) }} THEN
 {% if column.metric.where %}
     CASE {{ column.meets(has_maps=has_maps) }}
         WHEN true THEN {{ value }}
@@ -42,6 +41,7 @@ if({{ is_read(column) }}, 1, NULL) *
 {% else %}
     {{ value }}
 {% endif %}
+END
 {%- endmacro %}
 
 {# The columns of `readings`, for an event with a flag. #}
@@ -51,7 +51,7 @@ unit_id, variation, kind = 'outcome', event_time, copy,
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=false) }} AS {{ column.name }}
     {% if column.unreadable_mark %}
-    , {{ is_read(column) }} AND source.value_of("values", {{ column.unreadable_mark | literal }}) IS NOT NULL
+    , {{ is_read(column) }} AND {{ column.is_unreadable(has_maps=false) }}
     {% endif %}
     {% endfor %}
 {%- endmacro %}
@@ -85,7 +85,7 @@ SELECT
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
     {% if column.unreadable_mark %}
-    , {{ is_read(column) }} AND "values"[{{ column.unreadable_mark | literal }}] IS NOT NULL AS {{ column.name }}_unreadable
+    , {{ is_read(column) }} AND {{ column.is_unreadable(has_maps=true) }} AS {{ column.name }}_unreadable
     {% endif %}
     {% endfor %}
     {% if not with_records %}

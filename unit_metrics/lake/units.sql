@@ -112,7 +112,7 @@ revised AS (
     {% for column in events.columns if column.unreadable_mark %}
     UNION
     SELECT unit_id FROM events
-    WHERE flag_key = {{ flag_key | literal }} AND {{ metrics.is_read(column) }} AND "values"[{{ column.unreadable_mark | literal }}] IS NOT NULL
+    WHERE flag_key = {{ flag_key | literal }} AND {{ metrics.is_read(column) }} AND {{ column.is_unreadable(has_maps=true) }}
     {% endfor %}
 ),
 windows AS (

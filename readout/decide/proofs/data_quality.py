@@ -6,9 +6,11 @@ from datetime import timedelta
 
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.formatting import amount, share
+from contracts.metric_traits import omission_fix
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData
 from readout.decide.objections import ReleaseObjection
+from readout.decide.omissions import Omission, find_omissions
 from readout.decide.optional_values import is_optional, response_rates
 from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
 from readout.decide.proofs.proof import Proof
@@ -70,6 +72,14 @@ def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
                 f"The figures for {plain(metric.name)} cover only the units that have a value: {candidate} in "
                 f"{names.candidate}, {control} in {names.control}."
             )
+
+
+def describe_omissions(assessment: CandidateAssessment) -> Iterator[str]:
+    """Name each field whose false or 0 may be left out, unless the metric's objection names that field."""
+    for metric in metrics_by_role(assessment.contract):
+        has_objection = metric in assessment.deciding_metrics and assessment.verdicts[metric.name].omission
+        for omission in () if has_objection else find_omissions(metric, assessment.stats.metrics[metric.name]):
+            yield str(_omission_objection(assessment, omission, stops_rollout=False))
 
 
 def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
@@ -176,11 +186,13 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
             yield assessment.objection("unused_column", text=text)
 
 
-def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: PLR0911 - one per cause
+def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: C901, PLR0911 - one per cause
     """Return an objection if a metric's verdict was caused by a problem with its data, such as missing values."""
     verdict = assessment.verdicts[metric.name]
     comparison = verdict.comparison
     coverage = assessment.stats.metrics[metric.name].coverage
+    if verdict.omission:
+        return _omission_objection(assessment, verdict.omission, stops_rollout=verdict.cause == "only_yes")
     match verdict.cause:
         case "unusable_source":
             return assessment.objection("unusable_source", problem=coverage.problem)
@@ -207,6 +219,22 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
         case "dominant" if verdict.dominant and verdict.name == "open" and assessment.observed.phase == "ab":
             return _influence_objection(assessment, metric, verdict.dominant)
     return None
+
+
+def _omission_objection(
+    assessment: CandidateAssessment, omission: Omission, *, stops_rollout: bool
+) -> ReleaseObjection:
+    control, candidate = assessment.names
+    of_control, of_candidate = (share(use.absent_share) for use in omission.use)
+    return assessment.objection(
+        f"omitted_{omission.left_out}",
+        field=omission.field,
+        place="" if omission.only_in is None else f" in {assessment.names[omission.only_in]}",
+        absent=f"{of_control} of {control}'s events and {of_candidate} of {candidate}'s",
+        fix=omission_fix(omission.metric),
+        optional=f"where: {{{omission.field}: {{not: null}}}}",
+        stops_rollout=stops_rollout,
+    )
 
 
 def _field_objection(

@@ -109,7 +109,7 @@ def _read_source(population: ExperimentPopulation, metric: Metric, *, has_rows: 
     if metric.field and not has_rows:
         parameters = {"flag_key": population.history.contract.flag_key, "kind": metric.reads, "name": metric.event}
         fields = sorted({name for (name,) in population.reader.query(_FIELDS, parameters)})
-        if metric.field not in fields:
+        if metric.read(dict.fromkeys(fields, 1.0)) is None:
             return SourceStatus(metric.event, metric.field, seen_at, other_fields=fields[:_MAX_NAMES])
     return SourceStatus(metric.event, metric.field, seen_at)
 

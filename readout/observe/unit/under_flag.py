@@ -173,7 +173,7 @@ def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
     length = metric.window.length(to_microseconds(entry.entered_at), entry.population.grows_until)
     time_since_entry = row["time"] - entry.entered_at
     is_in_window = _duration(metric.min_event_age) <= time_since_entry < _duration(length)
-    has_field = metric.field is None or metric.field in (row["values"] or {})
+    has_field = metric.read(dict(row["values"] or {})) is not None
     return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
 
 
@@ -192,7 +192,7 @@ def _deciding_records(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
     """Return the records that the value comes from: one for an aggregate such as `last`, and all for a sum or mean."""
 
     def value(row: Row) -> float:
-        return 1.0 if metric.field is None else float(row["values"][metric.field])
+        return metric.read(dict(row["values"] or {})) or 0.0
 
     if len(rows) < 2:  # noqa: PLR2004
         return rows

@@ -37,6 +37,7 @@ DOCUMENTED = {
     "further fields": lambda event: event | {"service": "support", "request": {"tags": ["a"]}},
     "texts for all": lambda event: {name: json.dumps(value).strip('"') for name, value in event.items()},
     "numbers for texts": lambda event: event | {"unitId": 7, "attributes": {"seats": 3}},
+    "numbers in snake_case": lambda event: renamed(event | {"unitId": 7, "eventId": 8, "timestamp": 1.78e9}, snake),
     "a text for a list": lambda event: event | {"segments": "paid"},
     "null and empty texts": lambda event: event | {"experimentKey": "", "latencyMs": None, "fallbackUsed": None},
     "the served value": lambda event: event | {"variation": SERVED},
@@ -64,6 +65,7 @@ VALUES = (
     json.loads("[" * 210 + "]" * 210),
 )
 NAMES = ("service", "unit_id", "event_id", "value", "guardrail", "severity", "modelRoute", "specversion", 'a"b', "")
+NAMES += ("Timestamp", "trace_id", "Variation", "experiment_key")
 
 
 @pytest.mark.parametrize("kind", MODELS)
