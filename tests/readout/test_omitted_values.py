@@ -9,20 +9,16 @@ from tests.support.readout.releases import MINUTE, Play, at, metric, row, said
 
 pytestmark = pytest.mark.slow
 
-SERIALIZED = {  # the output of Go 1.26 and google.golang.org/protobuf 1.33, for `solved` true and false
-    "omitempty": [
-        '{"event":"done","flag_key":"route","unit_id":9007199254740993,"variation":"control",'
-        '"timestamp":"2026-06-08T10:15:30.123456789Z","solved":true,"errors":2}',
-        '{"event":"done","flag_key":"route","unit_id":9007199254740993,"variation":"control",'
-        '"timestamp":"2026-06-08T10:15:30.123456789Z"}',
-    ],
-    "protojson": [
-        '{"event":"done","flagKey":"route","unitId":"9007199254740993","variation":"control",'
-        '"timestamp":"2026-06-08T10:15:30.123456789Z","solved":true,"errors":"2"}',
-        '{"event":"done","flagKey":"route","unitId":"9007199254740993","variation":"control",'
-        '"timestamp":"2026-06-08T10:15:30.123456789Z"}',
-    ],
-}
+OMITEMPTY = """
+{"event":"done","flag_key":"route","unit_id":9007199254740993,"variation":"control","timestamp":"2026-06-08T10:15:30.123456789Z","solved":true,"errors":2}
+{"event":"done","flag_key":"route","unit_id":9007199254740993,"variation":"control","timestamp":"2026-06-08T10:15:30.123456789Z"}
+"""
+PROTOJSON = """
+{"event":"done","flagKey":"route","unitId":"9007199254740993","variation":"control","timestamp":"2026-06-08T10:15:30.123456789Z","solved":true,"errors":"2"}
+{"event":"done","flagKey":"route","unitId":"9007199254740993","variation":"control","timestamp":"2026-06-08T10:15:30.123456789Z"}
+"""
+SERIALIZED = {"omitempty": OMITEMPTY.split(), "protojson": PROTOJSON.split()}
+"""The output of Go 1.26 and google.golang.org/protobuf 1.33, for a solved task with 2 errors, and for false and 0."""
 RATES = {"control": 0.75, "candidate": 0.6}
 
 

@@ -558,7 +558,7 @@ def test_a_count_of_one_is_singular_in_text_only():
     assert check.as_json()["counts"]["manifests"] == 1
 
 
-def lab_with_steps(**ids: str) -> Lab:
+def lab_with_steps(cost_field: str = "estimatedCost", **ids: str) -> Lab:
     """Return a lake with one request of two steps, which cost 1 and 3, and a metric on the mean cost of requests."""
     metric = "{event: ai_model_call, field: estimatedCost, kind: mean, aggregate: mean, window: 1h, goal: decrease}"
     lab = Lab(
@@ -568,7 +568,7 @@ def lab_with_steps(**ids: str) -> Lab:
     writer = lab.writer()
     for step, cost in (("a", 1), ("b", 3)):
         lab.publish("exposures", exposure("u1", 1, eventId=step, **ids))
-        call = outcome("u1", 1, eventId=f"{step}.call", estimatedCost=cost)
+        call = outcome("u1", 1, eventId=f"{step}.call", **{cost_field: cost})
         lab.publish("outcomes", call.replace(b'"done"', b'"ai_model_call"'))
     lab.read_all(writer)
     lab.checkpoint(writer, close=True, everything=True)
@@ -592,3 +592,26 @@ def test_only_a_fact_of_an_earlier_release_may_average_steps(field, is_id_stored
     if not is_id_stored:
         rewrite(lab, "events", lambda rows: [row | {"user_request_id": None} for row in rows])
     assert wrong(audited(lab)) == ({} if is_right else {"facts": {"different": 1}})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("metrics", "is_right"), [([("price", 4)], True), ([], True), ([("price", 2)], False)])
+def test_a_fact_of_an_earlier_release_may_lack_a_call_field_in_another_spelling(metrics, is_right) -> None:
+    lab = lab_with_steps("estimated_cost", userRequestId="r1")
+    rewrite(lab, "facts", lambda rows: [row | {"metrics": metrics} for row in rows])
+    assert wrong(audited(lab)) == ({} if is_right else {"facts": {"different": 1}})
+
+
+@pytest.mark.slow
+def test_an_earlier_release_may_have_stored_a_numeric_id_only_as_a_value() -> None:
+    lab = Lab()
+    open_lake(lab.storage, lambda: "lake")
+    writer = lab.writer()
+    lab.publish("exposures", exposure("u1", 1))
+    lab.publish("outcomes", outcome("u1", 1, event_id=7))
+    lab.read_all(writer)
+    lab.checkpoint(writer, close=True, everything=True)
+    assert wrong(audited(lab)) == {}
+
+    rewrite(lab, "events", lambda rows: [row | {"event_id": None} for row in rows])
+    assert wrong(audited(lab)) == {}

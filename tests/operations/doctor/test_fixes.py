@@ -497,8 +497,14 @@ FIXES = {
     "false is left out": Fix(
         "metrics_without_values",
         HEALTHY.sending(to("outcome", no_false)),
-        r"(\w+) is never false.*even if it is false",
+        r"(\w+) is always true.*even if it is false",
         lambda site, name: site.sending(setting("outcome", name, lambda sent: sent.body.get(name, False))),
+    ),
+    "false is left out, and gets a default": Fix(
+        "metrics_without_values",
+        HEALTHY.sending(to("outcome", no_false)),
+        r"(\w+) is always true.*add (default: 0) to the metric",
+        lambda site, name, default: site.edited(f"field: {name},", f"field: {name}, {default},"),
     ),
     "another guardrail": Fix(
         "unfit_rules",
