@@ -34,7 +34,7 @@ class EventLog:
         self.book = book
         self._decoder = BatchDecoder(book, settings.max_value_bytes, settings.max_future)
         self._described: set[str] = set()
-        self._fields = defaultdict[str, set[str | None]](lambda: {None})  # by event; None for metrics without a field
+        self._fields = defaultdict[str, dict[str, float]](dict)  # by event
         self._refusals = Counter[tuple[str, str]]()
 
     def describe(self, kind: Kind, records: Sequence[Record], now: int) -> Iterator[str]:

@@ -184,7 +184,7 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
         odd: list[OddField] = []
         for attribute, read_field in steps:
             setattr(event, attribute, read_field(getattr(event, attribute), odd))
-        if not is_checked:
+        if values or not is_checked:
             event = reader.validate(event)
         return reader.with_values(event, values) if values else event, tuple(odd)
 

@@ -72,7 +72,8 @@ def _find_omission(metric: Metric, pair: ControlAndCandidate[FieldUse]) -> Omiss
     has_zeros = [bool(use.with_zero if metric.field else use.with_one) for use in pair]
     if not any(has_zeros):
         is_often_absent = any(use.ignored_share > _MAX_IGNORED_SHARE for use in pair)
-        return Omission(metric, left_out, pair) if is_often_absent and any(use.with_field for use in pair) else None
+        has_values = any(use.with_field for use in pair)
+        return Omission(metric, left_out, pair) if has_values and is_often_absent else None
     if all(has_zeros):
         return None
 
