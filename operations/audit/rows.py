@@ -190,8 +190,11 @@ def fact_metrics(
     metrics = {}
     for metric in contract.fact_metrics:
         events = [event for event in outcomes if _is_read_by(metric, event, age=event.event_time - start)]
-        readings = {event: number for event in events if (number := _reading(metric, event)) is not None}
-        numbers = values_by_request(metric, readings, steps) if metric.step_rule and steps else [*readings.values()]
+        readings = [(event, number) for event in events if (number := _reading(metric, event)) is not None]
+        if metric.step_rule and steps:
+            numbers = values_by_request(metric, readings, steps)
+        else:
+            numbers = [number for _, number in readings]
         if numbers:
             metrics[metric.name] = aggregate(metric, numbers)
     return metrics

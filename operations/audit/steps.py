@@ -44,11 +44,11 @@ def find_steps(exposures: Sequence[AuditedEvent], calls: Sequence[AuditedEvent])
 
 
 def values_by_request(
-    metric: Metric, readings: Mapping[AuditedEvent, float], steps: Mapping[AuditedEvent, Step]
+    metric: Metric, readings: Sequence[tuple[AuditedEvent, float]], steps: Mapping[AuditedEvent, Step]
 ) -> list[float]:
     """Return a metric's field for each request, in order of their last outcomes. The outcomes are in time order."""
     requests: dict[object, list[tuple[float, float]]] = {}
-    for outcome, number in readings.items():
+    for outcome, number in readings:
         request, delay_ms = steps.get(outcome, (outcome, 0.0))
         earlier_steps = requests.pop(request, [])
         requests[request] = [*earlier_steps, (delay_ms, number)]
