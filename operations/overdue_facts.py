@@ -2,13 +2,17 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
+from contracts.durations import DAY
 from contracts.formatting import duration
 from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import close_interval, first_due
 from pipeline.telemetry.health import overdue_after
 from sinks.committing.manifest import Manifest
 from sinks.worker_reports import WorkerReport
+
+_CLOSE_ALL: Final = "evidence worker --stop-at-end --close-windows"
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +24,8 @@ class OverdueFacts:
     """When the oldest of these facts was due, at the earliest."""
     reason: str
     fix: str
+    needs_attention: bool
+    """Whether they are over a day late, and no events are coming in. A nightly run or a running backfill is fine."""
 
 
 def waiting_partitions(reports: Sequence[WorkerReport]) -> dict[int, int]:
@@ -46,7 +52,8 @@ def find_overdue_facts(
 
     since, manifest = min(overdue, key=lambda entry: entry[0])
     reason, fix = _explain(settings, manifest, reports, lags, now)
-    return OverdueFacts(manifest.partition, since, reason, fix)
+    is_idle = now >= (manifest.idle_from or 0)
+    return OverdueFacts(manifest.partition, since, reason, fix, needs_attention=is_idle and now - since > DAY)
 
 
 def _usual_delay(settings: Settings, manifest: Manifest) -> int:
@@ -69,17 +76,13 @@ def _explain(
     if owners and (relay := owners[-1].relay) and now - relay.through > usual_delay:
         return f"The relay is behind in {relay.topic}, so their events may still come.", "evidence relay"
 
-    is_watermark_behind = manifest.committed_at - (manifest.watermark or 0) > usual_delay
-    if is_watermark_behind and not lags.get(number):
-        age = duration(now - (manifest.watermark or 0) - settings.out_of_orderness)
+    watermark_lag = manifest.committed_at - (manifest.watermark or 0)
+    if manifest.watermark and watermark_lag > usual_delay and not lags.get(number):
         reason = (
-            f"The events of partition {number} end {age} ago. That may be a paused backfill, "
-            "so windows close only as far as newer events or idle time show."
+            f"Partition {number} has no recent events. That may be a paused backfill, so its watermark stays "
+            f"{duration(watermark_lag)} behind the clock."
         )
-        return (
-            reason,
-            "if no more events will come, stop the workers and run: evidence worker --stop-at-end --close-windows",
-        )
+        return reason, "wait; if no more events will come, stop the workers and run: " + _CLOSE_ALL
     if any(report.is_running(now) for report in owners):
         return f"The worker of partition {number} is catching up.", "wait, or add a worker"
     return "No worker is running.", "evidence worker"
