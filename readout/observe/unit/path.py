@@ -32,10 +32,10 @@ _HERE: Final = Path(__file__).parent
 _RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
 _WINDOWS: Final = (_HERE / "windows.sql").read_text(encoding="utf-8")
 _SIMILAR_IDS: Final = """
-    WITH units AS MATERIALIZED (  -- so that each ID is compared once, not once per event
-        SELECT unit_id FROM facts
-        UNION
-        SELECT unit_id FROM source.segments
+    WITH units AS (
+        -- DuckDB would move the filter below a DISTINCT, and compare the ID of each event.
+        SELECT unnest(list(DISTINCT unit_id)) AS unit_id
+        FROM (SELECT unit_id FROM facts UNION ALL SELECT unit_id FROM source.segments)
     )
     SELECT unit_id
     FROM units
