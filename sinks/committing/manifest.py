@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_va
 from contracts.errors import DamagedFile, LakeError
 from sinks.folders import Folder
 from sinks.formats import version_1
-from sinks.storage import DAMAGED_FILE_FIX, StoredFile
+from sinks.storage import DAMAGED_FILE_FIX, BlockedFile, StoredFile
 
 RETIRED_FILE_GRACE: Final = 600_000_000
 """How long a file is kept after it has gone out of use, so that running queries can finish, in µs."""
@@ -119,7 +119,7 @@ class Gap(_Part):
     recorded_at: int
 
 
-class SegmentRef(StoredFile):
+class SegmentRef(BlockedFile):
     """A segment: an immutable file of events that were open when it was written."""
 
     min_event_time: int
@@ -132,9 +132,13 @@ class SegmentRef(StoredFile):
     """Whether it has events that were carried over from an earlier generation."""
     awaits_close: bool = False
     """Whether the segment has events from an earlier generation that no close has seen, and that may still be late."""
+    index_size: NonNegativeInt = 0
+    """The bytes of the index at the start of a segment that is sorted by due time; 0 for other segments."""
+    batch_rows: NonNegativeInt = 0
+    """The rows in each full batch of a sorted segment."""
 
 
-class ResidueRef(StoredFile):
+class ResidueRef(BlockedFile):
     """A file of closed windows."""
 
     flags: dict[str, int]
