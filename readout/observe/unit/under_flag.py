@@ -41,7 +41,7 @@ def as_assigned_unit(unit_rows: UnitRows, reader: SnapshotReader, history: Exper
     """Return how an ID counts as the unit that the flag assigns: for which variation, with which values, or why not."""
     unit, flag_key, rows, _ = unit_rows
     records = msgspec.convert(rows, list[RecordOfUnit])
-    windows = _to_windows(unit_rows.windows, history)
+    windows = msgspec.convert(unit_rows.windows, list[UnitWindow])
 
     entry = UnitEntry.read(reader, history, unit, None)
     not_counted = UnitUnderFlag(flag_key=flag_key, counts_as=None, why=NOT_COMPARED, windows=windows, records=records)
@@ -125,16 +125,6 @@ def _with_cause(result: UnitUnderFlag, unit_rows: UnitRows, entry: UnitEntry) ->
     return msgspec.structs.replace(result, why=why)
 
 
-def _to_windows(rows: Sequence[Row], history: ExperimentHistory) -> list[UnitWindow]:
-    """Convert rows to windows. An open window has no end yet, so it gets the length that its flag file gives it."""
-    lengths = {version.contract.version: _duration(version.contract.window_us) for version in history.versions}
-    windows = []
-    for row in rows:
-        end = row["end"] or row["start"] + lengths[row["contract_version"]]
-        windows.append(msgspec.convert({**row, "end": end}, UnitWindow))
-    return windows
-
-
 def _metric_of_unit(metric: Metric, entry: UnitEntry, rows: Sequence[Row]) -> MetricOfUnit:
     """Return a unit's value of a metric, when it is known, and the records that it comes from."""
     value, is_known, left_out = entry.value(metric)
@@ -173,7 +163,7 @@ def _reads(metric: Metric, row: Row, entry: UnitEntry) -> bool:
     length = metric.window.length(to_microseconds(entry.entered_at), entry.population.grows_until)
     time_since_entry = row["time"] - entry.entered_at
     is_in_window = _duration(metric.min_event_age) <= time_since_entry < _duration(length)
-    has_field = metric.field is None or metric.field in (row["values"] or {})
+    has_field = metric.read(dict(row["values"] or {})) is not None
     return is_in_window and has_field and all(condition.holds(*_fields_of(row)) for condition in metric.where)
 
 
@@ -192,7 +182,7 @@ def _deciding_records(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
     """Return the records that the value comes from: one for an aggregate such as `last`, and all for a sum or mean."""
 
     def value(row: Row) -> float:
-        return 1.0 if metric.field is None else float(row["values"][metric.field])
+        return metric.read(dict(row["values"] or {})) or 0.0
 
     if len(rows) < 2:  # noqa: PLR2004
         return rows
