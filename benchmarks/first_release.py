@@ -23,7 +23,7 @@ from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 
 _FLAG_KEY: Final = "chat"
-_MODELS: Final = ("gpt-4o", "gpt-4.1")
+MODELS: Final = ("gpt-4o", "gpt-4.1")
 _ROUTE: Final = {"assignmentUnit": "user", "promptVersion": "none", "retrievalProfile": "none", "fallbackUsed": False}
 _USABLE: Final = {"modelCalls": 1, "refused": False, "filtered": False, "truncated": False, "empty": False}
 
@@ -56,7 +56,7 @@ def request(user: int, ms: int, rng: random.Random) -> Iterator[SyntheticMessage
     size = rng.lognormvariate(0, 0.6)
     end = ms * 1_000
 
-    exposure = {"event": "ai_model_route_exposure", "eventId": request_id, "modelRoute": _MODELS[user % 2]}
+    exposure = {"event": "ai_model_route_exposure", "eventId": request_id, "modelRoute": MODELS[user % 2]}
     yield _message("exposure", user, end - round(size * 1e6), exposure | _ROUTE)
 
     call = {"event": "ai_model_call", "eventId": f"{request_id}.call", "latencyMs": round(size * 1_000, 3)}
@@ -78,5 +78,5 @@ def _message(kind: str, user: int, event_time: int, fields: dict[str, Any]) -> S
 @cache
 def _starter() -> Contract:
     with TemporaryDirectory() as directory:
-        flag = StarterFlag(_FLAG_KEY, *_MODELS, plan={"canary": "5%", "test": "28d"})
+        flag = StarterFlag(_FLAG_KEY, *MODELS, plan={"canary": "5%", "test": "28d"})
         return flag.save(Path(directory), datetime.now(UTC))

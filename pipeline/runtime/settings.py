@@ -137,7 +137,7 @@ class Settings(BaseModel):
     checkpoint_interval: PositiveDuration = _setting("60s", "How long an event may wait in memory for a checkpoint")
     close_interval: PositiveDuration = Field(
         default_factory=_default_close_interval,
-        description="How often windows are closed; the default is `15m` for a large partition, and `1h` for a bucket",
+        description="How often windows are closed; the default is `1h` for a bucket, and grows with a partition's size",
     )
     compact_interval: Duration = _setting(
         "1h", "How often small files of past days are compacted; 0s disables compaction"

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from contracts.durations import MINUTE
+from contracts.durations import HOUR, MINUTE
 from contracts.times import MAX_TIME
 from pipeline.runtime.settings import Settings
 from sinks.committing.manifest import Manifest
@@ -19,9 +19,7 @@ if TYPE_CHECKING:
 CLOSE_STEP_ROWS: Final = 100_000
 """A live worker closes in steps of about this many events, so that checkpoints wait only for a few seconds."""
 
-LARGE_PARTITION_EVENTS: Final = 250_000
-LARGE_PARTITION_INTERVAL: Final = 15 * MINUTE
-"""By default, a partition with more open events closes only this often, since each close has a cost per open event."""
+_OPEN_EVENTS_PER_MINUTE: Final = 40_000
 
 CHECKPOINT_BYTES: Final = 24 * 2**20
 """The maximum bytes per checkpoint. Larger checkpoints save no CPU time, and each new page of memory costs 3 µs."""
@@ -52,10 +50,15 @@ class BufferLimits:
 
 
 def close_interval(settings: Settings, base: Manifest) -> int:
-    """Return the time between two closes of a partition."""
-    if "close_interval" in settings.model_fields_set or base.open_events <= LARGE_PARTITION_EVENTS:
+    """Return the time between two closes of a partition.
+
+    Each close has a cost per open event, so by default a large partition closes less often, but at least hourly. For
+    example, 1.2 million open events give 30 minutes.
+    """
+    if "close_interval" in settings.model_fields_set:
         return settings.close_interval
-    return max(settings.close_interval, LARGE_PARTITION_INTERVAL)
+    by_size = base.open_events // _OPEN_EVENTS_PER_MINUTE * MINUTE
+    return max(settings.close_interval, min(by_size, HOUR))
 
 
 def close_is_due(  # noqa: PLR0913 - everything the decision depends on

@@ -9,30 +9,37 @@ open events are written to another segment.
 
 Checkpoints write segments quickly, in the order of arrival. Once there are enough of these, a close sorts their open
 events by due time. A sorted segment is compressed more, closes read little of it, and it stays until it expires.
-
-Segments and residue expire in the same way. Each flag has a cutoff time, up to which no later close needs its rows. A
-file is dropped once the cutoff has passed all its rows, and a merge drops the rows up to the cutoff.
+`segment_plans` says which files are merged, sorted or dropped.
 """
 
-from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from itertools import accumulate, chain, count, groupby
+from itertools import chain, count
 from math import ceil
-from typing import Final, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
 
 from pipeline.join.close import CloseResult, close
 from pipeline.join.due_times import DueTimes
-from pipeline.join.open_events import CloseInput, RowIds, row_id_spans, rows_where
+from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
 from pipeline.join.unit_keys import UnitSet, keys_where
 from pipeline.write.gaps import with_compacted_records
 from pipeline.write.partition_buffer import PartitionBuffer
+from pipeline.write.segment_plans import (
+    ReadSegment,
+    drop_expired,
+    has_needed_rows,
+    in_groups,
+    merge_plan,
+    read_needed_rows,
+    small_to_merge,
+    sort_plan,
+)
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.first_windows import first_windows_of, merge_first_windows
 from sinks.committing.manifest import (
@@ -45,7 +52,7 @@ from sinks.committing.manifest import (
     SegmentRef,
     merge_ranges,
 )
-from sinks.formats.arrays import Booleans, DictionaryColumn, build_table, to_microseconds
+from sinks.formats.arrays import Booleans, build_table
 from sinks.formats.parquet import FileOrigin, coalesce_tables
 from sinks.formats.positions import as_ranges
 from sinks.formats.segments import (
@@ -74,25 +81,9 @@ MaintenanceStep = Literal["merge", "archive", "retention", "compaction"]
 FailureHandler: TypeAlias = Callable[[MaintenanceStep, int], AbstractContextManager[None]]
 """Returns a context manager for a step and a partition. If it suppresses an error, the step is retried later."""
 
-_SIZE_CLASSES: Final = {4_000: 10, 32_000: 10, 250_000: 70}
-"""Maps the row limit of each size class to the number of its files that triggers a merge. Larger files stay.
-
-Files with full batches are read as fast as one large file, and merging takes 0.7 µs per event. So such files are merged
-only to limit the number of open files.
-"""
-
-_MIN_SORTED_ROWS: Final = 150_000
-"""Segments are sorted once they have this many open events together. Until then, each close reads most of them."""
-
 _SORTED_ROWS: Final = 200_000
 _SORTED_BYTES: Final = 128 * 2**20
 """The limits of a sorted segment, whose events are in memory while it is written."""
-
-_MAX_MERGED_ROWS: Final = 750_000
-"""The most rows of one merge. A close also sorts at most this many events, or as many as it has decided."""
-
-_LARGE_CLOSE_RATIO: Final = 4
-"""A close that decides one event for this many that stay open gains little from sorted segments."""
 
 _CHUNK_ROWS: Final = 8_000
 _CHUNK_BYTES: Final = 4 * 2**20
@@ -104,16 +95,6 @@ _WAITING_SHARE: Final = 0.04
 
 One limit is in bytes, and the other is a share of the close's memory.
 """
-
-
-class _ReadSegment(NamedTuple):
-    """A segment that a close has read."""
-
-    file: SegmentRef
-    span: slice
-    """Its row IDs."""
-    open_rows: int
-    """The number of its events that this close has not decided."""
 
 
 class StagedCheckpoint:
@@ -264,11 +245,7 @@ class StagedCheckpoint:
 
         The close then treats these events like unsaved events. That saves 6 ms per file.
         """
-        small_rows, merge_count = min(_SIZE_CLASSES.items())
-        small = [segment for segment in new if segment.rows < small_rows]
-        if len(small) < merge_count:
-            return [*new], []
-
+        small = small_to_merge(new)
         batches = []
         size = 0
         for read in chain.from_iterable(source.batches for source in self._open_sources(small)):
@@ -276,7 +253,7 @@ class StagedCheckpoint:
             size += batches[-1].get_total_buffer_size()
             if size > _memory_for_events(memory) // 2:  # combining them makes a copy
                 return [*new], []
-        return [segment for segment in new if segment.rows >= small_rows], batches
+        return [segment for segment in new if segment not in small], batches
 
     def _keep_open_events(
         self, inputs: CloseInput, closed: CloseResult, files: Sequence[SegmentRef], memory: int
@@ -287,14 +264,14 @@ class StagedCheckpoint:
         spans = row_id_spans(inputs.sources)
         in_memory = spans[len(files) :]
         segments = [
-            _ReadSegment(file, span, int(np.count_nonzero(is_open[span])))
+            ReadSegment(file, span, int(np.count_nonzero(is_open[span])))
             for file, span in zip(files, spans, strict=False)
-            if _has_needed_rows(file, past)
+            if has_needed_rows(file, past)
         ]
 
         self._segments = []
         with self._tolerated("merge", self._base.partition):
-            if unsorted := _sort_plan(segments, int(np.count_nonzero(closed.is_decided)), self._unsaved.unread):
+            if unsorted := sort_plan(segments, int(np.count_nonzero(closed.is_decided)), self._unsaved.unread):
                 self._segments = self._sort(inputs, _within(is_open, [each.span for each in unsorted]), past, memory)
                 segments = [segment for segment in segments if segment not in unsorted]
 
@@ -310,7 +287,7 @@ class StagedCheckpoint:
 
         self._segments += self._prune_and_merge(retained, SEGMENT, "event_time", past, self._write_segment)
         batches = rows_where(inputs.sources, _within(is_open, [*rewritten, *in_memory]), SEGMENT.names)
-        for group in _in_groups(batches):
+        for group in in_groups(batches):
             self._segments += self._write_file(self._write_segment, group)
 
     def _sort(self, inputs: CloseInput, is_wanted: Booleans, past: Mapping[str, int], memory: int) -> list[SegmentRef]:
@@ -318,7 +295,7 @@ class StagedCheckpoint:
         residue = [*inputs.residue, *self._open_sources(self._residue)]
         due_times = DueTimes(UnitSet(keys_where(inputs.sources, is_wanted)), inputs, residue, past.__getitem__)
         batches = rows_where(inputs.sources, is_wanted, SEGMENT.names)
-        needed = (_drop_expired(rows, "event_time", past) for _, rows in batches)
+        needed = (drop_expired(rows, "event_time", past) for _, rows in batches)
 
         segments = []
         for rows in map(pa.Table.combine_chunks, coalesce_tables(needed, _SORTED_ROWS, _memory_for_events(memory))):
@@ -388,92 +365,8 @@ def _within(mask: Booleans, spans: Iterable[slice]) -> Booleans:
     return result
 
 
-def _in_groups(batches: Iterable[tuple[RowIds, pa.Table]]) -> Iterator[Iterator[pa.Table]]:
-    """Divide batches lazily into groups that are small enough for one later close to sort."""
-    total = 0
-
-    def group_of(rows: pa.Table) -> int:
-        nonlocal total
-        total += len(rows)
-        return 2 * total // _MAX_MERGED_ROWS
-
-    return (group for _, group in groupby((rows for _, rows in batches), group_of))
-
-
 def _as_tables(events: Sequence[pa.RecordBatch]) -> list[pa.Table]:
     """Return a list with one table of all events, or an empty list. Only small batches are copied."""
     batches = (pa.Table.from_batches([batch]) for batch in events)
     chunks = [group.combine_chunks() for group in coalesce_tables(batches, _CHUNK_ROWS, _CHUNK_BYTES)]
     return [pa.concat_tables(chunks).unify_dictionaries()] if chunks else []
-
-
-# ── Which files later closes need ─────────────────────────────────────────────────────────────────────────────────────
-
-
-def merge_plan(files: Iterable[_F], past: Mapping[str, int]) -> tuple[list[_F], list[list[_F]]]:
-    """Return the files to keep unchanged, and the groups of similarly sized files to merge.
-
-    Files whose rows have all expired according to `past` are omitted. Sorted segments are never merged.
-    """
-    classes: dict[int, list[_F]] = defaultdict(list)
-    for file in files:
-        if _has_needed_rows(file, past):
-            classes[_size_class(file)].append(file)
-
-    retained = classes.pop(0, [])
-    merge_groups: list[list[_F]] = []
-    for rows, similar in classes.items():
-        fitting = _count_mergeable(similar)
-        if len(similar) >= _SIZE_CLASSES[rows] and fitting:
-            merge_groups.append(similar[:fitting])
-            retained += similar[fitting:]
-        else:
-            retained += similar
-    return retained, merge_groups
-
-
-def _count_mergeable(files: Sequence[BlockedFile]) -> int:
-    """Return how many of the first files fit into one merge."""
-    return bisect_right([*accumulate(file.rows for file in files)], _MAX_MERGED_ROWS)
-
-
-def _size_class(file: SegmentRef | ResidueRef) -> int:
-    """Return the row limit of the file's size class; 0 if the file is never merged."""
-    if isinstance(file, SegmentRef) and file.index_size:
-        return 0
-    return next((rows for rows in _SIZE_CLASSES if file.rows < rows), 0)
-
-
-def _sort_plan(segments: Sequence[_ReadSegment], decided: int, unread: int) -> list[_ReadSegment]:
-    """Return the segments to sort, oldest first, after a close that has decided this many events.
-
-    If there are too many for one close, the newest segments are chosen, because these stay longest.
-    """
-    # While the worker reads a backlog, the next close is as large as this one, and reads most events anyway.
-    if unread >= _MIN_SORTED_ROWS and _LARGE_CLOSE_RATIO * decided >= sum(segment.open_rows for segment in segments):
-        return []
-
-    chosen = []
-    total = 0
-    for segment in sorted(segments, key=lambda segment: segment.file.max_event_time, reverse=True):
-        if not segment.file.index_size and total + segment.open_rows <= max(_MAX_MERGED_ROWS, decided):
-            chosen.append(segment)
-            total += segment.open_rows
-    return chosen[::-1] if total >= _MIN_SORTED_ROWS else []
-
-
-def read_needed_rows(
-    source: SegmentReader, schema: pa.Schema, time: str, past: Mapping[str, int]
-) -> Iterator[pa.Table]:
-    """Yield, in batches, the rows whose column `time` is after their flag's cutoff in `past`."""
-    return (_drop_expired(rows, time, past) for rows in source.tables(schema.names))
-
-
-def _drop_expired(rows: pa.Table, time: str, past: Mapping[str, int]) -> pa.Table:
-    since = DictionaryColumn.encode(rows["flag_key"]).map_to_integers(lambda flag: past.get(flag, 0))
-    is_needed = to_microseconds(rows[time]) > since
-    return rows if is_needed.all() else rows.filter(pa.array(is_needed))
-
-
-def _has_needed_rows(file: SegmentRef | ResidueRef, past: Mapping[str, int]) -> bool:
-    return any(latest > past.get(flag, 0) for flag, latest in file.flags.items())

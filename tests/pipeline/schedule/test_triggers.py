@@ -7,7 +7,6 @@ import pytest
 from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import (
     CLOSE_STEP_ROWS,
-    LARGE_PARTITION_EVENTS,
     close_interval,
     close_is_due,
     close_step,
@@ -73,10 +72,12 @@ def test_no_close_is_due_without_events_to_decide(manifest: Manifest, buffered: 
 @pytest.mark.parametrize(
     ("settings", "open_events", "minutes"),
     [
-        ({}, LARGE_PARTITION_EVENTS, 5),
-        ({}, LARGE_PARTITION_EVENTS + 1, 15),
-        ({"close_interval": "5m"}, LARGE_PARTITION_EVENTS + 1, 5),
-        ({"lake": "s3://bucket/lake"}, LARGE_PARTITION_EVENTS + 1, 60),
+        ({}, 239_999, 5),
+        ({}, 240_000, 6),
+        ({}, 1_200_000, 30),
+        ({}, 13_000_000, 60),
+        ({"close_interval": "5m"}, 13_000_000, 5),
+        ({"lake": "s3://bucket/lake"}, 1_200_000, 60),
     ],
 )
 def test_large_partitions_close_less_often_unless_the_interval_is_set(settings, open_events, minutes) -> None:

@@ -20,7 +20,7 @@ from unit_metrics.lake.segment_rows import SegmentRows
 
 @pytest.fixture
 def small_files(monkeypatch):
-    monkeypatch.setattr("pipeline.write.staging._MIN_SORTED_ROWS", 20)
+    monkeypatch.setattr("pipeline.write.segment_plans._MIN_SORTED_ROWS", 20)
     monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 8)
 
 
@@ -81,8 +81,8 @@ def test_open_events_of_the_last_format_are_sorted_a_few_at_a_time(unsorted_resu
     play(lab, writer, range(6, 48, 6))
     replace_manifest(lab.storage, writer.base.model_copy(update={"schema_version": 7}))
 
-    monkeypatch.setattr("pipeline.write.staging._MIN_SORTED_ROWS", 20)
-    monkeypatch.setattr("pipeline.write.staging._MAX_MERGED_ROWS", 50)
+    monkeypatch.setattr("pipeline.write.segment_plans._MIN_SORTED_ROWS", 20)
+    monkeypatch.setattr("pipeline.write.segment_plans._MAX_MERGED_ROWS", 50)
     upgraded = lab.writer()
     assert upgraded.base.segments == writer.base.segments
     play(lab, upgraded, [48])
@@ -125,7 +125,7 @@ def test_a_query_extracts_a_rare_flag_from_a_sorted_segment(small_files, monkeyp
 
 
 def test_a_close_writes_no_segment_that_is_too_large_to_sort(monkeypatch):
-    monkeypatch.setattr("pipeline.write.staging._MAX_MERGED_ROWS", 8)
+    monkeypatch.setattr("pipeline.write.segment_plans._MAX_MERGED_ROWS", 8)
     monkeypatch.setattr("pipeline.write.staging._CHUNK_ROWS", 1)
     lab, writer = started()
     lab.publish("exposures", *(exposure(f"u{number}", 1) for number in range(10)))
@@ -153,7 +153,7 @@ def test_a_large_close_sorts_nothing_while_a_backlog_remains(small_files, unread
     "load", [Load(("6h",), 48, arrival=6 * HOUR), Load(("10m", "6h"), 4)], ids=["all day", "two flags"]
 )
 def test_a_close_reads_few_batches_of_sorted_segments(tmp_path, monkeypatch, load):
-    monkeypatch.setattr("pipeline.write.staging._MIN_SORTED_ROWS", 1_000)
+    monkeypatch.setattr("pipeline.write.segment_plans._MIN_SORTED_ROWS", 1_000)
     monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 250)
     partition = Partition(str(tmp_path), load, rate=1)
     for _ in range(3):

@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 
 from contracts.columns import EVENT, TIMESTAMP, plain_schema
-from pipeline.write.staging import merge_plan, read_needed_rows
+from pipeline.write.segment_plans import merge_plan, read_needed_rows
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.segments import RESIDUE, SEGMENT
 from tests.support.join.chain import source

@@ -6,7 +6,7 @@ import pytest
 
 from pipeline.decode import event_batch, fast_reader, spellings
 from pipeline.join import close, fates, parts, selection
-from pipeline.write import staging
+from pipeline.write import segment_plans, staging
 from sinks.committing import archives
 from sinks.formats import file_index, parquet, segments
 from sinks.maintenance import compaction, forgetting, generations, retention
@@ -23,11 +23,11 @@ SMALL = (
     (segments, "_RANGE_ROWS", (1, 3)),
     (segment_rows, "_MAX_SMALL_BYTES", (0, 15_000)),
     (batches, "BATCH_ROWS", (1, 4)),
-    (staging, "_SIZE_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
+    (segment_plans, "_SIZE_CLASSES", ({3: 2, 8: 2, 20: 2}, {5: 3, 1_000: 2})),
     (segments, "_SORTED_BATCH_ROWS", (1, 3)),
-    (staging, "_MIN_SORTED_ROWS", (1, 6)),
+    (segment_plans, "_MIN_SORTED_ROWS", (1, 6)),
     (staging, "_SORTED_ROWS", (4, 30)),
-    (staging, "_MAX_MERGED_ROWS", (5, 40)),
+    (segment_plans, "_MAX_MERGED_ROWS", (5, 40)),
     (staging, "_CHUNK_ROWS", (1, 3)),
     (staging, "_WAITING_BYTES", (0, 3_000)),
     (staging, "PART_EVENTS", (1, 5)),
