@@ -91,9 +91,11 @@ class OwnedPartition:
     fetches: dict[str, TopicFetches]
     """The state of fetching, by topic name."""
     closed_at: int
-    """When the last close ended, also if an earlier worker made it."""
+    """When the last close ended; at first, when the partition was taken over."""
     chores_at: int
     """The earliest time of the next retention or compaction."""
+    earlier_wait: int = 0
+    """The time from the last close to the takeover, until `resume_close_interval` counts it."""
     close_target: int | None = None
     """The watermark at which the next close became due; None while no close is due."""
     permit: ClosePermit = field(default_factory=ClosePermit)
@@ -133,9 +135,28 @@ class OwnedPartition:
         return all(topic.first_end is not None for topic in self.fetches.values())
 
     @property
+    def has_read_backlog(self) -> bool:
+        """Whether it has read the records that were waiting at its takeover, except those of open transactions."""
+        next_offsets = self.partition.next_offsets
+        return self.is_fetched and all(
+            topic.held or next_offsets[name] >= (topic.first_end or 0) for name, topic in self.fetches.items()
+        )
+
+    @property
     def lag(self) -> int:
         """The known number of unread records in the three topics."""
         return sum(max(topic.end - self.partition.next_offsets[name], 0) for name, topic in self.fetches.items())
+
+    def resume_close_interval(self, mono: int) -> None:
+        """Count the time before the takeover towards the next close, once the backlog is read.
+
+        A close at the very start would find an old watermark, and the next close would be a whole interval later.
+        """
+        if self.earlier_wait and self.has_read_backlog:
+            self.partition.decode()
+            self.partition.mark_end({name: topic.end for name, topic in self.fetches.items()}, mono)
+            self.closed_at -= self.earlier_wait
+            self.earlier_wait = 0
 
     def waiting_for(self, mono: int) -> int:
         """Return how long the oldest record read has waited to be in the lake, in µs; 0 if none waits."""
@@ -160,8 +181,6 @@ class OwnedPartitions:
     """Returns a new writer ID, like `CheckpointWriter.new_id`."""
     owned: dict[int, OwnedPartition] = field(default_factory=dict)
     """The owned partitions, by partition number."""
-    is_batch: bool = False
-    """Whether the worker stops at the end of its input. It closes windows then, so no close is due at its start."""
     has_assignment: bool = False
     """Whether Kafka has sent an assignment yet, even an empty one."""
     taking_over_since: int | None = None
@@ -361,7 +380,6 @@ class OwnedPartitions:
         suppression = SuppressionRules(self._tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
         mono = self.clock.mono()
         now = self.clock.now()
-        since_close = max(now - (manifest.closed_at or manifest.committed_at or now), 0)
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(
             partition=PartitionReader(
@@ -373,7 +391,8 @@ class OwnedPartitions:
             ),
             base=manifest,
             fetches={topic: TopicFetches(state.end[number], mono) for topic, state in states.items()},
-            closed_at=mono if self.is_batch else mono - since_close,
+            closed_at=mono,
+            earlier_wait=max(now - (manifest.closed_at or manifest.committed_at or now), 0),
             chores_at=mono if is_upgrading else mono + self.settings.compact_interval,
         )
         self.owned[number].partition.relay_limit.follow(self._relay_progress)

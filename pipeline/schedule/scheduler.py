@@ -71,6 +71,8 @@ class CheckpointScheduler:
     """Held during a checkpoint; see `pipeline.worker`."""
     metrics: WorkerMetrics
     clock: Clock
+    is_batch: bool = False
+    """Whether the worker stops at the end of its input, and closes windows then."""
     _cpu_thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "checkpoint"))
     _io_threads: ThreadPoolExecutor = field(
         default_factory=partial(ThreadPoolExecutor, PARALLEL_CHECKPOINTS, "checkpoint")
@@ -127,6 +129,7 @@ class CheckpointScheduler:
     def _next_work(self, owned: OwnedPartition) -> Coroutine[Any, Any, None] | None:
         """Return the most important work that is due for a partition."""
         mono = self.clock.mono()
+        owned.resume_close_interval(mono)
         watermark = owned.partition.advance(mono)
         if owned.running is not None:
             return None
@@ -145,11 +148,11 @@ class CheckpointScheduler:
     def _update_close_target(self, owned: OwnedPartition, watermark: int | None, mono: int) -> None:
         if owned.close_target is not None:
             owned.close_target = min(owned.close_target, watermark or 0)  # a relay may lower the watermark
-        elif owned.is_fetched and self._is_close_due(owned, watermark, mono):
+        elif self._is_close_due(owned, watermark, mono):
             owned.close_target = watermark
 
     def _is_close_due(self, owned: OwnedPartition, watermark: int | None, mono: int) -> bool:
-        if self.partitions.is_batch and not owned.lag:  # its last close is about to come
+        if self.is_batch and owned.has_read_backlog:  # its last close is about to come
             return False
         return close_is_due(
             owned.base,
@@ -211,7 +214,7 @@ class CheckpointScheduler:
                 await self._checkpoint(owned, "nothing")
             through = min(owned.permit.through, owned.partition.advance(self.clock.mono()) or 0)
             step = through  # a batch run guards no flag, so its checkpoints may wait
-            if not self.partitions.is_batch:
+            if not self.is_batch:
                 step = close_step(owned.base, through, self.settings.allowed_lateness)
             await self._checkpoint(owned, "due", step)
         finally:

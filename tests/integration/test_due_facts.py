@@ -6,8 +6,9 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from datetime import datetime
 
+from sinks.committing.lineage import Lineage
+from sinks.storage import open_storage
 from tests.support.deployment.deployment import exposure, outcome, pair
 from tests.support.pipeline import lab
 from tests.support.waiting import until
@@ -40,7 +41,9 @@ def test_outcomes_with_one_key_join_although_two_workers_close_during_the_backlo
 def test_a_partition_that_waits_for_another_says_so_and_closes_afterwards(on_apache):
     units = [f"u{number}" for number in range(8)]
     on_apache.publish([exposure(unit, hour) for hour in (0, 90) for unit in units])
-    transaction = on_apache.producer(**{"transactional.id": on_apache.settings.group})
+    transaction = on_apache.producer(
+        **{"transactional.id": on_apache.settings.group, "transaction.timeout.ms": 600_000}
+    )
     transaction.init_transactions()
     transaction.begin_transaction()
     on_apache.produce(transaction, [replace(outcome(unit, 1), partition=1) for unit in units])
@@ -56,18 +59,18 @@ def test_a_partition_that_waits_for_another_says_so_and_closes_afterwards(on_apa
     assert {fact["outcomes"] for fact in on_apache.facts()} == {1}
 
 
-def test_the_time_since_the_last_close_outlasts_a_worker(on_apache):
-    on_apache.publish(pair("ada", 0))
-    on_apache.read_to_end()
-    closed_at = max(manifest.closed_at for manifest in on_apache.manifests().values())
-    on_apache.publish([exposure("ada", 90)])
-    until(lambda: time.time() > closed_at / 1e6 + 15)
+def test_a_new_worker_makes_a_close_that_is_due_once_it_has_read_its_backlog(apache, deploy):
+    deployment = deploy(apache.bootstrap, partitions=1, close_interval="1h")
+    deployment.publish(pair("ada", 0))
+    deployment.read_to_end()
+    [last] = deployment.manifests().values()
+    an_hour_later = last.successor("a1", last.committed_at, retire=(), closed_at=last.closed_at - lab.HOUR)
+    Lineage(open_storage(deployment.settings.lake), 0).commit(an_hour_later)
+    backlog = [outcome("bob", 1 + number / 100, note="x" * 3_000) for number in range(1_000)]
+    deployment.produce(deployment.producer(), [*backlog, exposure("ada", 90)])
 
-    with on_apache.with_settings(close_interval="15s").worker() as worker:
-        worker.until(on_apache.facts, "the fact")
-    lines = worker.output().splitlines()
-    started, closed = (next(line for line in lines if text in line) for text in ("continuing", "closed through"))
-    assert _seconds(closed) - _seconds(started) < 15, "a new worker does not wait a whole interval"
+    with deployment.worker() as worker:
+        worker.until(deployment.facts, "the fact")
 
 
 def test_a_nightly_worker_closes_the_windows_that_idle_time_has_ended(apache, deploy):
@@ -114,7 +117,3 @@ def test_a_reused_offset_stops_workers_until_the_gap_is_accepted(own_apache, dep
     assert json.loads(deployment.evidence("topics", "adopt", "--yes", "--json").stdout)["gaps"]
     deployment.read_to_end("--close-windows")
     assert [fact["exposures"] for fact in deployment.facts()] == [1] * 18
-
-
-def _seconds(log_line):
-    return datetime.fromisoformat(log_line.split()[0]).timestamp()
