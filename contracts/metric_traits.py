@@ -22,8 +22,18 @@ def omissible_field(metric: Metric) -> str | None:
         return None
     if aggregate_traits(metric.aggregate).reads_values:
         return metric.field
-    wanted_as_false = (condition for condition in metric.where if condition.needs_field and condition.numbers == (0,))
-    return None if metric.field else next((condition.field for condition in wanted_as_false), None)
+    return None if metric.field else filtered_as_false(metric)
+
+
+def filtered_as_false(metric: Metric) -> str | None:
+    """Return the field that a metric's `where` requires to be false or 0, if any."""
+    conditions = (condition for condition in metric.where if condition.needs_field and condition.numbers == (0,))
+    return next((condition.field for condition in conditions), None)
+
+
+def filter_fix(metric: Metric) -> str:
+    """Return the edit of a flag file after which the field that is `filtered_as_false` may also be absent."""
+    return f"write {filtered_as_false(metric)}: [0, null] in the where of the metric {metric.name}"
 
 
 def may_ignore_zeros(metric: Metric) -> bool:
@@ -40,7 +50,7 @@ def omission_fix(metric: Metric) -> str:
     """Return the edit of a flag file after which a metric that `may_ignore_zeros` reads an absent field as 0."""
     if metric.field:
         return f"add default: 0 to the metric {metric.name}"
-    return f"write {omissible_field(metric)}: [0, null] in the where of the metric {metric.name}"
+    return filter_fix(metric)
 
 
 def silence_counts_as_gap(metric: Metric, *, has_cleared: bool) -> ControlAndCandidate[bool]:

@@ -255,6 +255,8 @@ class DeadLetterAdviser:
             choices = _events_like(sent.fields, sent.kind, [contract] if contract else [*self.book])
         elif field_name == "severity":
             choices = ["warning", "severe", "info"]
+        elif field_name == "value" and not value:  # Go and Protobuf leave out false and 0
+            choices = ["0"]
         return [choice for choice in choices if choice]
 
 

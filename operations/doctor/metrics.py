@@ -13,7 +13,7 @@ from contracts.durations import HOUR
 from contracts.flags import Metric
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
-from contracts.metric_traits import may_ignore_zeros, omissible_field, omission_fix
+from contracts.metric_traits import filter_fix, filtered_as_false, may_ignore_zeros, omissible_field, omission_fix
 from contracts.spellings import find_number, is_same_field
 from contracts.times import format_time
 from operations.doctor.findings import (
@@ -148,12 +148,20 @@ def _check_conditions(metric: Metric, events: Sequence[SampledEvent], flag: Flag
             hint = f"; did you mean {similar_name}?" if similar_name else ""
             if similar_name or _proves_missing_field(metric, events, flag):
                 return f"no {metric.event} has {field}, which the metric's where condition needs{hint}"
+        if field == filtered_as_false(metric) and _is_only_true(field, metric_events):
+            return f"{field} is always true or absent: the service seems to leave out false; {filter_fix(metric)}"
         for wanted in sorted({*condition.texts} - sent_values):
             if similar_name := closest_name(wanted, sent_values - {*condition.texts}):
                 return (
                     f"{field} is never {wanted}, which the metric's where condition names; did you mean {similar_name}?"
                 )
     return None
+
+
+def _is_only_true(field: str, events: Sequence[SampledEvent]) -> bool:
+    """Return whether a field is true in some events and absent from many, but never false."""
+    values = Counter(find_number(event.values, field) for event in events)
+    return values.keys() == {1, None} and values[None] >= MIN_TRUE_UNITS
 
 
 def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str | None:

@@ -31,7 +31,7 @@ from pipeline.read.continuity import (
     lost_offsets_error,
     partition_count,
 )
-from pipeline.read.reused_offsets import ReadPosition, reused_offset_error, reused_offsets
+from pipeline.read.reused_offsets import ReadPosition, find_last_records, reused_offset_error, reused_offsets
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.runtime.kafka.producer import OutgoingRecord
@@ -378,28 +378,30 @@ class OwnedPartitions:
         manifest = adopt_topic_ids(manifest, states)
         mirrored = ranges_by_log(await asyncio.to_thread(read_ranges, self.storage, manifest, "mirrored"))
         suppression = SuppressionRules(self._tombstones, {log.topic: offsets for log, offsets in mirrored.items()})
+        options = replace(self.options, partitions=partition_count(states))
+        reader = PartitionReader(manifest, options, self.decoder, self.send, suppression)
+        with suppress(KafkaUnavailable):  # the next record that is read serves as well
+            last_records = await asyncio.to_thread(find_last_records, self.settings, manifest, states)
+            reader.last_records |= last_records
+            reader.unsaved.is_urgent = bool(last_records)
+
         mono = self.clock.mono()
         now = self.clock.now()
+        reader.relay_limit.follow(self._relay_progress)
+        if manifest.segments:
+            idle_from = manifest.idle_from or manifest.committed_at + options.idle_timeout
+            newest = max(segment.max_event_time for segment in manifest.segments)
+            reader.resume_idle(newest, follows_from=mono - (now - idle_from))
+
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(
-            partition=PartitionReader(
-                manifest,
-                replace(self.options, partitions=partition_count(states)),
-                self.decoder,
-                self.send,
-                suppression,
-            ),
+            partition=reader,
             base=manifest,
             fetches={topic: TopicFetches(state.end[number], mono) for topic, state in states.items()},
             closed_at=mono,
             earlier_wait=max(now - (manifest.closed_at or manifest.committed_at or now), 0),
             chores_at=mono if is_upgrading else mono + self.settings.compact_interval,
         )
-        self.owned[number].partition.relay_limit.follow(self._relay_progress)
-        idle_from = manifest.idle_from or manifest.committed_at + self.options.idle_timeout
-        if manifest.segments:
-            newest = max(segment.max_event_time for segment in manifest.segments)
-            self.owned[number].partition.resume_idle(newest, follows_from=mono - (now - idle_from))
         log.info("partition %d: continuing from checkpoint %d", number, manifest.seq)
 
     def _any_manifest(self) -> Manifest | None:

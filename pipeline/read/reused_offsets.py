@@ -8,17 +8,19 @@ The epoch alone would miss a restored snapshot, which repeats its epochs too.
 
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from confluent_kafka import Message
 
 from contracts.errors import OffsetsLost
-from contracts.records import Record, record_checksum
+from contracts.records import Record, TopicOffsets, record_checksum
 from pipeline.read.continuity import REMEDY
 from pipeline.runtime.kafka.ranges import PartitionKey, read_ranges
 from pipeline.runtime.kafka.topics import describe_topics, topic_offsets
 from pipeline.runtime.settings import Settings
-from sinks.committing.manifest import LastRecord
+from sinks.committing.manifest import LastRecord, Manifest
+
+_LOOK_BACK: Final = 1_000  # offsets; transaction markers and aborted records may follow the last record
 
 
 class ReadPosition(NamedTuple):
@@ -40,6 +42,25 @@ def reused_offsets(settings: Settings, positions: Mapping[PartitionKey, ReadPosi
 
     changed = [key for key, (last, _) in positions.items() if records[key] != [(last.offset, last.checksum)]]
     return sorted(key for key in changed if records[key] or not _may_be_deleted(settings, key, ranges[key].start))
+
+
+def find_last_records(
+    settings: Settings, manifest: Manifest, topics: Mapping[str, TopicOffsets]
+) -> dict[str, LastRecord]:
+    """Read by topic the last records that a manifest does not name, as after an upgrade. Raises KafkaUnavailable."""
+    number = manifest.partition
+    ranges = {}
+    for saved in manifest.topics.values():
+        topic = topics[saved.name]
+        if saved.last_record is None and saved.next_offset <= topic.end[number]:
+            start = max(topic.first[number], saved.next_offset - _LOOK_BACK)
+            ranges[saved.name, number] = range(start, saved.next_offset)
+
+    last_messages = {message.topic(): message for message in read_ranges(settings, ranges, settings.group)}
+    return {
+        name: LastRecord(offset=message.offset(), checksum=_checksum(message), leader_epoch=message.leader_epoch() or 0)
+        for name, message in last_messages.items()
+    }
 
 
 def reused_offset_error(topic: str, partition: int, offset: int) -> OffsetsLost:

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from contracts.flags import Metric, RatioMetric
 from contracts.formatting import share
+from contracts.metric_traits import filter_fix, filtered_as_false
 from contracts.times import to_datetime
 from readout.observed import SourceCoverage, SourceStop
 from readout.thresholds import MIN_UNITS_FOR_ABSENCE, PLACEHOLDER_SHARE
@@ -147,6 +148,9 @@ def _join_problem(metric: Metric, cohort: Cohort, measured: CohortMeasurement, d
         return None
     if any(cohort.summarise(_count_with_rows, measured.values)):
         return f"{metric.event} events join only provisional values so far, and no {unit_name} whose window has ended"
+    if field := filtered_as_false(metric):
+        cause = f"no {metric.event} of a {unit_name} has {field}: false"
+        return f"{cause}; if the service leaves out false, {filter_fix(metric)}"
     return (
         f"none of {delivered.with_field:,} {metric.event} events joins a {unit_name} of {' or '.join(cohort.names)} "
         f"within the metric's window; one event has the ID {delivered.example!r}"

@@ -92,6 +92,19 @@ def test_a_nightly_worker_closes_the_windows_that_idle_time_has_ended(apache, de
     assert status(deployment)["overdue_facts"] is None
 
 
+def test_a_worker_finds_the_last_records_that_an_earlier_version_did_not_note(apache, deploy):
+    deployment = deploy(apache.bootstrap, partitions=1)
+    deployment.publish([*pair("ada", 0), exposure("bob", 1)])
+    deployment.read_to_end()
+    [last] = deployment.manifests().values()
+    topics = {kind: topic.model_copy(update={"last_record": None}) for kind, topic in last.topics.items()}
+    Lineage(open_storage(deployment.settings.lake), 0).commit(last.successor("a1", 1, retire=(), topics=topics))
+
+    deployment.read_to_end()
+    assert last.topics["exposure"].last_record.offset == 1
+    assert deployment.manifests()[0].topics == last.topics
+
+
 def test_a_reused_offset_stops_workers_until_the_gap_is_accepted(own_apache, deploy):
     deployment = deploy(own_apache.bootstrap, partitions=1)
     [log_file] = own_apache.directory.glob(f"data/{deployment.topic('exposure')}-0/*.log")

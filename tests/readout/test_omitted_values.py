@@ -152,3 +152,11 @@ def test_optional_and_constant_values_hold_nothing_back(tmp_path):
     }
     result = release(tmp_path, metrics, outcomes, units=1_200).read()
     assert result.proposal == "expand", text(result)
+
+
+def test_a_filter_on_an_omitted_false_names_the_cause(tmp_path):
+    def outcomes(_variation, happens):
+        yield {"solved": happens(0.7)} | ({"escalated": True} if happens(0.2) else {})
+
+    result = release(tmp_path, {"solved": solved("mean", "mean", where={"escalated": False})}, outcomes).read()
+    assert "write escalated: [0, null] in the where of the metric solved" in text(result)
