@@ -77,3 +77,10 @@ def test_a_fix_never_contradicts_the_route_that_ran(variation, fields, suggested
 
     commands = " ".join(advice.command for advice in ADVISER.advise(shown))
     assert re.findall(r"--set variation=(\w+)", commands) == suggested
+
+
+def test_a_guardrail_event_whose_false_was_left_out_can_be_replayed():
+    value = outcome("u", 12, guardrail="unsafe", severity="info")
+    why = refusal(decode("guardrail", arrived(0, value), book=BOOK, now=NOON))
+    shown = letter(value, topic="guardrails", reason=why.reason, details=why.details, flag="route")
+    assert ADVISER.advise(shown)[0].command.endswith("--set value=0")

@@ -1,4 +1,4 @@
-"""The doctor finds repeated request IDs within an hour, and flags whose assignments depend on each other."""
+"""The doctor finds repeated request IDs, flags whose assignments depend on each other, and filters that fail."""
 
 import random
 
@@ -173,3 +173,13 @@ def test_fifty_independent_flags_are_quiet():
 def test_a_long_list_of_pairs_is_cut():
     details = details_of("dependent_flags", assigned({f"flag_{number}": hashed(1) for number in range(6)}, 120))
     assert (len(details), details[-1]) == (11, "and 5 more pairs")
+
+
+def test_a_filter_on_false_is_reported_if_the_field_is_only_ever_true():
+    reads = "event: ai_model_call, field: latencyMs, where: {cached: false}"
+    metric = f"{{{reads}, aggregate: mean, kind: mean, window: 1h, goal: decrease}}"
+    flag = f"{FLAG}\nexperiment: {{key: test, metrics: {{latency: {metric}}}}}"
+    sent = calls(lambda _user, _call: {})
+    sent = [one.with_body(cached=True) if number % 6 == 1 else one for number, one in enumerate(sent)]
+    [seen] = details_of("metrics_without_values", sent, flag)
+    assert seen.endswith("write cached: [0, null] in the where of the metric latency")
