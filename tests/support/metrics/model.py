@@ -1,5 +1,6 @@
 """What a metric means, in plain Python. The intended differences are read from the manual's table."""
 
+from dataclasses import replace
 from statistics import fmean
 from typing import NamedTuple
 
@@ -9,7 +10,7 @@ from tests.support import ROOT
 from tests.support.metrics.strategies import END, HOUR, STATES
 
 FIELDS = {"event", "guardrail", "table", "columns", "field", "where", "kind", "quantile", "aggregate", "missing"}
-FIELDS |= {"after", "window", "minimum_window", "unit", "numerator", "denominator"}
+FIELDS |= {"default", "after", "window", "minimum_window", "unit", "numerator", "denominator"}
 """The fields of metrics that the model knows."""
 
 AGGREGATES = {
@@ -141,6 +142,8 @@ class Model:
                 is_wanted = is_wanted and is_read and (event.fields["v"] or 0) > 0  # a check that passed is no incident
             if is_read and is_wanted and (event.fields["v"] is not None or not needs_value):
                 yield event
+            elif is_read and is_wanted and "default" in metric:
+                yield replace(event, fields=event.fields | {"v": metric["default"]})
 
     def last_exposure(self, event):
         own = [

@@ -61,6 +61,7 @@ def draw_metrics(rng):
     ]
     metrics["ratio"] = {"kind": "ratio", "numerator": rng.choice(parts), "denominator": "events", "goal": "decrease"}
     metrics["growing"] = metrics["events"] | {"field": "v", "aggregate": "mean", "minimumWindow": "1h"}
+    metrics["with_default"] = metrics["events"] | {"field": "v", "aggregate": "mean", "default": 1}
     return metrics
 
 
