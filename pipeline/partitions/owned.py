@@ -96,6 +96,8 @@ class OwnedPartition:
     """The earliest time of the next retention or compaction."""
     earlier_wait: int = 0
     """The time from the last close to the takeover, until `resume_close_interval` counts it."""
+    close_check_at: int = 0
+    """When to check next whether a close is due."""
     close_target: int | None = None
     """The watermark at which the next close became due; None while no close is due."""
     permit: ClosePermit = field(default_factory=ClosePermit)

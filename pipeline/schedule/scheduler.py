@@ -40,6 +40,8 @@ RETRY_S: Final = 5.0
 PARALLEL_CHECKPOINTS: Final = 8
 """How many checkpoints run at a time if the lake is in a bucket."""
 
+_MAX_CLOSE_CHECK_INTERVAL: Final = 3_000_000  # in every tick, the estimates took a tenth of a large worker's CPU time
+
 _CHORE_INTERVAL: Final = HOUR  # between retention runs, if compaction is off
 _CHORE_PAUSE_FACTOR: Final = 10  # the pause after retention or compaction, as a multiple of its duration
 
@@ -148,8 +150,9 @@ class CheckpointScheduler:
     def _update_close_target(self, owned: OwnedPartition, watermark: int | None, mono: int) -> None:
         if owned.close_target is not None:
             owned.close_target = min(owned.close_target, watermark or 0)  # a relay may lower the watermark
-        elif self._is_close_due(owned, watermark, mono):
-            owned.close_target = watermark
+        elif mono >= owned.close_check_at:
+            owned.close_check_at = mono + min(self.settings.close_interval // 10, _MAX_CLOSE_CHECK_INTERVAL)
+            owned.close_target = watermark if self._is_close_due(owned, watermark, mono) else None
 
     def _is_close_due(self, owned: OwnedPartition, watermark: int | None, mono: int) -> bool:
         if self.is_batch and owned.has_read_backlog:  # its last close is about to come
