@@ -5,13 +5,13 @@ Each request to the brokers is answered within `TIMEOUT_S`, or raises KafkaUnava
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
-from confluent_kafka import Consumer, IsolationLevel, KafkaException, Message, TopicCollection, TopicPartition
+from confluent_kafka import Consumer, IsolationLevel, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka import KafkaError as Code
 from confluent_kafka.admin import (
     AclOperation,
@@ -135,16 +135,25 @@ class _EmbeddedBrokerClient(AdminClient):  # type: ignore[misc]
     def true_ends(self, listed: Mapping[str, Mapping[int, int]]) -> dict[str, dict[int, int]]:
         """Correct the listed end offsets, which are by topic and partition. Raises KafkaUnavailable."""
         ends = {topic: dict(by_partition) for topic, by_partition in listed.items()}
-        last_batches = {(topic, number): end - 1 for topic in ends for number, end in ends[topic].items() if end}
-        if not last_batches:
+        waiting = [
+            TopicPartition(topic, number, end - 1) for topic in ends for number, end in ends[topic].items() if end
+        ]
+        if not waiting:
             return ends
 
+        deadline = time.monotonic() + TIMEOUT_S
         with closing(_probing_consumer(self._config, "evidence-admin")) as consumer:
-            answered = {place for place, answer in _first_answers(consumer, last_batches) if not answer.error()}
-            if answered != last_batches.keys():
-                raise _ClusterNotReady("cannot read the end offsets of the embedded broker; try again")
-            for topic, number in answered:
-                _, ends[topic][number] = consumer.get_watermark_offsets(TopicPartition(topic, number), cached=True)
+            consumer.assign(waiting)
+            # Wait for any answer, not for a record: in a long topic, the broker finds no record in so short a fetch.
+            while waiting and time.monotonic() < deadline:
+                consumer.poll(0.01)
+                for place in [*waiting]:
+                    _, end = consumer.get_watermark_offsets(place, cached=True)
+                    if end >= 0:
+                        ends[place.topic][place.partition] = end
+                        waiting.remove(place)
+        if waiting:
+            raise _ClusterNotReady("cannot read the end offsets of the embedded broker; try again")
         return ends
 
 
@@ -357,10 +366,18 @@ def out_of_range(settings: Settings, offsets: Mapping[tuple[str, int], int]) -> 
     """Return the partitions in which the brokers refuse a fetch at the given offset."""
     if not offsets:
         return set()
+    waiting = set(offsets)
+    refused = set()
+    deadline = time.monotonic() + TIMEOUT_S
     with closing(_probing_consumer(settings.librdkafka(), settings.group)) as consumer:
-        errors = {place: answer.error() for place, answer in _first_answers(consumer, offsets)}
-    refusal = Code._AUTO_OFFSET_RESET  # noqa: SLF001 - documented
-    return {place for place, error in errors.items() if error and error.code() == refusal}
+        consumer.assign([TopicPartition(*place, offset) for place, offset in offsets.items()])
+        while waiting and time.monotonic() < deadline:
+            if (answer := consumer.poll(_PAUSE_S)) is not None:
+                place = (answer.topic(), answer.partition())
+                waiting.discard(place)
+                if answer.error() and answer.error().code() == Code._AUTO_OFFSET_RESET:  # noqa: SLF001 - documented
+                    refused.add(place)
+    return refused
 
 
 def assigned_topics(settings: Settings) -> dict[str, set[str]]:
@@ -499,24 +516,9 @@ def _list_offsets(
 
 
 def _probing_consumer(config: Mapping[str, str | int], group: str) -> Consumer:
-    """Return a consumer for `_first_answers`. It neither joins its group nor commits."""
+    """Return a consumer for a single fetch. It neither joins its group nor commits."""
     options = {"enable.auto.commit": False, "enable.partition.eof": True, "auto.offset.reset": "error", "log_level": 0}
     return Consumer({**config, **options, "group.id": group, "fetch.wait.max.ms": 10})
-
-
-def _first_answers(
-    consumer: Consumer, offsets: Mapping[tuple[str, int], int]
-) -> Iterator[tuple[tuple[str, int], Message]]:
-    """Fetch at an offset of each partition. Yield each partition that answers in time, with its record or error."""
-    waiting = set(offsets)
-    deadline = time.monotonic() + TIMEOUT_S
-    consumer.assign([TopicPartition(*place, offset) for place, offset in offsets.items()])
-    while waiting and time.monotonic() < deadline:
-        answer = consumer.poll(_PAUSE_S)
-        if answer is not None and (place := (answer.topic(), answer.partition())) in waiting:
-            waiting.remove(place)
-            consumer.pause([TopicPartition(*place)])
-            yield place, answer
 
 
 def _await_result(future: Future[Any], action: str, ignored_code: int | None = None) -> Any:  # noqa: ANN401  # the client is untyped
