@@ -40,8 +40,13 @@ def reused_offsets(settings: Settings, positions: Mapping[PartitionKey, ReadPosi
     for message in read_ranges(settings, ranges, settings.group):
         records[message.topic(), message.partition()].append((message.offset(), _checksum(message)))
 
-    changed = [key for key, (last, _) in positions.items() if records[key] != [(last.offset, last.checksum)]]
-    return sorted(key for key in changed if records[key] or not _may_be_deleted(settings, key, ranges[key].start))
+    reused = []
+    for key, (last, _) in sorted(positions.items()):
+        if records[key] == [(last.offset, last.checksum)]:
+            continue
+        if records[key] or not _may_be_deleted(settings, key, last.offset):
+            reused.append(key)
+    return reused
 
 
 def find_last_records(
