@@ -98,7 +98,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         pages_url,
     )
     interval = _parse_duration_option("--check-every", check_every) if check_every else None
-    notifier = Notifier(notify or ())
+    notifier = Notifier(notify or (), deployment=f"{settings.lake} {pages_url}")
 
     def show(update: Update) -> None:
         print_live(_as_json(update) if as_json else _as_text(update))

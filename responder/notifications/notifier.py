@@ -5,10 +5,11 @@ import re
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from contracts.errors import SettingsError
 from contracts.text import safe_text, shorten
+from responder.notifications.pagers import pager_of
 from sinks.extras import install_hint
 
 log = logging.getLogger(__name__)
@@ -30,25 +31,38 @@ class Notification(NamedTuple):
     lines: Sequence[str]
     link: str
     needs_action: bool
+    """Whether it is urgent: a person must act now, even at night."""
+    subject: str | None = None
+    """What it is about, such as an incident or an outage; see `Outbox`. Pagers get no notification without one."""
+    effect: Literal["open", "reopen", "resolve", "resolve_silently"] = "open"
+    """What it does to its subject; the outbox sets this. To open a subject that is open only updates its alert."""
 
 
 class Notifier:
     """Delivers to each channel independently, with retries. An exit waits for a running attempt, but for no retry."""
 
-    def __init__(self, urls: Sequence[str]) -> None:
-        """Raise SettingsError for a URL that Apprise does not understand."""
-        self._channels = [_open_channel(url, number) for number, url in enumerate(urls, 1)]
+    def __init__(self, urls: Sequence[str], deployment: str = "") -> None:
+        """Raise SettingsError for a URL that Apprise does not understand. `deployment` is part of each alert's key."""
+        self._channels = [_Channel(url, number, deployment) for number, url in enumerate(urls, 1)]
+        self._last_deliveries: dict[tuple[int, str], threading.Thread] = {}  # by channel and subject
         self.failed_at = dict.fromkeys(range(1, len(urls) + 1), 0.0)
         """By channel: when its last attempt failed, in seconds since the epoch; 0 if the last attempt succeeded."""
 
     def send(self, notification: Notification, on_finished: Callable[[], None] = lambda: None) -> None:
-        """Deliver to all channels in the background. `on_finished` is called once each has succeeded or given up."""
-        deliveries = [
-            threading.Thread(target=self._deliver, args=(channel, number, notification), daemon=False)
-            for number, channel in enumerate(self._channels, 1)
-        ]
-        for delivery in deliveries:
+        """Deliver to all channels in the background. `on_finished` is called once each has succeeded or given up.
+
+        A subject's notifications keep their order. Otherwise a retry could open an alert after its resolution.
+        """
+        deliveries = []
+        for channel in self._channels:
+            if not channel.accepts(notification):
+                continue
+            queue = channel.number, notification.subject or notification.title
+            previous = self._last_deliveries.get(queue)
+            delivery = threading.Thread(target=self._deliver, args=(channel, notification, previous), daemon=False)
             delivery.start()
+            self._last_deliveries[queue] = delivery
+            deliveries.append(delivery)
 
         def await_deliveries() -> None:
             for delivery in deliveries:
@@ -60,23 +74,65 @@ class Notifier:
         else:
             on_finished()
 
-    def _deliver(self, notify: Callable[..., object], channel_number: int, notification: Notification) -> None:
+    def _deliver(self, channel: "_Channel", notification: Notification, previous: threading.Thread | None) -> None:
         """Send a notification to one channel, with up to five attempts, and record the result in `failed_at`."""
-        body = "\n".join([*map(neutralize, notification.lines), notification.link])
-        kind = "failure" if notification.needs_action else "warning"
+        if previous:
+            previous.join()
         for attempt, pause in enumerate(_PAUSES_S, 1):
             if pause and _exits_within(pause):
                 return
-            if notify(title=neutralize(notification.title), body=body, notify_type=kind, body_format="text"):
-                self.failed_at[channel_number] = 0
+            if channel.send(notification):
+                self.failed_at[channel.number] = 0
                 return
-            self.failed_at[channel_number] = time.time()
+            self.failed_at[channel.number] = time.time()
             log.error(
                 "notification URL %d failed, attempt %d of %d; check the channel",
-                channel_number,
+                channel.number,
                 attempt,
                 len(_PAUSES_S),
             )
+
+
+class _Channel:
+    """An Apprise URL. Errors name its `number`, since the URL is secret."""
+
+    def __init__(self, url: str, number: int, deployment: str) -> None:
+        try:
+            from apprise import Apprise  # noqa: PLC0415 - an extra
+        except ModuleNotFoundError:
+            raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
+
+        logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
+        self._apprise = Apprise()
+        if not self._apprise.add(url):
+            raise SettingsError(f"notification URL {number} is invalid; write an Apprise URL such as slack://A/B/C")
+        self.number = number
+        self._pager = pager_of(self._apprise[0], deployment)
+        self._pager_lock = threading.Lock()
+
+    def accepts(self, notification: Notification) -> bool:
+        """Return whether to send a notification here. Nothing would ever close an alert without a subject."""
+        return notification.subject is not None if self._pager else notification.effect != "resolve_silently"
+
+    def send(self, notification: Notification) -> bool:
+        """Make one attempt, and return whether it has succeeded."""
+        subject = notification.subject
+        if self._pager is None or subject is None:
+            return self._send_text(notification)
+
+        with self._pager_lock:
+            if notification.effect in {"resolve", "resolve_silently"}:
+                return self._pager.close(subject)
+            if notification.effect == "reopen":  # an update of an open alert would wake nobody
+                self._pager.close(subject)
+            self._pager.select(subject, is_urgent=notification.needs_action)
+            return self._send_text(notification)
+
+    def _send_text(self, notification: Notification) -> bool:
+        title = neutralize(notification.title)
+        body = "\n".join([*map(neutralize, notification.lines), notification.link])
+        kind = "failure" if notification.needs_action else "warning"
+        return bool(self._apprise.notify(title=title, body=body, notify_type=kind, body_format="text"))
 
 
 def _exits_within(seconds: float) -> bool:
@@ -88,18 +144,3 @@ def _exits_within(seconds: float) -> bool:
 def neutralize(text: str) -> str:
     """Replace characters that chat services interpret by their full-width forms. No escape works in all services."""
     return _SPECIAL.sub(lambda match: chr(ord(match[0]) + _TO_FULL_WIDTH), shorten(safe_text(text), _MAX_LINE_LENGTH))
-
-
-def _open_channel(url: str, number: int) -> Callable[..., object]:
-    """Return the function that sends to an Apprise URL. Errors name its `number`, since the URL is secret."""
-    try:
-        from apprise import Apprise  # noqa: PLC0415 - an extra
-    except ModuleNotFoundError:
-        raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
-
-    logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
-    channel = Apprise()
-    if not channel.add(url):
-        raise SettingsError(f"notification URL {number} is invalid; write an Apprise URL such as slack://A/B/C")
-    notify: Callable[..., object] = channel.notify
-    return notify

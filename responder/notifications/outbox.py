@@ -1,22 +1,51 @@
-"""Sends each notification once, however many responders share the lake, and also across restarts. Times are µs."""
+"""Sends each notification once, however many responders share the lake, and also across restarts. Times are µs.
+
+A notification may open a *subject*, such as an incident or an outage. Its sender keeps telling `Outbox.resolve` which
+subjects go on, and the outbox resolves the others. So a subject also ends if its end came while no responder ran.
+"""
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from posixpath import dirname
 from typing import Final
 from uuid import uuid4
 
+import msgspec
+
 from contracts.durations import MINUTE
 from contracts.errors import StorageUnavailable
+from contracts.times import to_datetime
 from operations.lake_deadline import CallDeadline
+from readout.format import moment
 from responder.notifications.notifier import Notification, Notifier
+from sinks.committing.step_store import log_id
+from sinks.folders import Folder
 from sinks.storage import Storage
 
 CLAIM_TIME: Final = MINUTE
 """How long a responder waits for another responder's delivery before it sends the notification itself."""
 
 _CLAIM: Final = ".claim-"
+_OPEN: Final = ".open"
+
+
+class _OpenSubject(msgspec.Struct):
+    """The file of an open subject, with its last notification."""
+
+    name: str
+    sent_at: int
+    title: str
+    link: str
+    is_urgent: bool
+
+    def resolution(self, subject: str) -> Notification:
+        """Return the end. Chats get it after an urgent lasting problem; other subjects have news of their own."""
+        lines = [f"This was reported on {moment(to_datetime(self.sent_at))} UTC, and is over. It needs no action."]
+        is_news = self.is_urgent and self.name == subject
+        resolution = Notification(f"Resolved: {self.title}", lines, self.link, needs_action=False, subject=subject)
+        return resolution._replace(effect="resolve" if is_news else "resolve_silently")
 
 
 @dataclass(slots=True)
@@ -33,6 +62,9 @@ class Outbox:
     The responder that creates a notification's claim file sends it, and then creates a file with its name. If that file
     does not appear, the sender may have crashed, so the others compete for the next claim. Without the lake, each
     responder sends: a second notification is better than none.
+
+    A subject is a path in the lake, without a dot. The notification about a lasting problem has its subject as its
+    name. It is then sent once each time that the problem appears.
     """
 
     def __init__(self, storage: Storage, notifier: Notifier, deadline: CallDeadline | None = None) -> None:
@@ -43,6 +75,10 @@ class Outbox:
         self._unrecorded: set[str] = set()
         """The notifications that this process has sent or is sending, and that the lake does not list yet."""
         self._delivered: set[str] = set()
+        self._unsaved: dict[str, _OpenSubject] = {}
+        self._ongoing_at: dict[str, int] = {}
+        """By unresolved subject: when it was last known to go on."""
+        self._listed_directories: set[str] = set()
 
     def send(
         self, name: str, notification: Notification, now: int, on_sending: Callable[[], None] = lambda: None
@@ -59,7 +95,7 @@ class Outbox:
     def flush(self, now: int) -> None:
         """Send what no other responder has delivered in time, and record deliveries. Call it every few seconds."""
         for name, waiting in [*self._waiting.items()]:
-            if now < waiting.claim_at:
+            if now < waiting.claim_at or name not in self._waiting:
                 continue
             with suppress(StorageUnavailable):
                 if self._deadline.call(partial(self._storage.exists, name)):
@@ -74,23 +110,83 @@ class Outbox:
             del self._waiting[name]
             self._unrecorded.add(name)
             waiting.on_sending()
-            self._notifier.send(waiting.notification, partial(self._delivered.add, name))
+            self._notifier.send(self._open(name, waiting.notification, now), partial(self._delivered.add, name))
+        self._save_subjects()
         self._record_deliveries()
 
-    def forget(self, directory: str, keep: Collection[str]) -> None:
-        """Allow the notifications of a directory to be sent again, except those in `keep`.
+    def resolve(self, directory: str, ongoing: Collection[str], now: int, *, unseen_since: int | None = None) -> None:
+        """Resolve the subjects of a directory that are not `ongoing`. Call it regularly; it rarely uses the lake.
 
-        Raises StorageUnavailable. Call it again then, since the lake may still list them as sent.
+        With `unseen_since`, a subject stays open if it was ongoing after that time.
         """
+        self._ongoing_at |= dict.fromkeys(ongoing, now)
+        with suppress(StorageUnavailable):  # the next call tries again
+            if directory not in self._listed_directories:
+                self._ongoing_at = dict.fromkeys(map(_subject_of, self._list(directory)), now) | self._ongoing_at
+                self._listed_directories.add(directory)
+            for subject, ongoing_at in [*self._ongoing_at.items()]:
+                if dirname(subject) == directory and subject not in ongoing and ongoing_at <= (unseen_since or now):
+                    self._end(subject, now)
 
-        def is_forgotten(name: str) -> bool:
-            return name.startswith(f"{directory}/") and name.partition(_CLAIM)[0] not in keep
+    def _open(self, name: str, notification: Notification, now: int) -> Notification:
+        """Record that a notification opens its subject. Return it, as a new page if the subject has become urgent."""
+        subject = notification.subject
+        if subject is None or notification.effect != "open":
+            return notification
 
-        for name in filter(is_forgotten, [*self._waiting, *self._unrecorded]):
-            self._waiting.pop(name, None)
-            self._unrecorded.discard(name)
-        files = self._deadline.call(partial(self._storage.list, directory))
-        self._deadline.call(partial(self._storage.delete, *filter(is_forgotten, files)))
+        self._ongoing_at[subject] = now
+        self._waiting = {  # a resolution that another responder has left unsent must not close the new alert
+            other: waiting
+            for other, waiting in self._waiting.items()
+            if waiting.notification.subject != subject or waiting.notification.effect == "open"
+        }
+        with suppress(StorageUnavailable):
+            before = self._read(subject)
+            if before and notification.needs_action and not before.is_urgent:
+                notification = notification._replace(effect="reopen")
+        self._unsaved[subject] = _OpenSubject(
+            name, now, notification.title, notification.link, notification.needs_action
+        )
+        self._save_subjects()
+        return notification
+
+    def _end(self, subject: str, now: int) -> None:
+        """Send a subject's resolution, and let the subject open again. Its file stays until that is delivered."""
+        if self._is_waiting(subject) or subject in self._unsaved:
+            return
+        self._unrecorded.discard(subject)
+        files = [file for file in self._list(dirname(subject)) if _subject_of(file) == subject]
+        self._delete(*(file for file in files if not file.endswith(_OPEN)))
+
+        if opened := self._read(subject):
+            name = f"{Folder.RESPONSES}/resolved/{log_id(subject)}-{opened.sent_at}"
+            self.send(name, opened.resolution(subject), now)
+            if self.is_pending(name):
+                return
+            self._delete(subject + _OPEN)
+        del self._ongoing_at[subject]
+
+    def _is_waiting(self, subject: str) -> bool:
+        return any(waiting.notification.subject == subject for waiting in self._waiting.values())
+
+    def _read(self, subject: str) -> _OpenSubject | None:
+        try:
+            text = self._deadline.call(partial(self._storage.read, subject + _OPEN))
+            return msgspec.json.decode(text, type=_OpenSubject)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return None
+
+    def _list(self, directory: str) -> list[str]:
+        return self._deadline.call(partial(self._storage.list, directory))
+
+    def _delete(self, *names: str) -> None:
+        self._deadline.call(partial(self._storage.delete, *names))
+
+    def _save_subjects(self) -> None:
+        with suppress(StorageUnavailable):  # the next flush tries again
+            for subject, opened in [*self._unsaved.items()]:
+                self._deadline.call(partial(self._storage.replace, subject + _OPEN, msgspec.json.encode(opened)))
+                del self._unsaved[subject]
 
     def _record_deliveries(self) -> None:
         with suppress(StorageUnavailable):  # the next call tries again
@@ -99,3 +195,7 @@ class Outbox:
                     self._deadline.call(partial(self._storage.create_once, name, b"sent"))
                 self._delivered.remove(name)
                 self._unrecorded.discard(name)
+
+
+def _subject_of(file: str) -> str:
+    return file.partition(".")[0]

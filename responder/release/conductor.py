@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from contracts.durations import MINUTE
+from contracts.durations import HOUR, MINUTE
 from contracts.planned_flags import PlannedFlag
 from contracts.release_steps import Step
 from contracts.times import to_datetime
@@ -26,7 +26,14 @@ from responder.notifications.outbox import Outbox
 from responder.notifications.updates import ReleaseUpdate, Update, flag_link, record_update
 from responder.release.approvals import lost_stop
 from responder.release.decision import applied_record, decide
-from responder.release.notices import ReleaseNotice, problems_directory, requests_to_act, step_notice
+from responder.release.notices import (
+    ReleaseNotice,
+    awaited_steps,
+    findings_directory,
+    problems_directory,
+    requests_to_act,
+    step_notice,
+)
 from responder.release.problems import find_problems
 from responder.release.situation import ReleaseSituation
 from responder.release.witnesses import ReleaseWitnesses
@@ -172,10 +179,8 @@ class ReleaseConductor:
         if situation.service.outage:  # it is unknown whether earlier problems of the flag are solved
             codes = {problem.code for problem in problems}
             problems += [known for known in visit.problems or () if known.code in {"unapproved", "halted"} - codes]
-        elif problems != visit.problems:
-            directory = self._policy.directory
-            unsolved = [f"{directory}/{notice.name}" for notice in notices]
-            self._outbox.forget(f"{directory}/{problems_directory(flag_key)}", keep=unsolved)
+        else:
+            self._resolve(situation, notices)
 
         visit.problems = problems
         if self._policy.apply:
@@ -184,15 +189,30 @@ class ReleaseConductor:
             )
             write_check(self._witnesses.storage, flag_key, check)
 
+    def _resolve(self, situation: ReleaseSituation, notices: Sequence[ReleaseNotice]) -> None:
+        """Resolve what needs no person any more. A finding in the traffic ends with a step, or after a quiet hour."""
+        flag_key = situation.flag.file.flag_key
+        root = self._policy.directory
+        subjects = [*(notice.subject for notice in notices), *awaited_steps(situation)]
+        ongoing = {f"{root}/{subject}" for subject in subjects}
+        self._outbox.resolve(f"{root}/{problems_directory(flag_key)}", ongoing, situation.now)
+
+        last_step = situation.history.last_taken
+        unseen_since = max(situation.now - HOUR, last_step.settled_us if last_step else 0)
+        self._outbox.resolve(
+            f"{root}/{findings_directory(flag_key)}", ongoing, situation.now, unseen_since=unseen_since
+        )
+
     def _send(self, situation: ReleaseSituation, notices: Iterable[ReleaseNotice]) -> None:
         flag_key = situation.flag.file.flag_key
         link = flag_link(self._policy.pages_url, flag_key)
         for notice in notices:
-            notification = Notification(notice.title, notice.lines, link, notice.needs_action)
+            subject = notice.subject and f"{self._policy.directory}/{notice.subject}"
+            notification = Notification(notice.title, notice.lines, link, notice.is_urgent, subject)
             name = f"{self._policy.directory}/{notice.name}"
             self._outbox.send(name, notification, situation.now, partial(self._print, flag_key, notice))
 
     def _print(self, flag_key: str, notice: ReleaseNotice) -> None:
         """Print a notice, unless it only repeats a record."""
-        if notice.needs_action:
+        if notice.subject:
             self._show(ReleaseUpdate(flag_key, " ".join(notice.lines), flag_link(self._policy.pages_url, flag_key)))

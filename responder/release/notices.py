@@ -22,6 +22,9 @@ _PROBLEM_TITLES: Final[Mapping[ProblemCode, str]] = {
     "withdrawn": "Plan withdrawn",
 }
 
+_URGENT_PROBLEMS: Final = frozenset({"unapproved", "stop_missing", "rollback_failing"})
+"""With these problems, users may be harmed now. The others only hold the release."""
+
 
 class ReleaseNotice(NamedTuple):
     """A notification about a release."""
@@ -30,12 +33,26 @@ class ReleaseNotice(NamedTuple):
     """Notices with the same name are sent once. A step's request for approval and its result share a name."""
     title: str
     lines: Sequence[str]
-    needs_action: bool = True
+    subject: str | None = None
+    """What it asks a person to deal with; None if it asks nothing."""
+    is_urgent: bool = False
 
 
 def problems_directory(flag_key: str) -> str:
-    """Return where the names of a flag's problems are. Once a problem is solved, its name may be used again."""
+    """Return where the subjects of a flag's problems and awaited steps are."""
     return f"releases/{log_id(flag_key)}/problems"
+
+
+def findings_directory(flag_key: str) -> str:
+    """Return where the subjects of the problems are that only the traffic shows. These come and go with chance."""
+    return f"releases/{log_id(flag_key)}/findings"
+
+
+def awaited_steps(situation: ReleaseSituation) -> list[str]:
+    """Return the subjects of the steps that are not taken yet: the next step, and a pending step."""
+    history = situation.history
+    numbers = [history.next_number, *([history.pending.number] if history.pending else [])]
+    return [_step_subject(situation.flag.file.flag_key, number) for number in numbers]
 
 
 def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
@@ -53,19 +70,24 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
         ]
         if step.kind == "finish" and situation.history.finish:
             lines[0] = describe_cleanup(situation.flag, situation.service.audiences)
-        return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines, needs_action=False)
+        return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines)
     # If the plan's approval is dropped, the plan approves the step again when it is due.
     if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
         lines = [
             f"{action}: {step.detail}",
             "The flag is unchanged. To try again, approve the step with evidence release.",
         ]
-        return ReleaseNotice(f"{name}-{step.status}", f"Step not taken: {step.flag_key}", lines)
+        subject = _step_subject(step.flag_key, situation.history.next_number)
+        return ReleaseNotice(
+            f"{name}-{step.status}", f"Step not taken: {step.flag_key}", lines, subject, step.kind in REDUCTIONS
+        )
 
     progress = situation.progress
     must_be_applied_by_hand = progress and not (situation.sets_splits or progress.has_responder)
     if step.is_pending and step.by == BY_PLAN and must_be_applied_by_hand:
-        return ReleaseNotice(name, f"{action}: {step.flag_key}", [words.instruction(step)])
+        subject = _step_subject(step.flag_key, step.number)
+        lines = [words.instruction(step)]
+        return ReleaseNotice(name, f"{action}: {step.flag_key}", lines, subject, step.kind in REDUCTIONS)
     return None
 
 
@@ -82,10 +104,11 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
 
         name = f"{problems_directory(file.flag_key)}/{log_id(problem.text)}"
         if problem.code in {"unapproved", "rollback_failing", "traffic"} and not is_in_flag:
-            # Findings in the traffic come and go with chance, so they are notified once per step and day.
-            name = _name(file.flag_key, problem.text, f"{history.next_number}-{situation.timestamp.date()}")
+            name = f"{findings_directory(file.flag_key)}/{problem.code}-{log_id(variation)}"
         title = _PROBLEM_TITLES.get(problem.code) or release_steps.unapproved_headline(problem)
-        yield ReleaseNotice(name, f"{title}: {file.flag_key}", [problem.text, problem.fix])
+        is_late_reduction = problem.code == "overdue" and history.pending and history.pending.kind in REDUCTIONS
+        is_urgent = problem.code in _URGENT_PROBLEMS or bool(is_late_reduction)
+        yield ReleaseNotice(name, f"{title}: {file.flag_key}", [problem.text, problem.fix], name, is_urgent)
 
     progress = situation.progress
     step = situation.ready_step
@@ -101,8 +124,17 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
                 f"Or go ahead anyway: {words.approval_command(file.flag_key, progress.next_stage)} --why REASON"
             )
         name = _name(file.flag_key, file.experiment_key, f"{history.next_number}-{step.kind}")
-        yield ReleaseNotice(name, f"Approval needed: {file.flag_key}", lines)
+        subject = _step_subject(file.flag_key, history.next_number)
+        # A signal pages by itself. A restart or the next stage can wait, and so can the stop of a harmless loser.
+        is_urgent = situation.recommendation in {"roll_back", "exclude_segment"} and not situation.has_open_signal
+        yield ReleaseNotice(
+            name, f"Approval needed: {file.flag_key}", lines, subject, is_urgent and step.kind in REDUCTIONS
+        )
 
 
-def _name(flag_key: str, subject: str | None, key: str) -> str:
-    return f"releases/{log_id(flag_key)}/{log_id(subject or '')}-{key}"
+def _step_subject(flag_key: str, number: int) -> str:
+    return f"{problems_directory(flag_key)}/step-{number}"
+
+
+def _name(flag_key: str, experiment_key: str | None, key: str) -> str:
+    return f"releases/{log_id(flag_key)}/{log_id(experiment_key or '')}-{key}"

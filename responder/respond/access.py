@@ -28,6 +28,7 @@ from sinks.folders import Folder
 log = logging.getLogger(__name__)
 
 _RETRY_INTERVAL: Final = 5 * MINUTE
+_DIRECTORY: Final = f"{Folder.RESPONSES}/access"
 
 
 @dataclass(slots=True)
@@ -41,12 +42,17 @@ class AccessChecks:
     results: dict[str, bool] = field(default_factory=dict)
     """By live flag: whether its last check has passed."""
     _due_at: dict[str, int] = field(default_factory=dict)  # by version of a flag file
+    _refusals: dict[str, str] = field(default_factory=dict)  # by flag: the subject of its last refusal
 
     def step(self, now: int) -> None:
         """Check the flag that has been due for longest, if any."""
         self.outbox.flush(now)
         live = {contract.flag_key: contract for contract in self.flags() if _is_live(contract, now)}
         self.results = {flag: has_passed for flag, has_passed in self.results.items() if flag in live}
+        failing = [flag for flag in live if not self.results.get(flag)]
+        if all(flag in self._refusals for flag in failing):  # otherwise, an earlier refusal may still apply
+            self.outbox.resolve(_DIRECTORY, {self._refusals[flag] for flag in failing}, now)
+
         contract = min(live.values(), key=self._next_check_at, default=None)
         if contract is None or self._next_check_at(contract) > now:
             return
@@ -57,6 +63,7 @@ class AccessChecks:
         except DryRun as dry_run:  # a successful dry run ends with this exception
             log.info("flag %s can be rolled back: users would get %s", contract.flag_key, dry_run.served)
             self.results[contract.flag_key] = True
+            self._refusals.pop(contract.flag_key, None)
             self._due_at[contract.version] = now + DAY
         except (FlagServiceUnavailable, RollbackRefused) as error:
             log.warning("flag %s cannot be rolled back: %s", contract.flag_key, error)
@@ -69,11 +76,13 @@ class AccessChecks:
         return self._due_at.get(contract.version, 0)
 
     def _notify(self, flag_key: str, problem: str, now: int) -> None:
-        """Notify people that a rollback would fail, at most once a day for the same problem."""
-        name = f"{Folder.RESPONSES}/access/{log_id(problem)}-{now // DAY}"  # one expired token affects all flags
+        """Notify people that a rollback would fail, once for as long as the problem lasts."""
+        subject = f"{_DIRECTORY}/{log_id(problem)}"  # one expired token affects all flags
+        self._refusals[flag_key] = subject
         lines = [f"A routine check has failed: {problem}.", "This is no report of harm. The flag is unchanged."]
         link = f"{self.pages_url.rstrip('/')}/docs/alerts.md#evidenceflagaccessfailing"
-        self.outbox.send(name, Notification(f"Rollbacks would fail: {flag_key}", lines, link, needs_action=True), now)
+        title = f"Rollbacks would fail: {flag_key}"
+        self.outbox.send(subject, Notification(title, lines, link, needs_action=False, subject=subject), now)
 
 
 def _is_live(contract: Contract, now: int) -> bool:

@@ -56,6 +56,7 @@ class NextStepAnnouncer:
         readout that alternates between two steps does not flood the channel.
         """
         step = readout.next_step
+        self.outbox.resolve(_subjects_directory(readout), {_subject(readout)}, now)
         if step is None or _is_reported_as_incident(readout) or _is_reported_by_release(readout):
             return
         name = f"{_DIRECTORY}/{log_id(readout.flag_key)}"
@@ -78,7 +79,8 @@ class NextStepAnnouncer:
         reasons = explanation.summary(readout)
         link = flag_link(self._pages_url, readout.flag_key)
         lines = [reasons, f"The flag is unchanged; {readout.decision.owner or 'a person'} decides."]
-        notification = Notification(f"{headline}: {readout.flag_key}", lines, link, needs_action=step in _URGENT)
+        subject = None if step == "continue" else _subject(readout)
+        notification = Notification(f"{headline}: {readout.flag_key}", lines, link, step in _URGENT, subject)
         change = StepChange(readout.flag_key, step, f"{headline}. {reasons}", link)
         self.outbox.send(name, notification, now, partial(self._show, change))
 
@@ -87,6 +89,15 @@ class NextStepAnnouncer:
             return msgspec.json.decode(self._storage.read(name), type=_AnnouncedSteps)
         except (FileNotFoundError, msgspec.DecodeError):
             return _AnnouncedSteps("", [])
+
+
+def _subjects_directory(readout: BaseReadout) -> str:
+    return f"{_DIRECTORY}/{log_id(readout.flag_key)}/subjects"
+
+
+def _subject(readout: BaseReadout) -> str:
+    """Return the subject that is open for as long as the flag's readout has this next step."""
+    return f"{_subjects_directory(readout)}/{readout.next_step}"
 
 
 def _is_reported_as_incident(readout: BaseReadout) -> bool:

@@ -2,11 +2,9 @@
 
 import logging
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from contracts.durations import MINUTE, SECOND
-from contracts.errors import StorageUnavailable
 from contracts.formatting import count_of
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
@@ -31,7 +29,7 @@ _RECOVERY_TIME: Final = 2 * MINUTE
 
 
 class PipelineWatch:
-    """Sends one notification per outage of a link. It judges what `health` last read, so it never waits for the lake.
+    """Tells of the start and the end of each outage of a link. It judges what `health` last read from the lake.
 
     A link must stay late for one more report of the workers. So a restart or a short storage error pages nobody.
     """
@@ -42,30 +40,26 @@ class PipelineWatch:
         self._link = f"{pages_url.rstrip('/')}/pipeline/"
         self._started_at = now
         self._recovers_until = 0
-        self._told: set[str] = set()
-        """The names of the outages that go on, and that people know of."""
-        self._has_ended_outages = True
-        """Whether the lake may list the notification of an outage that is over, which would silence the next one."""
+        self._told: dict[str, str] = {}
+        """The outages that go on and that people know of, each with the subject of its notification."""
 
     def step(self, now: int) -> None:
-        """Notify people of new outages, and note the outages that have ended. Call it every few seconds."""
+        """Notify people of new outages, and of outages that have ended. Call it every few seconds."""
         if now < self._started_at + START_TIME:
             return
         ongoing = {*map(_outage_name, self._problems(now))}
         if _MAIN_OUTAGE in self._told:
             self._recovers_until = now + _RECOVERY_TIME
-        if not self._told <= ongoing:
+        if not self._told.keys() <= ongoing:
             log.info("an outage of the pipeline has ended")
-            self._told &= ongoing
-            self._has_ended_outages = True
-        if self._has_ended_outages:
-            with suppress(StorageUnavailable):  # the next step tries again
-                self._outbox.forget(_DIRECTORY, keep=ongoing)
-                self._has_ended_outages = False
+            self._told = {outage: subject for outage, subject in self._told.items() if outage in ongoing}
+        # Without reports from the workers, nothing shows whether the other links have recovered.
+        if _MAIN_OUTAGE not in ongoing and self._health.judge(now).status != "unknown":
+            self._outbox.resolve(_DIRECTORY, {*ongoing, *self._told.values()}, now)
 
         self._outbox.flush(now)
         lasting = self._problems(now, patience=self._health.read_interval)
-        due = ongoing - self._told if now >= self._recovers_until else {_MAIN_OUTAGE} - self._told
+        due = (ongoing if now >= self._recovers_until else {_MAIN_OUTAGE}) - self._told.keys()
         if untold := [problem for problem in lasting if _outage_name(problem) in due]:
             self._tell([problem for problem in untold if problem.link == untold[0].link], now)
 
@@ -85,12 +79,15 @@ class PipelineWatch:
         if other_flags := {problem.flag_key for problem in problems} - {first.flag_key}:
             lines.append(f"The same applies to {count_of(len(other_flags), 'other flag')}.")
 
-        self._outbox.send(_outage_name(first), Notification(first.title, lines, self._link, needs_action=True), now)
-        self._told.update(map(_outage_name, problems))
+        subject = _outage_name(first)
+        self._outbox.send(
+            subject, Notification(first.title, lines, self._link, needs_action=True, subject=subject), now
+        )
+        self._told |= dict.fromkeys(map(_outage_name, problems), subject)
 
 
 def _outage_name(problem: PipelineProblem) -> str:
-    """Return the name of a problem's notification."""
+    """Return the subject of a problem's notification."""
     match problem.link:
         case "worker" | "lake":
             return _MAIN_OUTAGE

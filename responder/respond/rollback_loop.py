@@ -90,7 +90,7 @@ class RollbackLoop:
             if rollback.signals and rollback.verified_at:
                 newest = max(rollback.verified_at, *(signal.time for signal in rollback.signals))
                 self.stopped_through[rollback.flag_key, rollback.variation or ""] = newest
-        self._reports.report_ends(partial(self._is_over, now=clock()), clock())
+        self._reports.report_ends(partial(self._is_over, now=clock()), self.followed, clock())
         self._reports.flush(clock())
         for index, rollback in enumerate(self.followed):
             with suppress(EvidenceError):  # the next step tries again

@@ -47,6 +47,10 @@ class IncidentWatch:
         self._threads: dict[str, NotificationThread] = {}  # by signal ID
         self._newest_threads: dict[_Concern, NotificationThread] = {}
 
+    @property
+    def signals(self) -> Iterable[Signal]:
+        return self._signals.values()
+
     def follow(self, signal: Signal) -> NotificationThread:
         """Add a new signal to its thread, and return that."""
         concern = _Concern(signal.flag_key, signal.variation, signal.severity, signal.segment, is_about_values(signal))

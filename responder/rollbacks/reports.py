@@ -1,7 +1,7 @@
 """Tells people and readouts about each new status of a rollback, and people only once per incident. Times are µs."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 import msgspec
@@ -26,6 +26,7 @@ from responder.policy import ResponsePolicy
 from responder.rollbacks.incident_watch import IncidentWatch
 from responder.rollbacks.state import Rollback, RollbackState, stop_payload
 from signals.incidents import Incident
+from signals.lost_values import is_about_values
 from signals.responses import RollbackRecord
 from signals.signal import Signal
 from sinks.committing.step_store import log_id
@@ -48,6 +49,7 @@ class RollbackReports:
         self.incidents = IncidentWatch()
         self._storage = storage
         self._policy = policy
+        self._subjects_directory = f"{policy.directory}/incidents"
         self._outbox = Outbox(storage, notifier, self.deadline)
         self._reported: set[tuple[str, int, str]] = set()  # a restore may reuse an ID, so its time counts too
         self._unsaved: dict[str, str] = {}
@@ -97,8 +99,8 @@ class RollbackReports:
             for signal in rollback.signals:
                 self.incidents.thread_of(signal).is_rolled_back = True
 
-    def report_ends(self, is_over: Callable[[Incident], bool], now: int) -> None:
-        """Notify people of each incident that is over, if they were told of it."""
+    def report_ends(self, is_over: Callable[[Incident], bool], rollbacks: Iterable[Rollback], now: int) -> None:
+        """Notify people of each incident that is over, if they were told of it, and resolve its alert."""
         for incident in self.incidents.take_over(is_over):
             ended = incident.ended or now
             extent = f"{describe_extent(incident, now)}, from {moment(to_datetime(incident.time))} UTC"
@@ -111,6 +113,9 @@ class RollbackReports:
             update = RollbackUpdate(incident.main_signal, "over", " ".join(lines))
             name = self._file_name(incident.signals[-1].id, "over")
             self._outbox.send(name, notification, now, on_sending=partial(self.show, update))
+
+        ongoing = [*self.incidents.signals, *(rollback for rollback in rollbacks if not rollback.state.is_closed)]
+        self._outbox.resolve(self._subjects_directory, {*map(self._subject, ongoing)}, now)
 
     def flush(self, now: int) -> None:
         """Send the waiting notifications, and write the waiting files."""
@@ -163,12 +168,13 @@ class RollbackReports:
 
     def _notification(self, rollback: Rollback, status: ReportedStatus, now: int) -> Notification:
         """Return the message about a rollback: its cause, what was done, the flag file's advice, and a link."""
-        subject = " of ".join(filter(None, (rollback.variation, rollback.flag_key)))
-        title = f"{STATUS_TITLES[status]}: {subject}"
+        harmful = " of ".join(filter(None, (rollback.variation, rollback.flag_key)))
+        title = f"{STATUS_TITLES[status]}: {harmful}"
         needs_action = status != "rolled_back"
         if not rollback.signals:
             lines = [f"The release was {_first_order(rollback, now).summary}.", _describe(rollback)]
-            return Notification(title, lines, flag_link(self._policy.pages_url, rollback.flag_key), needs_action)
+            link = flag_link(self._policy.pages_url, rollback.flag_key)
+            return Notification(title, lines, link, needs_action, self._subject(rollback) if needs_action else None)
 
         lines = [f"Rule {signal.rule}: {signal.summary}." for signal in rollback.signals]
         lines.append(_describe(rollback))
@@ -182,7 +188,12 @@ class RollbackReports:
             lines.append(f"Next: {advice}")
 
         link = incident_link(self._policy.pages_url, main_signal.incident_id or main_signal.id)
-        return Notification(title, lines, link, needs_action)
+        is_urgent = needs_action and not all(map(_can_wait, rollback.signals))
+        return Notification(title, lines, link, is_urgent, self._subject(rollback))
+
+    def _subject(self, about: Signal | Rollback) -> str:
+        """Return the subject of a variation's harm. A variation has one incident at a time, so its ID is not needed."""
+        return f"{self._subjects_directory}/{log_id(about.flag_key)}-{log_id(about.variation or '')}"
 
     def _warn_once(self, error: StorageUnavailable) -> None:
         if not self._has_warned:
@@ -191,6 +202,11 @@ class RollbackReports:
 
     def _file_name(self, order_id: str, entry: str) -> str:
         return f"{self._policy.directory}/{response_name(order_id, entry)}"
+
+
+def _can_wait(signal: Signal) -> bool:
+    """Return whether a signal only asks for a look. The rules for Prometheus make tickets of the same signals."""
+    return signal.severity == "warning" and not (signal.is_about_excluded_users or is_about_values(signal))
 
 
 def _first_order(rollback: Rollback, now: int) -> Signal:

@@ -147,7 +147,9 @@ class RecentExposures:
             duration = published_at - began_at  # both are usually from the producer's clock, so its skew cancels out
             is_plausible = 0 < duration < _MAX_REQUEST
             reported_route = ReportedRoute(*(row[name] for name in ROUTE_COLUMNS))
-            route = None if row["fallback_used"] else reported_route
+            was_answered = not (row["failed"] or row["cancelled"])
+            # Only an answer shows a route. For other calls, the clients name the assigned model, or else `none`.
+            route = reported_route if was_answered and not row["fallback_used"] else None
             model = route.model if route else None
             declared = book.flags[row["flag_key"]].variations.get(row["variation"])
             yield _Exposure(
@@ -155,7 +157,7 @@ class RecentExposures:
                 row["variation"],
                 published_at,
                 duration if is_plausible else 0,
-                was_answered=not (row["failed"] or row["cancelled"]),
+                was_answered=was_answered,
                 route=route,
                 event_time=began_at,
                 unit_id=row["unit_id"],

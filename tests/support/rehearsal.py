@@ -55,14 +55,23 @@ experiment:
 
 
 class Inbox(list):
-    """A notifier that keeps what it gets."""
+    """A notifier that keeps what a chat would get, and the alerts that a pager would have open."""
+
+    def __init__(self, *notifications):
+        super().__init__(*notifications)
+        self.alerts = {}
 
     @property
     def failed_at(self):
         return {}
 
     def send(self, notification, on_finished=lambda: None):
-        self.append(notification)
+        if notification.effect.startswith("resolve"):
+            self.alerts.pop(notification.subject, None)
+        elif notification.subject:
+            self.alerts.setdefault(notification.subject, notification.title)
+        if notification.effect != "resolve_silently":
+            self.append(notification)
         on_finished()
 
     @property
