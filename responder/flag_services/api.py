@@ -4,6 +4,7 @@ import json
 import threading
 import time
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from http.client import HTTPException
@@ -31,19 +32,27 @@ class _NoRedirects(HTTPRedirectHandler):
         return None
 
 
-class NotFound(RollbackRefused):
+class HttpRefusal(RollbackRefused):
+    """The service has answered with a status of 4xx."""
+
+    def __init__(self, message: str, *, has_body: bool) -> None:
+        self.has_body = has_body
+        super().__init__(message)
+
+
+class NotFound(HttpRefusal):
     """The service has nothing at this path."""
 
 
-class Forbidden(RollbackRefused):
+class Forbidden(HttpRefusal):
     """The token may not make this request."""
 
 
-class BadRequest(RollbackRefused):
+class BadRequest(HttpRefusal):
     """The service has rejected the content of a request."""
 
 
-_REFUSALS: Final[Mapping[int, type[RollbackRefused]]] = {400: BadRequest, 403: Forbidden, 404: NotFound}
+_REFUSALS: Final[Mapping[int, type[HttpRefusal]]] = {400: BadRequest, 403: Forbidden, 404: NotFound}
 
 
 @dataclass(slots=True)
@@ -67,7 +76,7 @@ class ApiClient:
     def send(self, method: str, path: str, body: object = None, content_type: str = "application/json") -> bytes:
         """Send a request with a JSON body, and return the body of the successful response.
 
-        Raises RollbackRefused if a retry would not help, and otherwise FlagServiceUnavailable. A change that gets no
+        Raises RollbackRefused if the service refuses, and otherwise FlagServiceUnavailable. A change that gets no
         clear answer raises the subclass ChangeUnconfirmed, because the service may have applied it.
         """
         data = None if body is None else json.dumps(body).encode()
@@ -79,12 +88,12 @@ class ApiClient:
             with build_opener(_NoRedirects).open(request, timeout=_TIMEOUT_S) as response:
                 return bytes(response.read())
         except HTTPError as error:
-            error.close()
+            has_body = _has_body(error)
             if (seconds := error.headers.get("Retry-After", "")).isdecimal():
                 self._limited_until = time.monotonic() + min(int(seconds), _MAX_RETRY_AFTER_S)
             if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 raise outage_error(f"the flag service answered HTTP {error.code}") from None
-            raise _error_for_status(error.code, _RETRIED | self.retried) from None
+            raise _error_for_status(error.code, _RETRIED | self.retried, has_body=has_body) from None
         except (OSError, HTTPException) as error:
             cause = type(getattr(error, "reason", error)).__name__
             raise outage_error(f"the flag service cannot be reached ({cause})") from None
@@ -98,12 +107,19 @@ class ApiClient:
             self._next_request_at = time.monotonic() + self.pause_s
 
 
-def _error_for_status(status: int, retried: Collection[int]) -> Exception:
+def _has_body(response: HTTPError) -> bool:
+    """Close a response, and return whether it may have had a body."""
+    with response, suppress(OSError, HTTPException):
+        return bool(response.read(1))
+    return True
+
+
+def _error_for_status(status: int, retried: Collection[int], *, has_body: bool) -> Exception:
     """Return the error for an HTTP status below 500. Only the statuses in `retried` count as transient."""
     problem = f"the flag service answered HTTP {status}"
     if status in retried:
         return FlagServiceUnavailable(problem)
     if status < HTTPStatus.BAD_REQUEST:
         return RollbackRefused(f"{problem}, a redirect; use a URL that needs no login")
-    refusal = _REFUSALS.get(status, RollbackRefused)
-    return refusal(f"{problem}; {_FIXES.get(status, 'check whether changes need approval')}")
+    refusal = _REFUSALS.get(status, HttpRefusal)
+    return refusal(f"{problem}; {_FIXES.get(status, 'check whether changes need approval')}", has_body=has_body)

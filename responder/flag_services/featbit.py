@@ -68,18 +68,14 @@ class FeatBit(HttpService):
 
         rules = {"/fallthrough": flag["fallthrough"]}
         rules |= {f"/rules/{index}": rule for index, rule in enumerate(flag.get("rules") or ())}
-        patch: list[Json] = [
-            {
-                "op": "replace",
-                "path": f"{pointer}/variations",
-                "value": _replace_in_rollout(rule["variations"], harmful, target),
-            }
+        changes: dict[str, object] = {
+            f"{pointer}/variations": _replace_in_rollout(rule["variations"], harmful, target)
             for pointer, rule in rules.items()
             if any(share["id"] in harmful for share in rule["variations"])
-        ]
+        }
         if flag.get("disabledVariationId") in harmful:
-            patch.append({"op": "replace", "path": "/disabledVariationId", "value": target})
-        self._send_change("PATCH", path, patch)
+            changes["/disabledVariationId"] = target
+        self._patch(path, flag["revision"], changes)
         warning = ". Delete its scheduled changes, which could serve it again" if self._has_schedule(path) else ""
         return f"Replaced the variation in FeatBit, so its users get {rollback.target_title}{except_users}{warning}"
 
@@ -129,16 +125,23 @@ class FeatBit(HttpService):
         comment = f"Release step {step.number}: {step.kind}, approved by {step.by}"
         change = {"revision": current.targeting.revision, "comment": comment, "targeting": targeting}
         path = self._flag_path(flag.file.flag_key)
-        parts = {part: targeting[part] for part in ("rules", "fallthrough")}
-        if default := new_default(flag, step, current.targeting):
-            parts["disabledVariationId"] = identifiers[default]  # only a PATCH sets both at once
-        else:
-            with suppress(Forbidden):  # before version 5.3.3, FeatBit allows access tokens only to PATCH
-                self._send_change("PUT", f"{path}/targeting", change)
-                return
+        try:
+            self._send_change("PUT", f"{path}/targeting", change)
+        except Forbidden as refusal:
+            # FeatBit checks no permission for a PATCH, so no PATCH may follow a denied permission. A refusal without a
+            # body comes from a version before 5.3.3, which allows no access token to PUT.
+            if refusal.has_body:
+                raise
+            self._patch(path, change["revision"], {f"/{part}": targeting[part] for part in ("rules", "fallthrough")})
 
-        patch: list[Json] = [{"op": "test", "path": "/revision", "value": current.targeting.revision}]
-        patch += [{"op": "replace", "path": f"/{part}", "value": value} for part, value in parts.items()]
+        if default := new_default(flag, step, current.targeting):
+            revision = self.api.get(path)["data"]["revision"]
+            self._patch(path, revision, {"/disabledVariationId": identifiers[default]})
+
+    def _patch(self, path: str, revision: object, changes: Json) -> None:
+        """Replace the values at some JSON pointers, unless the flag was edited: that may have moved its rules."""
+        patch = [{"op": "test", "path": "/revision", "value": revision}]
+        patch += [{"op": "replace", "path": pointer, "value": value} for pointer, value in changes.items()]
         self._send_change("PATCH", path, patch)
 
     def _flag_path(self, key: str) -> str:
@@ -158,8 +161,7 @@ class FeatBit(HttpService):
         """
         changed_at = parse_timestamp(flag["updatedAt"])
         # While the revision is unchanged, keep the time at which it was first seen.
-        if revision := flag.get("revision"):
-            changed_at = self._revised_at.setdefault((rollback.signal.flag_key, revision), changed_at)
+        changed_at = self._revised_at.setdefault((rollback.signal.flag_key, flag["revision"]), changed_at)
         if rollback.may_undo_restart(changed_at):  # before that blocks the rollback, ask the more exact audit log
             with suppress(RollbackRefused, FlagServiceUnavailable), malformed_answers_as_outage():
                 path = url_path("/api/v1/envs/{}/audit-logs?refType=FeatureFlag&refId={}", self.environment, flag["id"])

@@ -24,6 +24,8 @@ class Flagsmith(HttpService):
     def roll_back(self, rollback: RollbackRequest) -> str:
         """Disable the feature and its segment overrides, give them the target's value, and say what was done."""
         feature = self._find_feature(rollback.signal.flag_key)
+        if not rollback.apply:  # a real change gets the status 409
+            self._check_direct_changes()
         path = url_path("/api/__future__/environments/{}/features/{}/", self.environment, feature["id"])
         flag = self.api.get(path)
         default = flag["environment_default"]
@@ -59,8 +61,20 @@ class Flagsmith(HttpService):
                 return feature
         raise RollbackRefused("the Flagsmith project has no such feature")
 
+    def _check_direct_changes(self) -> None:
+        """Raise RollbackRefused if the environment accepts changes only through change requests."""
+        environment = self.api.get(url_path("/api/v1/environments/{}/", self.environment))
+        if environment.get("minimum_change_request_approvals") is not None:  # also with 0 approvals
+            raise RollbackRefused(
+                "the Flagsmith environment requires change requests, which no token can bypass; turn them off, or roll"
+                " back by hand"
+            )
+
     def _changed_at(self, feature_id: int, *, has_overrides: bool) -> int:
-        """Return when the feature's default or any of its segment overrides was last changed, in µs."""
+        """Return when the feature's default or any of its segment overrides was last changed, in µs.
+
+        An override for one identity is no restart, and a rollback leaves it alone.
+        """
         defaults_path = url_path("/api/v1/environments/{}/featurestates/?feature={}", self.environment, feature_id)
         states = self.api.get(defaults_path)["results"]
         if has_overrides:
@@ -69,7 +83,7 @@ class Flagsmith(HttpService):
                 "/api/v1/features/featurestates/?environment={}&feature={}", environment, feature_id
             )
             states += self.api.get(all_states_path)["results"]
-        return max(parse_timestamp(state["updated_at"]) for state in states)
+        return max(parse_timestamp(state["updated_at"]) for state in states if state.get("identity") is None)
 
 
 def _target_value(rollback: RollbackRequest, feature: Json, states: Sequence[Json]) -> tuple[Json | None, str]:

@@ -18,7 +18,7 @@ _CLOCK_SKEW: Final = 2_000_000  # µs between our clock and a flag service's, wh
 
 
 class RollbackRefused(EvidenceError):
-    """The flag was not changed, and a retry would not help."""
+    """The flag was not changed. The cause may need a person, such as an expired token."""
 
 
 class ChangedAfterSignal(RollbackRefused):

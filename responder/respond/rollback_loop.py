@@ -186,7 +186,8 @@ class RollbackLoop:
         )
         if objection := self._objection(signal, rollback.target):
             return rollback.declined(objection)
-        if signal.time < clock() - HOUR and not self._is_confirmed(rollback, clock()):
+        is_retry = bool(rollback.problem)
+        if signal.time < clock() - HOUR and not is_retry and not self._is_confirmed(rollback, clock()):
             may_be_recovering = self._health.records.reports and clock() < rollback.opened_at + _TIME_TO_CONFIRM
             return rollback if may_be_recovering else rollback.declined("the signal is more than an hour old")
 
@@ -244,15 +245,15 @@ class RollbackLoop:
                 self.failed_at[rollback.flag_key] = began
             if isinstance(error, ChangeUnconfirmed):  # it may have been applied, and must not block the retry
                 changes.append((began, clock()))
-            return self._after_error(rollback, request.signal, error, clock())
+            return self._after_error(rollback, error, clock())
 
         changes.append((began, clock()))
         self.failed_at.pop(rollback.flag_key, None)
         self._reports.show(RollbackUpdate(request.signal, "changed", f"{change}."))
         return rollback.after_write(change, clock())
 
-    def _after_error(self, rollback: Rollback, signal: Signal, error: EvidenceError, now: int) -> Rollback:
-        """Retry after an outage. After a refusal, retry only what stops a release."""
+    def _after_error(self, rollback: Rollback, error: EvidenceError, now: int) -> Rollback:
+        """Retry after an outage, and after a refusal: some services answer 400 or 401 while their database fails."""
         if isinstance(error, FlagServiceUnavailable):
             if rollback.problem != str(error):
                 log.warning("retrying: %s", error)
@@ -261,8 +262,7 @@ class RollbackLoop:
             may_be_other_responder = now < rollback.opened_at + _TIME_TO_RECORD
             return rollback if may_be_other_responder else rollback.given_up(str(error))
 
-        stops_release = rollback.stop or stops.ends_attempt(self._tracker.flag(signal.flag_key), signal)
-        if stops_release and self._policy.apply:
+        if self._policy.apply:
             return rollback.after_failure(str(error), now, needs_person=True)
         return rollback.given_up(str(error))
 
@@ -283,9 +283,9 @@ class RollbackLoop:
     def _is_confirmed(self, rollback: Rollback, now: int) -> bool:
         """Return whether the harm of an old signal is known to go on, as after a long outage of a worker or responder.
 
-        It is if the flag's rules were just evaluated, since they would have ended the signal. This lasts for an hour.
+        It is if the flag's rules were just evaluated, since they would have ended the signal.
         """
-        return now < rollback.opened_at + HOUR and self._health.judge(now).guard_of(rollback.flag_key).is_active
+        return self._health.judge(now).guard_of(rollback.flag_key).is_active
 
     def _verify(self, rollback: Rollback, now: int) -> Rollback:
         if not rollback.is_verifying:

@@ -209,7 +209,7 @@ def _describe(rollback: Rollback) -> str:
     if rollback.state.is_closed:
         return f"No automatic rollback: {rollback.problem}."
     if rollback.state is RollbackState.RETRYING and rollback.stop is None:
-        return f"The flag is unchanged: {rollback.problem}. Retrying for up to an hour."
+        return f"The flag is unchanged: {rollback.problem}. Retrying while the signal is open."
 
     variation = rollback.variation or "the candidate"
     by_hand = f"To do it by hand, serve {rollback.target} to all users of {variation} in your flag service."

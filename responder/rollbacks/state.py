@@ -2,8 +2,8 @@
 
 docs/architecture.md has the diagram of all transitions, and a test compares it with this module.
 
-A flag service's "OK" does not prove that traffic has moved, so only the traffic closes a rollback. A signal alone is
-given up if its write is refused. A release's stop is never given up, and is written again if its candidate comes back.
+A flag service's "OK" does not prove that traffic has moved, so only the traffic closes a rollback. A failed write is
+retried while a signal is open. A release's stop is never given up, and is written again if its candidate comes back.
 """
 
 from collections.abc import Collection
@@ -35,11 +35,11 @@ class RollbackState(StrEnum):
     RETRYING = auto()
     """The flag service has been unavailable for a minute."""
     BLOCKED = auto()
-    """The write of a release's stop needs a person, and is retried meanwhile."""
+    """The write was refused, or needs a person, and is retried meanwhile."""
     DECLINED = auto()
     """Its signals do not justify a rollback."""
     GIVEN_UP = auto()
-    """A rollback is justified, but the responder may not or cannot write it."""
+    """A rollback is justified, but the responder may not write it, or someone has changed the flag since."""
     CHANGED = auto()
     UNVERIFIED = auto()
     STILL_EXPOSED = auto()
@@ -158,7 +158,7 @@ class Rollback:
         if not self.signals:
             return False
         if not self.state.is_closed:
-            return now - self.opened_at < DAY
+            return self.state.awaits_write or now - self.opened_at < DAY
 
         is_served_again = evidence.harmful_began_at > self.verified_at
         return self.state is RollbackState.ROLLED_BACK and now - self.verified_at < HOUR and not is_served_again

@@ -26,8 +26,8 @@ TRAFFIC = {
 EVENTS = {
     "outage": lambda rollback: rollback.after_failure("down", LATER),
     "short outage": lambda rollback: rollback.after_failure("down", NOON),
-    "refusal of a stop": lambda rollback: rollback.after_failure("forbidden", LATER, needs_person=True),
-    "refusal": lambda rollback: rollback.given_up("forbidden"),
+    "refusal": lambda rollback: rollback.after_failure("forbidden", LATER, needs_person=True),
+    "edit or dry run": lambda rollback: rollback.given_up("edited"),
     "objection": lambda rollback: rollback.declined("the signal is only a warning"),
     "write": lambda rollback: rollback.after_write("Set the flag", NOON),
     **{name: lambda rollback, seen=seen: rollback.after_traffic(seen, POLICY, LATER) for name, seen in TRAFFIC.items()},

@@ -65,6 +65,15 @@ def test_featbit_takes_steps_where_a_token_may_only_patch(release):
     assert variations(release) == {"control"}
 
 
+@pytest.mark.parametrize("release", ["featbit"], indirect=True)
+def test_featbit_takes_no_step_for_a_token_without_the_permission(release):
+    release.flag.has_permission = False
+    release.advance()
+    release.respond(2)
+    assert release.flag.changes == []
+    assert release.statuses()[-1] == "refused"
+
+
 @pytest.mark.parametrize("release", ["flagd"], indirect=True)
 def test_flagd_keeps_users_out_who_have_no_key_or_whom_a_rule_keeps_out(release):
     release.flag.add_variation("off")

@@ -114,6 +114,27 @@ def test_a_redirect_to_a_login_page_does_not_count_as_a_rollback(scene):
     assert scene.after(2) == ["needs_action"]
 
 
+@pytest.mark.parametrize("status", [400, 401])
+def test_a_refusal_is_reported_at_once_and_retried_for_hours(scene, status):
+    scene.hook.status = status
+    scene.signal()
+    assert scene.after(0.1, "candidate") == ["needs_action"]
+    scene.skip(130)
+    assert scene.after(1, "candidate") == []
+    scene.hook.status = 200
+    assert scene.after(0.6, "candidate") == ["changed"]
+
+
+def test_a_refused_rollback_is_not_retried_after_its_signal_has_ended(scene):
+    scene.hook.status = 401
+    scene.signal()
+    scene.after(1, "candidate")
+    scene.signal(ended=scene.now)
+    scene.hook.status = 200
+    scene.after(2, "candidate")
+    assert scene.hook.changes == []
+
+
 def test_a_rollback_is_retried_while_a_notification_hangs(scene):
     chat = webhook()
     released = threading.Event()

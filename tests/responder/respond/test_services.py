@@ -89,7 +89,7 @@ def test_a_dry_run_finds_a_wrong_environment(name):
 
 @pytest.mark.parametrize("name", DOUBLES)
 def test_a_dry_run_finds_a_missing_flag(name):
-    with pytest.raises(RollbackRefused, match="HTTP 404"):
+    with pytest.raises(RollbackRefused, match="400: it has no such feature" if name == "growthbook" else "404"):
         roll_back(name, DOUBLES[name](BEFORE), flag_key="other", apply=False)
 
 

@@ -1,5 +1,6 @@
 """A rollback is not refused without need, and names whatever else it switches off."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -7,7 +8,13 @@ import pytest
 from contracts.flags import load_contract
 from contracts.times import format_time
 from responder.flag_services import flag_service
-from responder.flag_services.rollback import DryRun, FlagServiceUnavailable, RollbackRefused, RollbackRequest
+from responder.flag_services.rollback import (
+    ChangedAfterSignal,
+    DryRun,
+    FlagServiceUnavailable,
+    RollbackRefused,
+    RollbackRequest,
+)
 from signals.rules.kinds import detectors_of
 from tests.support.flag_services import apis
 from tests.support.flag_services.splits import FeatBitFlag, LaunchDarklyFlag, UnleashFlag
@@ -15,6 +22,7 @@ from tests.support.pipeline.lab import FLAG, contract
 from tests.support.signals.example import SIGNAL
 
 LONG_AGO = "2026-01-01T00:00:00Z"
+LATER = format_time(SIGNAL.time + 60_000_000)
 CONTRACT = load_contract("flag: {key: a/b, type: string, variations: {control: old, candidate: new}}", "f")
 
 
@@ -22,9 +30,9 @@ def request(key="a/b", **changes):
     return replace(RollbackRequest(SIGNAL.model_copy(update={"flag_key": key}), "control", True, CONTRACT), **changes)  # noqa: FBT003
 
 
-def roll_back(name, double, **changes):
+def roll_back(name, double, project="my-project", **changes):
     with double.serving() as url:
-        service = flag_service(name, url=url, token="token", project="my-project", environment="production")
+        service = flag_service(name, url=url, token="token", project=project, environment="production")
         return service.roll_back(request(**changes))
 
 
@@ -103,10 +111,81 @@ def test_featbit_names_a_scheduled_change_that_could_undo_the_rollback(status, i
     assert ("Delete its scheduled changes" in roll_back("featbit", double)) is is_named
 
 
+def test_featbit_patches_no_rule_that_has_moved(tmp_path):
+    with FeatBitFlag(tmp_path, lambda: 0) as flag:
+        flag.add_variation("off")
+        flag.add_rule("candidate")
+        flag.before_change = lambda: flag.add_rule("off")
+        with pytest.raises(RollbackRefused, match="rejected the change"):
+            flag.service().roll_back(request(flag.key))
+        flag.service().roll_back(request(flag.key))
+        assert [rule["variations"][0]["id"] for rule in flag.flag["rules"]] == ["OFF", "CONTROL"]
+
+
+@pytest.mark.parametrize("approvals", [0, 2])
+def test_a_dry_run_fails_where_flagsmith_requires_change_requests(approvals):
+    double = apis.flagsmith(LONG_AGO)
+    double.answers["/api/v1/environments/production/"]["minimum_change_request_approvals"] = approvals
+    with pytest.raises(RollbackRefused, match="requires change requests"):
+        roll_back("flagsmith", double, project="17", apply=False)
+
+
+def growthbook_revision(version, date, *, production=True, staging=True, rule_in=(), api="v2"):
+    rules = [{"id": "r", "allEnvironments": False, "environments": [name]} for name in rule_in]
+    if api == "v1":
+        rules = {name: [{"id": "r"}] * (name in rule_in) for name in ("production", "staging")}
+    enabled = {"production": production, "staging": staging}
+    return {"version": version, "date": date, "rules": rules, "environmentsEnabled": enabled}
+
+
+@pytest.mark.parametrize("api", ["v1", "v2"])
+@pytest.mark.parametrize(
+    ("edits", "is_restart"),
+    [
+        ([{"staging": False}], False),
+        ([{"rule_in": ["staging"]}, {}], False),
+        ([{"rule_in": ["production"]}], True),
+        ([{"rule_in": ["production"], "date": LONG_AGO}], True),  # an old draft
+        ([{"production": False}, {}, {"staging": False}], True),
+    ],
+)
+def test_only_a_revision_of_the_own_environment_is_a_restart_in_growthbook(api, edits, is_restart):
+    double = apis.growthbook(LATER)
+    revisions = [growthbook_revision(1, LONG_AGO, api=api)]
+    revisions += [growthbook_revision(at, **{"date": LATER, **edit}, api=api) for at, edit in enumerate(edits, 2)]
+    double.answers["/api/v2/features/a%2Fb?withRevisions=published"] = {"feature": {"revisions": revisions}}
+    with pytest.raises(ChangedAfterSignal) if is_restart else nullcontext():
+        roll_back("growthbook", double)
+    assert len(double.changes) == (not is_restart)
+
+
+@pytest.mark.parametrize(("edited", "is_restart"), [("staging", False), ("production", True), (None, True)])
+def test_growthbook_without_revisions_is_compared_with_the_dry_run(edited, is_restart):
+    double = apis.growthbook(LONG_AGO)
+    feature = double.answers["/api/v2/features/a%2Fb"]["feature"]
+    with double.serving() as url:
+        service = flag_service("growthbook", url=url, token="token", project="", environment="production")
+        with pytest.raises(DryRun):
+            service.roll_back(request(apply=False))
+        feature["dateUpdated"] = LATER
+        if edited:
+            feature["environments"][edited] = {"enabled": True, "definition": "{}"}
+        with pytest.raises(ChangedAfterSignal) if is_restart else nullcontext():
+            service.roll_back(request())
+    assert len(double.changes) == (not is_restart)
+
+
+def test_a_change_that_growthbook_applied_despite_an_error_is_no_restart():
+    double = apis.growthbook(LATER)
+    double.answers["/api/v2/features/a%2Fb"]["feature"]["environments"]["production"]["enabled"] = False
+    assert "Disabled the feature" in roll_back("growthbook", double)
+
+
 def test_growthbook_before_4_4_is_rolled_back_and_prerequisites_are_mentioned():
     double = apis.growthbook(LONG_AGO)
     double.answers = {path.replace("v2", "v1"): answer for path, answer in double.answers.items()}
     double.expected = ("POST", "/api/v1/features/a%2Fb/toggle")
+    double.unknown_status = 404
     assert "any feature that has this one as a prerequisite" in roll_back("growthbook", double)
     assert len(double.changes) == 1
 

@@ -25,6 +25,7 @@ class Double:
     token_header: str = "Authorization"
     reply: object = None
     """Returns the answer to a change, given its JSON."""
+    unknown_status: int = 404
 
     def answer(self, method, path, headers, body):
         if path == "/login":
@@ -34,7 +35,7 @@ class Double:
         if method == "GET" and path in self.answers:
             return 200, self.answers[path]
         if (method, path) != self.expected[:2]:
-            return 404, {}
+            return self.unknown_status, {}
         if headers["Content-Type"] != self.content_type:
             return 400, {}
         if self.status == 200:
@@ -55,7 +56,7 @@ class Double:
                 if status == 429:
                     self.send_header("Retry-After", "30")
                 self.end_headers()
-                self.wfile.write(json.dumps(body).encode())
+                self.wfile.write(b"" if body is None else json.dumps(body).encode())
 
             do_POST = do_PATCH = do_PUT = do_DELETE = do_GET  # noqa: N815 - the server calls them
 
@@ -76,7 +77,8 @@ def featbit(changed):
     rules = [{"variations": [{"id": "CONTROL"}]}, {"variations": [{"id": "FALLBACK"}, {"id": "CANDIDATE"}]}]
     served = [{"id": "FALLBACK", "rollout": [0, 1], "exptRollout": 1}]
     patch = [{"op": "replace", "path": f"/{place}/variations", "value": served} for place in ("fallthrough", "rules/1")]
-    flag = {"updatedAt": changed, "variations": variations, "rules": rules}
+    patch.insert(0, {"op": "test", "path": "/revision", "value": "r1"})
+    flag = {"updatedAt": changed, "revision": "r1", "variations": variations, "rules": rules}
     flag["fallthrough"] = {"variations": [{"id": "CANDIDATE"}]}
     return Double("token", {path: {"data": flag}}, ("PATCH", path, patch))
 
@@ -96,7 +98,7 @@ def growthbook(changed):
     path = "/api/v2/features/a%2Fb"
     toggle = {"environments": {"production": False}, "reason": SIGNAL.summary}
     feature = {"dateUpdated": changed, "environments": {"production": {"enabled": True}}}
-    return Double("Bearer token", {path: {"feature": feature}}, ("POST", f"{path}/toggle", toggle))
+    return Double("Bearer token", {path: {"feature": feature}}, ("POST", f"{path}/toggle", toggle), unknown_status=400)
 
 
 def unleash(changed, events_path="/api/admin/search/events?feature=IS:a%2Fb"):
@@ -116,6 +118,7 @@ def flagsmith(changed):
     states = [{"environment": 9, "updated_at": changed}]
     answers = {
         "/api/v1/projects/17/features/?search=a%2Fb": {"results": features},
+        "/api/v1/environments/production/": {"minimum_change_request_approvals": None},
         "/api/v1/environments/production/featurestates/?feature=4": {"results": states},
         path: {"environment_default": {"enabled": True, "value": None, "variants": []}, "segment_overrides": []},
     }
@@ -126,7 +129,8 @@ def flagsmith_with_override(changed):
     double = flagsmith("2026-01-01T00:00:00Z")
     _, path, patch = double.expected
     double.answers[path]["segment_overrides"] = [{"segment": {"id": 101}, "enabled": True}]
-    double.answers["/api/v1/features/featurestates/?environment=9&feature=4"] = {"results": [{"updated_at": changed}]}
+    states = [{"identity": None, "updated_at": changed}, {"identity": 7, "updated_at": "2999-01-01T00:00:00Z"}]
+    double.answers["/api/v1/features/featurestates/?environment=9&feature=4"] = {"results": states}
     patch["segment_overrides"] = [{"segment": {"id": 101}, "enabled": False}]
     return double
 

@@ -81,10 +81,12 @@ class HostedFlag(Double):
 
 
 class FeatBitFlag(HostedFlag):
-    """A change of the targeting with a stale revision gets 409."""
+    """A PUT with a stale revision gets 409. A PATCH needs no permission, and reports a failed test in its body."""
 
     name = "featbit"
     allows_put = True
+    """False before version 5.3.3."""
+    has_permission = True
 
     def create(self):
         self.flag = {"id": "1", "key": self.key, "name": self.key, "variationType": "string", "isEnabled": True}
@@ -106,14 +108,19 @@ class FeatBitFlag(HostedFlag):
             return 404, {}
         return 200, {"data": self.flag | {"revision": str(self.revision), "updatedAt": format_time(self.changed_at)}}
 
+    def answer(self, method, path, headers, body):
+        if method == "PUT" and not self.allows_put:
+            return 403, None
+        if method == "PUT" and not self.has_permission:
+            return 403, {"success": False, "errors": ["Forbidden"]}
+        try:
+            return super().answer(method, path, headers, body)
+        except PatchTestFailed as failure:
+            return 200, {"success": False, "errors": [f"The current value at {failure} is not the test value"]}
+
     def change(self, method, _path, body):
         if method == "PATCH":
-            try:
-                self.flag = apply_patch(deepcopy(self.flag) | {"revision": str(self.revision)}, body)
-            except PatchTestFailed:
-                return 400
-        elif not self.allows_put:
-            return 403
+            self.flag = apply_patch(deepcopy(self.flag) | {"revision": str(self.revision)}, body)
         elif body["revision"] == str(self.revision):
             self.flag |= body["targeting"]
         else:
