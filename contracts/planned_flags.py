@@ -61,7 +61,7 @@ class PlannedFlag:
             candidate=self.candidate,
             route=_route_parts(self.file, self.candidate),
             control_route=_route_parts(self.file, self.control),
-            test_us=self.plan.test,
+            test_us=self.file.plan.test if self.file.plan else None,
         )
 
     @property
@@ -70,7 +70,8 @@ class PlannedFlag:
 
     @property
     def candidate(self) -> str:
-        return next(name for name in self.file.allocation if name != self.control)
+        names = (*self.file.allocation, *self.file.candidates)  # a flag without a plan may have no allocation
+        return next((name for name in names if name != self.control), self.control)
 
     @property
     def exclusions(self) -> list[AttributeValue]:

@@ -1,8 +1,9 @@
 """Judges through which time each flag is guarded. Pure; times are µs.
 
-An event passes a chain: relay, worker, rules, responder. Each link records the time up to which it has done its work. A
-flag is guarded through the oldest of these times, and a link whose time is too old is the cause. So no list of possible
-failures is needed: whatever stops a link also stops its time. Idle links still advance, so a quiet night is healthy.
+An event passes a chain: service, relay, worker, rules, responder. Each link records the time up to which it has done
+its work. A flag is guarded through the oldest of these times, and a link whose time is too old is the cause. So no list
+of possible failures is needed: whatever stops a link also stops its time. Idle links still advance, so a quiet night is
+healthy. A service cannot record its time, so the responder reports when a variation's exposures have stopped.
 
 For example, at 12:10 the workers are at 12:09, the responder at 12:10, and one flag's rules at 12:02. That flag is
 guarded through 12:02, and its rules are the cause.
@@ -27,7 +28,7 @@ from sinks.pipeline_health import (
     PipelineProblem,
     WorkerHealth,
 )
-from sinks.responder_presence import MAX_SILENCE, ResponderPresence
+from sinks.responder_presence import MAX_SILENCE, ResponderPresence, WatchedVariation, leading_presence
 from sinks.worker_reports import RelayReport, RulesReport, WorkerReport, complete_through, newest_rules
 
 _DEFAULT_MAX_DELAY: Final = 150 * SECOND  # while no report tells the checkpoint interval
@@ -59,6 +60,8 @@ class ChainRecords:
     presences: Sequence[ResponderPresence] = ()
     relay: RelayReport | None = None
     outage: LakeOutage | None = None
+    variations: Sequence[WatchedVariation] | None = None
+    """A responder's own findings, which are newer than its presence."""
 
     @property
     def max_delay(self) -> int:
@@ -94,7 +97,8 @@ def assess_health(records: ChainRecords, now: int) -> PipelineHealth:
     rules = newest_rules(reports)
     shared_links = [*_shared_links(records, status, partitions)]
     links = [*shared_links, *(rules_link(report, records.max_delay) for report in rules)]
-    problems = _find_causes(records, links, now)
+    service_links = [*map(_service_link, _silent_variations(records, now))]
+    problems = _find_causes(records, links, now) + [link.problem for link in service_links if link.is_late(now)]
     if problems and problems[0].link == "lake":  # the workers may be running or not
         partitions = [PartitionHealth(row.partition, "unknown", row.complete_through) for row in partitions]
         workers = []
@@ -102,8 +106,9 @@ def assess_health(records: ChainRecords, now: int) -> PipelineHealth:
     flag_keys = sorted({report.flag for report in rules})
     flags = {key: _assess_flag(key, rules, shared_links, problems, now - records.max_delay) for key in flag_keys}
     problem = problems[0] if problems else None
+    link_rows = _summarize([*service_links, *links], now)
     return PipelineHealth(
-        problem.status if problem else status, problem, workers, partitions, problems, _summarize(links, now), flags
+        problem.status if problem else status, problem, workers, partitions, problems, link_rows, flags
     )
 
 
@@ -138,15 +143,45 @@ def rules_link(rules: RulesReport, worker_delay: int) -> Link:
     return Link(max_delay, problem)
 
 
+def _silent_variations(records: ChainRecords, now: int) -> list[WatchedVariation]:
+    """Return the variations that a running responder finds silent, unless their exposures may wait for the relay."""
+    variations = records.variations
+    if variations is None:
+        presence = leading_presence(records.presences)
+        variations = presence.variations if presence and presence.is_running(to_datetime(now)) else ()
+
+    relayed_through = records.relay.through if records.relay else now
+    silent = [state for state in variations if state.noticed_at and state.since + _RELAY_ALLOWANCE < relayed_through]
+    return silent if records.reports else []  # the lack of any worker must not be hidden
+
+
+def _service_link(silent: WatchedVariation) -> Link:
+    """Return the link of the service that runs a silent variation."""
+    name = safe_text(silent.variation)
+    if silent.is_rejected:
+        advice = ["They are rejected as dead letters: see evidence dlq ls --since 1h."]
+    else:
+        advice = ["Likely causes: its model server hangs, or its pods have crashed or cannot reach Kafka."]
+    advice.append(f"If its requests fail, take {name} away from its users.")
+
+    if not silent.has_witnesses and not silent.is_rejected:
+        advice.append("It has most users, so all traffic may also have ended at once.")
+    if silent.source != "service":
+        record = "run evidence release stop" if silent.source == "plan" else "add the state offline to the flag file"
+        advice.append(f"The responder cannot read the split, so it may also be a rollback by hand; then {record}.")
+
+    title = f"The exposures of {name} in {safe_text(silent.flag_key)} have stopped"
+    problem = PipelineProblem("missing", to_datetime(silent.since), title, " ".join(advice), "service", silent.flag_key)
+    return Link(silent.noticed_at - silent.since - 1, problem)
+
+
 def _shared_links(records: ChainRecords, status: HealthStatus, partitions: Sequence[PartitionHealth]) -> Iterator[Link]:
     """Yield the links that all flags depend on. A relay or a responder that was never used is no link."""
     if partitions:
         yield Link(records.max_delay, _explain_workers(status, partitions))
     if records.relay:
         yield relay_link(records.relay, records.max_delay)
-    if records.presences:
-        # A responder that only notifies does not replace a responder that has changed flags.
-        presence = max(records.presences, key=lambda presence: presence.mode == "rolls_back")
+    if presence := leading_presence(records.presences):
         command = "evidence respond --apply" if presence.mode == "rolls_back" else "evidence respond"
         fix = (
             f"Start {command}. If it runs, its log says why it cannot read Kafka or write to the lake. If it was "

@@ -8,7 +8,7 @@ from contracts.durations import MINUTE, SECOND
 from contracts.errors import StorageUnavailable
 from sinks.guard_chain import ChainRecords, LakeOutage, assess_health
 from sinks.pipeline_health import PipelineHealth
-from sinks.responder_presence import read_presences
+from sinks.responder_presence import WatchedVariation, read_presences
 from sinks.storage import Storage
 from sinks.storage.shared_reads import SharedReads, current_scope, sharing_reads
 from sinks.worker_reports import read_reports
@@ -37,6 +37,8 @@ class HealthReader:
         self._had_problem = False
         self.records = ChainRecords()
         """What the last successful read has found."""
+        self.variations: list[WatchedVariation] | None = None
+        """A responder sets this, so that it need not wait for its own presence in the lake."""
 
     @property
     def read_interval(self) -> int:
@@ -58,7 +60,7 @@ class HealthReader:
 
         With `patience`, a link is late only once it has been late for that long.
         """
-        records = self.records
+        records = replace(self.records, variations=self.variations)
         reading_since = self._reading_since
         if not records.outage and reading_since is not None and now - reading_since > _MAX_READ_TIME:
             outage = LakeOutage("the lake does not answer; check its disk or bucket", self._read_at, reading_since)
@@ -107,8 +109,8 @@ class HealthReader:
         reports = read_reports(self._storage)
         records = ChainRecords(reports, self.records.presences, reports[-1].relay if reports else None)
 
-        misses_responder = any(problem.link == "responder" for problem in assess_health(records, now).problems)
-        if misses_responder or abs(now - self._presences_read_at) >= _PRESENCE_INTERVAL:
+        late_links = {problem.link for problem in assess_health(records, now).problems}
+        if late_links & {"service", "responder"} or abs(now - self._presences_read_at) >= _PRESENCE_INTERVAL:
             records = replace(records, presences=read_presences(self._storage))
             self._presences_read_at = now
         return records

@@ -9,7 +9,7 @@ import msgspec
 HealthStatus = Literal["missing", "stuck", "behind", "healthy", "finished", "unknown"]
 """From worst to best. It is `unknown` if no worker has reported, as in a lake of imported files."""
 
-LinkName = Literal["relay", "worker", "rules", "responder", "lake"]
+LinkName = Literal["service", "relay", "worker", "rules", "responder", "lake"]
 """The links of the chain from an event to its rollback, and the lake, through which a reader learns of them."""
 
 
@@ -53,6 +53,8 @@ class PipelineProblem(msgspec.Struct, frozen=True):
     def impact(self) -> str:
         since = f"{self.since:%-d %b, %H:%M} UTC"
         match self.link:
+            case "service":
+                return f"Its users may have got no answer since {since}, and no rollback rule can see that."
             case "relay" | "worker":
                 return f"Records since {since} may be missing from results and rollback rules."
             case "rules":
@@ -103,6 +105,6 @@ class PipelineHealth(msgspec.Struct, frozen=True):
     """The flags with rollback rules."""
 
     def guard_of(self, flag_key: str) -> FlagGuard:
-        """Return how far a flag is guarded. A flag without rules still has the problems of all flags."""
-        shared_problem = self.problem if self.problem and self.problem.flag_key is None else None
-        return self.flags.get(flag_key, FlagGuard(problem=shared_problem))
+        """Return how far a flag is guarded. A flag without rules still has the problems of the other links."""
+        problem = next((problem for problem in self.problems if problem.flag_key in {None, flag_key}), None)
+        return self.flags.get(flag_key, FlagGuard(problem=problem))

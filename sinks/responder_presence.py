@@ -1,6 +1,6 @@
 """What each responder records about itself in the lake, so that readers can tell whether signals are acted on."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final, Literal
@@ -16,6 +16,34 @@ MAX_SILENCE: Final = timedelta(minutes=3)
 ResponderMode = Literal["rolls_back", "cannot_roll_back", "notifies"]
 """What a responder does about a flag's severe signal. `cannot_roll_back` means that its access check has failed."""
 
+ShareSource = Literal["service", "plan", "traffic"]
+"""How a responder knows a variation's share: from the flag service, from a plan's last step, or from past exposures."""
+
+
+class WatchedVariation(msgspec.Struct):
+    """Whether the exposures of a variation arrive. A restarted responder continues from it. Times are µs."""
+
+    flag_key: str
+    variation: str
+    share: float
+    source: ShareSource
+    since: int
+    """When its last exposure arrived, or its share grew."""
+    noticed_at: int = 0
+    """When it was found silent; 0 while it is not."""
+    has_witnesses: bool = False
+    """Whether the units that came meanwhile prove the silence. Otherwise all users may have left."""
+    is_rejected: bool = False
+    """Whether exposures since then were dead letters."""
+    sample: tuple[int, int] = (0, 0)
+    """Its units among the flag's latest units, and the number of these, at its last exposure."""
+    steady_since: int = 0
+    """When its latest 25 units began to arrive."""
+    stops: tuple[int, ...] = ()
+    """When its steady traffic has stopped at once, in the last days."""
+    ended_at: int = 0
+    """When it was last known to have no users. Earlier exposures say nothing about its share."""
+
 
 class ResponderPresence(msgspec.Struct, frozen=True):
     """The last sign of life of a responder."""
@@ -27,6 +55,10 @@ class ResponderPresence(msgspec.Struct, frozen=True):
     """By flag: whether the last check of the access to the flag service has passed."""
     sets_splits: bool = False
     """Whether the responder takes the steps of release plans in the flag service."""
+    variations: Sequence[WatchedVariation] = ()
+
+    def is_running(self, now: datetime) -> bool:
+        return now - self.seen_at <= MAX_SILENCE
 
     def mode_for(self, flag_key: str) -> ResponderMode:
         lacks_access = self.mode == "rolls_back" and self.access.get(flag_key) is False
@@ -35,7 +67,12 @@ class ResponderPresence(msgspec.Struct, frozen=True):
 
 def running_responders(presences: Iterable[ResponderPresence], now: datetime) -> list[ResponderPresence]:
     """Return the responders that have recorded their presence in the last three minutes."""
-    return [presence for presence in presences if now - presence.seen_at <= MAX_SILENCE]
+    return [presence for presence in presences if presence.is_running(now)]
+
+
+def leading_presence(presences: Iterable[ResponderPresence]) -> ResponderPresence | None:
+    """Return the presence that counts. A responder that only notifies does not replace one that has changed flags."""
+    return max(presences, key=lambda presence: presence.mode == "rolls_back", default=None)
 
 
 def write_presence(storage: Storage, presence: ResponderPresence) -> None:

@@ -150,7 +150,7 @@ groups:
 
       # Both alerts follow the same judgement as `evidence status`. The responder sees all links, a worker only two.
       - alert: EvidenceUnguarded
-        expr: max by (link) (evidence_responder_late_links{link!="rules"} or evidence_late_links{link!="rules"})
+        expr: max by (link) (evidence_responder_late_links{link!~"rules|service"} or evidence_late_links{link!="rules"})
         for: 30s
         labels: {severity: page}
         annotations:
@@ -164,6 +164,17 @@ groups:
         annotations:
           summary: The rollback rules of {{ $labels.flag_key }} are not evaluated.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerulesbehind'
+
+      - alert: EvidenceVariationSilent
+        expr: max by (flag_key) (evidence_responder_late_links{link="service"})
+        for: 15s
+        labels: {severity: page}
+        annotations:
+          summary: The exposures of a variation in {{ $labels.flag_key }} have stopped.
+          description: >-
+            Its users may get no answer, and no rollback rule can see that. Likely causes: its model server hangs, its pods have crashed or
+            cannot reach Kafka, or its exposures are dead letters. evidence status names the variation.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencevariationsilent'
 
       - alert: EvidenceLakeDiskFilling
         expr: min(evidence_lake_free_bytes / evidence_lake_size_bytes) < 0.1

@@ -46,10 +46,14 @@ def step_headline(readout: BaseReadout) -> str:
 
 
 def ongoing_harm(readout: BaseReadout) -> OngoingHarm | None:
-    """Return the most urgent harm: a failed rollback, an outage, a model that is unusual, or another incident."""
+    """Return the most urgent harm: a failed rollback, a silence, an outage, an unusual model, or an incident."""
     rollback = leading_rollback(readout)
     if rollback and rollback.status == "still_exposed":
         return OngoingHarm(explanation.headline(readout), [rollback.variation])
+
+    problem = readout.pipeline_problem
+    if problem and problem.link == "service":
+        return OngoingHarm(problem.title, [], f"{problem.impact} {problem.fix}")
 
     stopped = _stopped(readout)
     outages = readout.right_now.outages if readout.right_now else {}

@@ -96,5 +96,5 @@ def _outage_name(problem: PipelineProblem) -> str:
             return _MAIN_OUTAGE
         case "relay" | "responder":
             return f"{_DIRECTORY}/{problem.link}"
-        case "rules":
-            return f"{_DIRECTORY}/rules-{log_id(str(problem.flag_key))}"
+        case "service" | "rules":
+            return f"{_DIRECTORY}/{problem.link}-{log_id(str(problem.flag_key))}"

@@ -3,6 +3,7 @@
 import logging
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from contracts.durations import MINUTE
@@ -25,6 +26,7 @@ from responder.respond.access import AccessChecks
 from responder.respond.next_steps import NextStepAnnouncer
 from responder.respond.pipeline_watch import PipelineWatch
 from responder.respond.rollback_loop import RollbackLoop
+from responder.respond.silence_watch import SilenceWatch
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.signal_feed import SignalFeed
 from responder.rollbacks.traffic_watch import TrafficWatch
@@ -79,6 +81,9 @@ class ResponderProcess:
         release_policy = replace(policy, service=world.release_service)
         self._witnesses = ReleaseWitnesses(storage, release_policy, self.readouts, traffic, self.signals)
         self.tracker = self._witnesses.tracker
+        self.silences = SilenceWatch(self._witnesses)
+        with suppress(EvidenceError):  # the traffic will show a silence again
+            self.silences.recall(self.clock())
 
         reports = RollbackReports(storage, policy, world.notifier, world.show)
         self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags, self.health)
@@ -110,6 +115,7 @@ class ResponderProcess:
         repeat_in_background("copy the stops", self.copy_stops, 1, stop)
         repeat_in_background("follow the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
         repeat_in_background("read the traffic", self.update_traffic, 2, stop)
+        repeat_in_background("read the splits", lambda: self.silences.ask_service(self.clock()), 1, stop)
         repeat_in_background("update the readouts", self.update_readouts, 1, stop)
         repeat_in_background("read the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
         repeat_in_background("judge the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)
@@ -123,10 +129,13 @@ class ResponderProcess:
         self.signals.copy_stops(self.rollbacks.followed, self.clock())
 
     def update_traffic(self) -> None:
-        """Read the exposures by the flag files of the workers, or else by the local flag files."""
-        plans = [flag.file for flag in self.tracker.flags()]
+        """Read the exposures by the workers' flag files, or else by the local files, and look for silent variations."""
+        now = self.clock()
+        flags = [*self.silences.flags(now), *(flag.file for flag in self.tracker.flags())]
         book = self.tracker.released.book or self.rollbacks.book
-        self._witnesses.traffic.update(book, plans, self.rollbacks.followed, self.clock())
+        exposures = self._witnesses.traffic.update(book, flags, self.rollbacks.followed, now)
+        if exposures is not None:
+            self.silences.update(exposures, self.rollbacks.followed, now)
 
     def update_readouts(self) -> None:
         """Compute the readout that is needed most, and tell people if its next step is new."""
@@ -141,20 +150,24 @@ class ResponderProcess:
             self._announcer.announce_if_changed(readout, self.clock())
 
     def record_presence(self) -> None:
-        """Tell readers that a responder is running: once a minute, and when an access check has a new result."""
+        """Tell readers that a responder is running: once a minute, and when an access check or a silence has news."""
         access = dict(self.access.results) if self.access else {}
-        state = (self.succeeded_at // MINUTE, access)
+        variations = self.silences.variations
+        silences = [(state.noticed_at, state.has_witnesses) for state in variations if state.noticed_at]
+        state = (self.succeeded_at // MINUTE, access, silences)
         if not self.succeeded_at or state == self._last_presence:
             return
 
         self._last_presence = state
         policy = self._witnesses.policy
         mode: ResponderMode = "rolls_back" if policy.apply else "notifies"
-        presence = ResponderPresence(to_datetime(self.succeeded_at), mode, access, policy.splits is not None)
+        seen_at = to_datetime(self.succeeded_at)
+        presence = ResponderPresence(seen_at, mode, access, policy.splits is not None, variations)
         try:
             write_presence(self._witnesses.storage, presence)
         except EvidenceError as error:
             log.warning("the status and the pages will say that no responder is working: %s", error)
+        self.health.variations = variations  # only now, since readouts learn of a silence from the lake
 
     def _has_rollback_since(self, readout: BaseReadout) -> bool:
         """Return whether a rollback has changed the flag since the readout began. Its advice is outdated then."""

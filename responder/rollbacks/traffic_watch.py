@@ -1,4 +1,4 @@
-"""Follows the exposures and heartbeats of the flags that have a rollback or a release plan. Times are µs."""
+"""Follows the exposures and heartbeats of the flags that are in use, or have a rollback. Times are µs."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -9,7 +9,7 @@ from pipeline.runtime.settings import Settings
 from readout.decide.release.excess import UnitExposure
 from responder.rollbacks.state import Rollback
 from responder.traffic.rollbacks import ReportedRoute, RollbackEvidence, VariationTraffic, weigh_traffic
-from responder.traffic.topics import RecentExposures, RecentHeartbeats
+from responder.traffic.topics import RecentExposures, RecentHeartbeats, SeenExposure
 
 _INTERVAL: Final = 10_000_000
 """How often a sample of the exposures is read. After a rollback, all exposures are read, and in every call."""
@@ -35,20 +35,25 @@ class TrafficWatch:
         self._read_at = 0
         self._samples: Mapping[str, _Sample] = {}
 
-    def update(self, book: ContractBook, plans: Collection[Contract], rollbacks: Sequence[Rollback], now: int) -> None:
-        """Read the latest exposures, and heartbeats while a rollback is being verified. Raises KafkaError."""
+    def update(
+        self, book: ContractBook, flags: Collection[Contract], rollbacks: Sequence[Rollback], now: int
+    ) -> list[SeenExposure] | None:
+        """Read the latest exposures, and heartbeats while a rollback is being verified. Raises KafkaError.
+
+        Returns the new exposures; None if no read is due.
+        """
         experiment_keys = {
             rollback.flag_key: rollback.experiment_key for rollback in rollbacks if rollback.state.is_written
         }
-        experiment_keys |= {file.flag_key: file.experiment_key for file in plans}
+        experiment_keys |= {file.flag_key: file.experiment_key for file in flags}
         if not experiment_keys:
             self._exposures = None
             self._heartbeats.pause()
-            return
+            return []
 
         needs_all = any(rollback.needs_all_exposures(now) for rollback in rollbacks)
         if now - self._read_at < _INTERVAL and not needs_all:
-            return
+            return None
 
         if any(rollback.is_verifying for rollback in rollbacks):
             self._heartbeats.update(now)
@@ -58,7 +63,7 @@ class TrafficWatch:
         if self._exposures is None:
             self._exposures = RecentExposures(self._reader, self._settings)
         exposures = self._exposures
-        exposures.update(book, now, may_skip=not needs_all)
+        new_exposures = exposures.update(book, now, may_skip=not needs_all)
 
         self._read_at = now
         self._samples = {
@@ -70,6 +75,7 @@ class TrafficWatch:
             )
             for flag_key, experiment_key in experiment_keys.items()
         }
+        return new_exposures
 
     def units_of(self, flag_key: str) -> Sequence[UnitExposure]:
         """Return the last exposure of each of a flag's latest units."""

@@ -47,7 +47,9 @@ _MODEL_SILENCE: Final = 30_000_000
 """How long a variation's own model must be silent before other models count. An agent may call several models."""
 
 
-class _Exposure(NamedTuple):
+class SeenExposure(NamedTuple):
+    """A record of the topic of exposures."""
+
     flag: str | None
     variation: str | None
     published_at: int
@@ -60,6 +62,13 @@ class _Exposure(NamedTuple):
     is_excluded: bool = False
     has_failed: bool = False
     other_model: str | None = None
+    is_rejected: bool = False
+    arrived_at: int = 0
+
+    @property
+    def began_at(self) -> int:
+        """When the request began. A backlog or a replay of old events says nothing about who gets a variation now."""
+        return min(self.arrived_at, self.event_time)
 
 
 class RecentExposures:
@@ -75,18 +84,22 @@ class RecentExposures:
         self._own_model_at: dict[tuple[str | None, str | None], int] = {}  # by flag and variation
         self._is_following = False
 
-    def update(self, book: ContractBook, now: int, *, may_skip: bool = False) -> None:
-        """Read to the end of the topic; with `may_skip`, only its newest records.
+    def update(self, book: ContractBook, now: int, *, may_skip: bool = False) -> list[SeenExposure]:
+        """Read to the end of the topic, and return the new exposures; with `may_skip`, only its newest records.
 
         New records are timed by our clock, since a producer's clock may be wrong.
         """
         if book != self._decoder.book:
             self._decoder = BatchDecoder(book, self._settings.max_value_bytes, self._settings.max_future)
+        exposures = []
         for _, records in self._tail.read(may_skip=may_skip):
             for exposure in self._decode(records, now):
                 # The first call reads past records, for which only their own timestamps are known.
-                self._add(exposure, now if self._is_following else min(exposure.published_at, now))
+                arrived_at = now if self._is_following else min(exposure.published_at, now)
+                exposures.append(exposure._replace(arrived_at=arrived_at))
+                self._add(exposures[-1])
         self._is_following = True
+        return exposures
 
     def of(self, flag_key: str, experiment_key: str | None) -> dict[str | None, VariationTraffic]:
         """Return a copy of the traffic of a flag, by variation."""
@@ -106,8 +119,9 @@ class RecentExposures:
                 units.append(unit)
         return units
 
-    def _add(self, exposure: _Exposure, arrived_at: int) -> None:
+    def _add(self, exposure: SeenExposure) -> None:
         """Update the traffic of the exposure's variation: its latest arrivals, its last request and its last answer."""
+        arrived_at = exposure.arrived_at
         traffic = self._traffic[exposure.flag].setdefault(exposure.variation, VariationTraffic())
         traffic.arrivals = sorted([*traffic.arrivals, arrived_at])[-_MAX_TIMES:]
         traffic.last_began_at = max(traffic.last_began_at, arrived_at - exposure.duration)
@@ -118,12 +132,13 @@ class RecentExposures:
             key = exposure.flag, exposure.variation
             self._own_model_at[key] = max(arrived_at, self._own_model_at.get(key, 0))
 
-        if exposure.unit_id and exposure.variation:
+        # A rejected exposure of a known variation may have a wrong unit or attributes, so it counts towards no share.
+        contract = self._decoder.book.flags.get(exposure.flag or "")
+        is_doubtful = exposure.is_rejected and (contract is None or exposure.variation in contract.variations)
+        if exposure.unit_id and exposure.variation and not is_doubtful:
             units = self._units[exposure.flag]
-            # A backlog or a replay of old events says nothing about who gets a variation now.
-            began_at = min(arrived_at, exposure.event_time)
             units[exposure.unit_id] = UnitExposure(
-                began_at,
+                exposure.began_at,
                 exposure.variation,
                 exposure.attributes,
                 exposure.is_excluded,
@@ -134,7 +149,7 @@ class RecentExposures:
             if len(units) > MAX_UNITS:
                 units.popitem(last=False)
 
-    def _decode(self, records: Sequence[Record], now: int) -> Iterator[_Exposure]:
+    def _decode(self, records: Sequence[Record], now: int) -> Iterator[SeenExposure]:
         """Yield an exposure for each record: first the valid events, then what can be read from refused records."""
         decoded = self._decoder.decode("exposure", self._topic, records, now)
         events = decoded.events
@@ -150,7 +165,7 @@ class RecentExposures:
             route = None if row["fallback_used"] else reported_route
             model = route.model if route else None
             declared = book.flags[row["flag_key"]].variations.get(row["variation"])
-            yield _Exposure(
+            yield SeenExposure(
                 row["flag_key"],
                 row["variation"],
                 published_at,
@@ -204,24 +219,22 @@ class RecentHeartbeats:
         return seen_at
 
 
-def _refused_exposure(record: Record, book: ContractBook) -> _Exposure:
+def _refused_exposure(record: Record, book: ContractBook) -> SeenExposure:
     """Return what can be read of a refused exposure, such as that of a variation which the flag file lacks."""
     names = extract_names(record, book)
     contract = book.find(flag_key=names.flag, experiment_key=names.flag)  # the name may be either key
     flag_key = contract.flag_key if contract else names.flag
-    exposure = _Exposure(flag_key, names.variation, record_time(record.timestamp))
+    exposure = SeenExposure(flag_key, names.variation, record_time(record.timestamp), is_rejected=True)
     try:
         fields = msgspec.json.decode(replace_half_pairs(record.value or b""), type=dict)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return exposure
 
     exposure = exposure._replace(was_answered=not (fields.get("failed") or fields.get("cancelled")))
-    if contract is None or names.variation in contract.variations:
-        return exposure  # its unit or its attributes may be the fault, so it must not count towards a share
     return exposure._replace(
         event_time=names.event_time or exposure.published_at,
         unit_id=names.unit,
-        is_excluded=_names_exclusion(fields, contract),
+        is_excluded=contract is not None and _names_exclusion(fields, contract),
     )
 
 

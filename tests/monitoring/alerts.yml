@@ -57,6 +57,13 @@ tests:
             exp_annotations:
               summary: The rollback rules of route are not evaluated.
               runbook_url: https://tools.example.com/evidence/docs/alerts.md#evidencerulesbehind
+  - name: EvidenceVariationSilent fires for its flag, and does not call all flags unguarded
+    interval: 1m
+    input_series: [{series: 'evidence_responder_late_links{link="service",flag_key="route"}', values: 1x10}]
+    promql_expr_test:
+      - expr: 'ALERTS{alertname=~"EvidenceVariationSilent|EvidenceUnguarded",alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceVariationSilent",alertstate="firing",flag_key="route",severity="page"}', value: 1}]
   - name: EvidenceUnguarded names the link
     interval: 1m
     input_series: [{series: 'evidence_responder_late_links{link="lake"}', values: 1x10}]

@@ -142,19 +142,26 @@ class SimulatedWorker:
 class GuardedDeployment:
     """An A/B test with the flag file of `evidence init`. All events pass the relay."""
 
-    def __init__(self, folder, monkeypatch):
+    def __init__(self, folder, monkeypatch, *, share=0.5, reads_split=True):
         self.time = (time.time_ns() // 1000 + HOUR) // HOUR * HOUR + 10 * MINUTE  # flagd's file has the real time
         self.faults = {}
         """By part."""
         self.denies = lambda _operation, _name: False
         """The requests that the lake denies to all parts."""
         self.requests_per_step, self.candidate_fails = 6, False
+        self.reads_split = reads_split
+        self.silent, self.rejected = set(), set()
+        """The variations whose events are lost, and those whose events are invalid."""
+        self.delay = 0
+        """How long the candidate's requests take."""
+        self.only_user = None
         self.inbox = Inbox()
         self.topics = MemoryReader({topic: {0: []} for topic in (*TOPICS, "rollback_signals")})
         self._ids, self._source, self._relayed_through = count(1), [], self.time
 
         self.flag = FlagdFlag(folder, self.now).__enter__()
-        self.flag.set_by_hand(0.5)
+        self.set_share(share)
+        self._credit, self._under_way = 0, []
         self.settings = Settings(bootstrap_servers="127.0.0.1:1", lake=str(folder / "lake"), flags=folder / "flags")
         self.storage = LocalStorage(folder / "lake")
         open_lake(self.storage, lambda: "lake")
@@ -174,6 +181,10 @@ class GuardedDeployment:
 
     def new_id(self):
         return f"{next(self._ids):x}"
+
+    def set_share(self, share):
+        self.share = share
+        self.flag.set_by_hand(share)
 
     # faults
 
@@ -197,6 +208,7 @@ class GuardedDeployment:
         """End all faults. A process that was killed starts anew."""
         faults, self.faults = self.faults, {}
         self.denies = lambda _operation, _name: False
+        self.silent, self.rejected = set(), set()
         if "killed" in {faults.get("worker"), faults.get("rules")}:
             self.worker = SimulatedWorker(self)
         if faults.get("responder") == "killed":
@@ -249,7 +261,7 @@ class GuardedDeployment:
         connections = ResponderConnections(
             storage=self.storage_of("responder"),
             open_reader=lambda: GatedReader(self.topics, partial(self.check_kafka, "responder")),
-            release_service=None,
+            release_service=self.flag.service() if self.reads_split else None,
             publish=lambda _: None,
             compute=lambda _: None,
             notifier=self.inbox,
@@ -261,6 +273,7 @@ class GuardedDeployment:
 
     def _respond(self):
         process = self.responder
+        process.silences.ask_service(self.time)
         for work in (lambda: process.signals.read(self.time), process.update_traffic):
             with suppress(KafkaUnavailable):  # their threads try again
                 work()
@@ -270,16 +283,26 @@ class GuardedDeployment:
         process.pipeline.step(self.time)
 
     def _serve(self):
-        variations = ("control", "control" if self.is_rolled_back() else "candidate")
+        share = 0 if self.is_rolled_back() else self.share
         for number in range(self.requests_per_step):
-            variation = variations[number % 2]
-            failed = self.candidate_fails and variation == "candidate"
-            event = {"flagKey": self.flag.key, "unitId": self.new_id(), "variation": variation}
-            event["timestamp"] = format_time(self.time - STEP * number // self.requests_per_step)
-            route = {"modelRoute": "old" if variation == "control" else "new", "assignmentUnit": "user"}
-            self._source.append(("exposures", {"event": "answer", "failed": failed, **event, **route}))
-            self._source.append(("outcomes", {"event": "task_done", "solved": not failed, **event}))
-            self._source.append(("outcomes", {"event": "ai_model_call", "latencyMs": 900, "estimatedCost": 1, **event}))
+            self._credit += share
+            variation = "candidate" if self._credit >= 1 and not self.only_user else "control"
+            self._credit %= 1
+            if variation not in self.silent:
+                end = self.time + (self.delay if variation == "candidate" else 0)
+                events = self._events(variation, self.time - STEP * number // self.requests_per_step)
+                self._under_way += [(end, event) for event in events]
+        self._source += [event for end, event in self._under_way if end <= self.time]
+        self._under_way = [(end, event) for end, event in self._under_way if end > self.time]
+
+    def _events(self, variation, began_at):
+        failed = self.candidate_fails and variation == "candidate"
+        event = {"flagKey": self.flag.key, "unitId": self.only_user or self.new_id(), "variation": variation}
+        event["timestamp"] = "just now" if variation in self.rejected else format_time(began_at)
+        route = {"modelRoute": "old" if variation == "control" else "new", "assignmentUnit": "user"}
+        yield "exposures", {"event": "answer", "failed": failed, **event, **route}
+        yield "outcomes", {"event": "task_done", "solved": not failed, **event}
+        yield "outcomes", {"event": "ai_model_call", "latencyMs": 900, "estimatedCost": 1, **event}
 
     def _relay(self):
         """Relay all that waits. A relay does not use the lake."""

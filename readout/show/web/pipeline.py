@@ -16,7 +16,13 @@ _MAX_FAULTS: Final = 5  # with a colour of their own
 _OTHER_FAULTS: Final = "other faults"
 _MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions
 
-_LINK_TITLES: Final = {"relay": "Relay", "worker": "Workers", "rules": "Rollback rules", "responder": "Responder"}
+_LINK_TITLES: Final = {
+    "service": "Service",
+    "relay": "Relay",
+    "worker": "Workers",
+    "rules": "Rollback rules",
+    "responder": "Responder",
+}
 
 
 class _Fate(NamedTuple):

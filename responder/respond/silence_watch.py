@@ -1,0 +1,138 @@
+"""Compares what each flag serves with the exposures that arrive: the first link of the guard chain. Times are µs."""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from copy import copy
+from typing import Final, NamedTuple
+
+from contracts.durations import SECOND
+from contracts.flags import UNUSED_STATES, Contract
+from contracts.planned_flags import PlannedFlag
+from contracts.times import to_datetime
+from responder.flag_services.splits import SplitService, Targeting
+from responder.release.witnesses import ReleaseWitnesses, ask_service
+from responder.rollbacks.state import Rollback
+from responder.traffic.silence import SilenceTest
+from responder.traffic.topics import SeenExposure
+from sinks.responder_presence import ShareSource, WatchedVariation, leading_presence, read_presences
+
+_ASK_INTERVAL: Final = 30 * SECOND
+
+
+class ServedShares(NamedTuple):
+    """The share of each variation that has users. With the source `traffic`, a share is only an upper limit."""
+
+    source: ShareSource
+    shares: Mapping[str, float]
+
+
+class SilenceWatch:
+    """One thread calls `ask_service`, and another `update`, so a slow flag service does not delay reading Kafka."""
+
+    def __init__(self, witnesses: ReleaseWitnesses) -> None:
+        self._witnesses = witnesses
+        self._asked_at: dict[str, int] = {}
+        self._targeting: dict[str, Targeting | None] = {}
+        self._tests: dict[tuple[str, str], SilenceTest] = {}
+        self.variations: list[WatchedVariation] = []
+        """What the last update has found."""
+
+    def recall(self, now: int) -> None:
+        """Continue from the last responder. After a long absence, only a silence that it had noticed goes on."""
+        presence = leading_presence(read_presences(self._witnesses.storage))
+        if presence is None:
+            return
+        for state in presence.variations:
+            if not state.noticed_at and not presence.is_running(to_datetime(now)):
+                state.since = now
+            self._tests[state.flag_key, state.variation] = SilenceTest(copy(state))
+        self.variations = [*presence.variations]
+
+    def flags(self, now: int) -> list[Contract]:
+        """Return the flags that have rollback rules or a plan, and whose state expects exposures."""
+        released = self._witnesses.tracker.released
+        return [
+            contract
+            for contract in released.book
+            if (contract.rollback_rules or contract.flag_key in released.planned) and _is_in_use(contract, now)
+        ]
+
+    def ask_service(self, now: int) -> None:
+        """Read the targeting of the flag that has waited longest. During an outage, the last answer stays."""
+        service = self._witnesses.policy.service
+        contract = min(self.flags(now), key=lambda flag: self._asked_at.get(flag.flag_key, 0), default=None)
+        if not isinstance(service, SplitService) or contract is None:
+            return
+        flag_key = contract.flag_key
+        if now - self._asked_at.get(flag_key, 0) < _ASK_INTERVAL:
+            return
+
+        self._asked_at[flag_key] = now
+        report = ask_service(service, self._witnesses.tracker.flag(flag_key) or PlannedFlag(contract))
+        if not report.outage or flag_key not in self._targeting:
+            self._targeting[flag_key] = report.targeting
+
+    def update(self, exposures: Sequence[SeenExposure], rollbacks: Sequence[Rollback], now: int) -> None:
+        """Take the exposures that were just read, and judge each variation."""
+        by_flag = defaultdict[str | None, list[SeenExposure]](list)
+        for exposure in exposures:
+            if not exposure.is_excluded:
+                by_flag[exposure.flag].append(exposure)
+
+        tests = {}
+        for contract in self.flags(now):
+            flag_key = contract.flag_key
+            served = self._served(contract, rollbacks, now)
+            is_answered = flag_key in self._targeting or not isinstance(self._witnesses.policy.service, SplitService)
+            for name in contract.variations.keys() - {*contract.flag.retired}:
+                share = served.shares.get(name, 0)
+                state = WatchedVariation(flag_key, name, share, served.source, now)
+                test = self._tests.get((flag_key, name)) or SilenceTest(state)
+                if is_answered:  # until then, a restarted responder keeps the share that it last knew
+                    test.expect(share, served.source, now)
+                if test.state.share:
+                    test.add(by_flag[flag_key], served.shares, self._witnesses.traffic.units_of(flag_key))
+                    test.judge(now, is_candidate=name in contract.candidates)
+                tests[flag_key, name] = test
+
+        self._tests = tests
+        self.variations = [copy(test.state) for _, test in sorted(tests.items())]
+
+    def _served(self, contract: Contract, rollbacks: Sequence[Rollback], now: int) -> ServedShares:
+        """Return what the flag service serves. If that is unknown, the plan stands in, or else the flag's state."""
+        if targeting := self._targeting.get(contract.flag_key):
+            return _read_shares(targeting, contract)
+        if flag := self._witnesses.tracker.flag(contract.flag_key):
+            return _approved_shares(flag)
+
+        names = {*contract.candidates}
+        if contract.control and contract.state_at(now) in {None, "canary", "ab"}:
+            names.add(contract.control)
+        for rollback in rollbacks:
+            if rollback.flag_key == contract.flag_key and rollback.state.is_written:
+                names -= {rollback.variation} if rollback.variation else {*contract.candidates}
+        return ServedShares("traffic", dict.fromkeys(names, 1))
+
+
+def _is_in_use(contract: Contract, now: int) -> bool:
+    return not contract.states or contract.state_at(now) not in UNUSED_STATES or contract.serves_winner_at(now)
+
+
+def _read_shares(targeting: Targeting, contract: Contract) -> ServedShares:
+    """Return the shares of a flag's split. They are exact unless a rule takes users whom the flag file includes."""
+    audiences = targeting.audiences if targeting.is_on else {}
+    compared = [name for name in (contract.control, *contract.candidates) if name]
+    if not all(rule.variation for rule in targeting.rules):  # a rule has a split of its own
+        return ServedShares("traffic", dict.fromkeys(compared if targeting.is_on else (), 1))
+
+    is_exact = all(rule.segments and {*rule.segments} <= {*contract.excluded_values} for rule in targeting.rules)
+    shares = {name: audiences[name].share for name in compared if name in audiences and audiences[name].share}
+    return ServedShares("service" if is_exact else "traffic", shares)
+
+
+def _approved_shares(flag: PlannedFlag) -> ServedShares:
+    """Return the shares of a release's last step. A person may already have applied a pending step."""
+    history = flag.history
+    possible = [history.split.share, (history.pending or history).split.share]
+    shares = {flag.candidate: min(possible), flag.control: 1 - max(possible)}
+    return ServedShares("plan", {name: share for name, share in shares.items() if share})

@@ -1,0 +1,154 @@
+"""Finds out whether the exposures of a variation that the flag serves have stopped. Pure; times are µs."""
+
+import math
+from collections.abc import Collection, Sequence
+from statistics import median_low
+from typing import Final
+
+from contracts.durations import DAY, HOUR, MINUTE
+from readout.decide.release.excess import UnitExposure
+from responder.traffic.topics import SeenExposure
+from sinks.responder_presence import ShareSource, WatchedVariation
+
+MIN_SILENCE: Final = 3 * MINUTE
+"""A deploy, a cached flag or slower answers may cause a shorter gap."""
+
+_MAX_CHANCE: Final = 1 / 5_000_000
+_MAX_WITNESSES: Final = 20_000  # enough for a share of 0.1%
+
+_STEADY_UNITS: Final = 25
+_STEADY_TIME: Final = 4 * MINUTE
+"""Traffic is steady if its last 25 units came within four minutes. Traffic that fades in the evening is not."""
+
+_STOP_MEMORY: Final = 8 * DAY
+_STOPS_OF_BURSTS: Final = 3
+
+
+class SilenceTest:
+    """Follows one variation. A silence must last three minutes, and needs one of two kinds of evidence.
+
+    Units of the other variations are *witnesses* that users still come. At a share of 5%, the chance that 300 units
+    in a row get another variation is one in five million. A unit counts once, however many requests it makes.
+
+    A candidate with most users has too few witnesses. It is silent if its traffic was steady, and has stopped at once.
+    That is also how a batch job ends, so such stops are remembered, and raise no alarm once they are usual.
+    """
+
+    def __init__(self, state: WatchedVariation) -> None:
+        self.state = state
+        self._latest: dict[str | None, SeenExposure] = {}  # by unit, the newest last
+        self._witnesses: dict[str, int] = {}  # by unit, when its first request in the silence began
+
+    def expect(self, share: float, source: ShareSource, now: int) -> None:
+        """Note the variation's share. Earlier witnesses say nothing about a larger share."""
+        state = self.state
+        if share == 0:
+            self._forget(now)
+        elif share > state.share and not state.noticed_at:
+            self._restart(now)
+        if share < state.share:
+            state.sample = (0, 0)
+        state.share = share
+        state.source = source
+
+    def add(self, exposures: Sequence[SeenExposure], served: Collection[str], units: Sequence[UnitExposure]) -> None:
+        """Take the flag's new exposures. `served` are its variations with users, and `units` its latest units.
+
+        A rejected exposure reaches no rule, so it does not end a silence. It is a witness instead.
+        """
+        state = self.state
+        own = [exposure for exposure in exposures if exposure.variation == state.variation]
+        if accepted := [
+            exposure for exposure in own if not exposure.is_rejected and exposure.arrived_at > state.ended_at
+        ]:
+            self._add_own(accepted, units)
+
+        others = (exposure for exposure in exposures if exposure.variation in served and not exposure.is_rejected)
+        for exposure in (*others, *own):
+            if exposure.began_at <= state.since:
+                continue
+            state.is_rejected |= exposure.is_rejected
+            if exposure.unit_id and len(self._witnesses) < _MAX_WITNESSES:
+                self._witnesses.setdefault(exposure.unit_id, exposure.began_at)
+
+    def judge(self, now: int, *, is_candidate: bool) -> None:
+        """Note whether the variation is silent. A silence that only the past traffic shows ends after a day."""
+        state = self.state
+        # An exposure is published when its request ends, so the newest requests cannot have one yet.
+        due_through = now - median_low([exposure.duration for exposure in self._latest.values()] or [0])
+        if due_through - state.since < MIN_SILENCE:
+            return
+
+        state.has_witnesses = state.has_witnesses or self._is_witnessed(due_through)
+        if state.has_witnesses or (is_candidate and self._is_unusual_stop()):
+            state.noticed_at = state.noticed_at or now
+
+        is_certain = state.has_witnesses and state.source != "traffic"
+        if state.noticed_at and not is_certain and now - state.since > DAY:
+            self._remember_stop()
+            self._forget(now)
+
+    def _add_own(self, exposures: Sequence[SeenExposure], units: Sequence[UnitExposure]) -> None:
+        state = self.state
+        newest = sorted(exposures, key=lambda exposure: exposure.arrived_at)
+        if newest[-1].arrived_at - state.since >= MIN_SILENCE:
+            self._remember_stop()
+        if newest[-1].arrived_at > state.since:
+            self._restart(newest[-1].arrived_at)
+
+        for exposure in newest:
+            self._latest.pop(exposure.unit_id, None)
+            self._latest[exposure.unit_id] = exposure
+        self._latest = dict([*self._latest.items()][-_STEADY_UNITS:])
+        if len(self._latest) == _STEADY_UNITS:
+            state.steady_since = next(iter(self._latest.values())).arrived_at
+
+        variations = [unit.variation for unit in units if not unit.is_excluded]
+        state.sample = (variations.count(state.variation), len(variations))
+
+    def _is_witnessed(self, due_through: int) -> bool:
+        times = [time for time in self._witnesses.values() if time <= due_through]
+        if not times or due_through - min(times) < MIN_SILENCE:
+            return False
+        if self.state.source != "traffic":
+            return (1 - min(self.state.share, 0.99)) ** len(times) < _MAX_CHANCE
+
+        # The chance that all of the variation's units are among the earlier units, if the share has not changed.
+        own, total = self.state.sample
+        return math.comb(total, own) / math.comb(total + len(times), own) < _MAX_CHANCE
+
+    def _is_unusual_stop(self) -> bool:
+        """Return whether most users had the variation, and it does not stop often or at this time of day."""
+        state = self.state
+        own, total = state.sample
+        has_most_users = own > total / 2 + 2 * math.sqrt(total) if state.source == "traffic" else state.share > 0.5  # noqa: PLR2004
+        if not (has_most_users and self._was_steady):
+            return False
+
+        ages = [state.since - stop for stop in state.stops if state.since - stop < _STOP_MEMORY]
+        is_closing_time = any(age > HOUR and (age + HOUR) % DAY < 2 * HOUR for age in ages)
+        comes_in_bursts = sum(age < DAY for age in ages) >= _STOPS_OF_BURSTS
+        return not is_closing_time and not comes_in_bursts
+
+    @property
+    def _was_steady(self) -> bool:
+        return self.state.since - self.state.steady_since <= _STEADY_TIME
+
+    def _remember_stop(self) -> None:
+        state = self.state
+        if self._was_steady and not state.has_witnesses:
+            state.stops = (*(stop for stop in state.stops if state.since - stop < _STOP_MEMORY), state.since)
+
+    def _restart(self, time: int) -> None:
+        state = self.state
+        state.since = time
+        state.noticed_at = 0
+        state.has_witnesses = state.is_rejected = False
+        self._witnesses.clear()
+
+    def _forget(self, now: int) -> None:
+        self._restart(now)
+        self._latest.clear()
+        self.state.ended_at = now
+        self.state.steady_since = 0
+        self.state.sample = (0, 0)
