@@ -96,6 +96,8 @@ def _verdict(status: PipelineStatus) -> Text:
     if not any(partition.checkpoint for partition in status.partitions):
         message = "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL\n"
         return Text.assemble((message, "bold"), _command_hint("evidence worker"), ", if no worker is running")
+    if status.is_batch:
+        return Text("○ The last worker has stopped at the end of its input, so nothing guards the flags", "bold")
     if status.health.status in {"unknown", "finished"}:
         message = "No worker has reported" if status.health.status == "unknown" else "The lake is complete"
         return Text(f"○ {message}, so no rollback rule is active", "bold")
@@ -212,7 +214,7 @@ def _progress_table(status: PipelineStatus) -> Table:
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
         "next close": _describe_waits(status),
-        "guarded through": _describe_guards(status),
+        "guarded through": "" if status.is_batch else _describe_guards(status),
         "delays": _describe_links(status),
         "facts": f"{status.totals.get('facts', 0):,}",
         "open events": f"{sum(partition.open_events for partition in partitions):,}",

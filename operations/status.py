@@ -157,6 +157,8 @@ class PipelineStatus:
     """How far each flag is guarded. Its problems are among `problems`."""
     overdue_facts: OverdueFacts | None = None
     """They are also one of the `problems` if they need attention, and otherwise the first of the `risks`."""
+    is_batch: bool = False
+    """Whether the last worker has stopped at the end of its input, and no responder is used."""
 
     @property
     def fine(self) -> bool:
@@ -183,6 +185,12 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         replace(partition, waits_for=waits.get(partition.number))
         for partition in partition_states(manifests, input_topics, health.partitions)
     ]
+    is_batch = _is_batch(records, now) and health.status != "finished"
+    blocking_health = health
+    if is_batch and not _has_waited(partitions, now - overdue_after(settings.checkpoint_interval)):
+        partitions = [replace(row, state="moves") if row.state == "stuck" else row for row in partitions]
+        others = [problem for problem in health.problems if problem.link not in {"worker", "rules"}]
+        blocking_health = PipelineHealth(health.status, problems=others)
     lags = {partition.number: sum(partition.lag.values()) for partition in partitions}
     overdue = find_overdue_facts(settings, [*manifests.values()], records.reports, lags, now)
     overdue_blockers = [_overdue_blocker(overdue, now)] if overdue else []
@@ -215,7 +223,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
             *damage,
             *disk_blockers(settings.lake),
             *blockers(worker_problems, kafka.required_topics, kafka.topics, flags.errors),
-            *health_blockers(health, partitions),
+            *health_blockers(blocking_health, partitions),
             *transaction_blockers(kafka.held_partitions, kafka.topics),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity == "error"),
             *(overdue_blockers if is_overdue_problem else ()),
@@ -230,6 +238,7 @@ def read_status(settings: Settings, now: int) -> PipelineStatus:
         relay_unknown=kafka.relay_unknown,
         health=health,
         overdue_facts=overdue,
+        is_batch=is_batch,
         risks=[
             *(() if is_overdue_problem else overdue_blockers),
             *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
@@ -283,6 +292,19 @@ def _read_health_records(storage: Storage, kafka: _KafkaState, now: int) -> Chai
     if not kafka.unreachable and not kafka.relay_unknown:
         records = replace(records, relay=kafka.relay.report if kafka.relay else None)
     return records
+
+
+def _is_batch(records: ChainRecords, now: int) -> bool:
+    """Return whether the lake is filled by runs of `worker --stop-at-end`, and nobody relies on a responder."""
+    reports = records.reports
+    has_worker = any(report.is_running(now) for report in reports)
+    return bool(reports) and reports[-1].has_reached_end and not has_worker and not records.presences
+
+
+def _has_waited(partitions: Iterable[PartitionStatus], overdue_at: int) -> bool:
+    """Return whether a partition has readable records, and no checkpoint since a time."""
+    old = (partition for partition in partitions if (partition.committed_at or overdue_at) < overdue_at)
+    return any(sum(partition.lag.values()) > sum(partition.held.values()) for partition in old)
 
 
 def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterator[OngoingHarm]:

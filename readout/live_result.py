@@ -150,6 +150,8 @@ class ProtectionStatus(Struct, frozen=True):
     """The cause and the fix while a rule fails."""
     is_evaluated: bool = True
     """Whether the flag's rules were just evaluated. Otherwise all rules are inactive."""
+    unnoticed_seconds: Mapping[str, float] = {}
+    """For each candidate with few requests in the last hour, how long it could fail all of them before a rule fires."""
 
     def under(self, guard: FlagGuard) -> Self:
         """Return the protection given how far the flag is guarded. A rule is active only if it was just evaluated."""

@@ -481,12 +481,18 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     protection: ProtectionStatus | None = None
     model_health: ModelHealth | None = None
     pipeline_problem: PipelineProblem | None = None
-    """Set while workers are missing, stuck or far behind."""
+    """Set while the flag is not guarded."""
     variations: Sequence[VariationRow] = ()
     release: ReleaseProgress | None = None
     """Null unless the flag file has a release plan."""
     ended: ReleaseSummary | None = None
     """The result of a release plan that is finished, or that a later release has followed."""
+
+    @property
+    def silence(self) -> PipelineProblem | None:
+        """The problem that the exposures of a served variation have stopped."""
+        problem = self.pipeline_problem
+        return problem if problem and problem.link == "service" else None
 
 
 class FullReadout(BaseReadout, frozen=True, kw_only=True):

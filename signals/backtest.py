@@ -281,6 +281,8 @@ def backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
     fired = sorted(signals.values(), key=lambda signal: signal.time)
     period = TimeSpan(history.since, history.until)
     shortage = None if fired else find_shortage(detector, history.observations[detector.key], period)
+    if shortage and shortage.most >= shortage.needed:  # it could have fired, if only in a burst
+        shortage = None
     return {
         "name": detector.name,
         "title": scale.title,

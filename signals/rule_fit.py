@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from contracts.checklist import max_rule_length
-from contracts.durations import DAY, HOUR, format_duration
+from contracts.durations import DAY, HOUR, MINUTE, format_duration
 from contracts.formatting import duration
 from signals.rules.detector import Detector, TimeRange
 from signals.rules.missing_telemetry import MissingTelemetryDetector
@@ -32,6 +32,14 @@ from unit_metrics.kernel.spans import TimeSpan
 _COVERED_SHARE: Final = 0.9
 """An advised setting gives the rule enough units during this share of the traffic, not only in the busiest hour."""
 
+_BURST_SHARE: Final = 0.25
+"""A rule that has enough units for less than this share of the hours with traffic owes them to a burst."""
+
+_OUTAGE_REQUESTS: Final = 40
+"""How many failed requests the rules of `evidence init` need at most."""
+
+_GUARANTEED_TIME: Final = 5 * MINUTE
+
 
 @dataclass(frozen=True, slots=True)
 class RuleAdvice:
@@ -46,12 +54,14 @@ class RuleAdvice:
 
 @dataclass(frozen=True, slots=True)
 class UnitShortage:
-    """A rule that never had enough units to fire."""
+    """A rule that had enough units to fire only after a burst, or never."""
 
     variation: str | None
     """None if the rule counts the units of the whole flag."""
     needed: int
     most: int
+    sustained: int
+    """The most units without bursts."""
     span: int
     """The longest time in which the rule counts units, in µs."""
     advice: RuleAdvice
@@ -59,11 +69,32 @@ class UnitShortage:
     def __str__(self) -> str:
         """Continue the rule's name or "it": "needs 200 units of candidate in 4 hours, and ..."."""
         units = f"{self.needed:,} units" + (f" of {self.variation}" if self.variation else "")
-        return f"needs {units} in {duration(self.span)}, and there were {self.most:,} at most. {self.advice.text}"
+        seen = f"{self.most:,}" if self.most < self.needed else f"apart from bursts about {self.sustained:,}"
+        return f"needs {units} in {duration(self.span)}, and there were {seen} at most. {self.advice.text}"
+
+
+def unnoticed_time(requests_by_minute: Integers) -> int | None:
+    """Return how long a variation could fail all requests before a rule fires, in µs; None if that is within 5 minutes.
+
+    It is the median wait for 40 requests, from a minute with traffic: 20 minutes at two requests per minute. Bursts
+    are cut to three times the usual minute, and traffic that is too short is repeated.
+    """
+    active = np.flatnonzero(requests_by_minute)
+    if not len(active):
+        return None
+    counts = np.minimum(requests_by_minute, 3 * np.median(requests_by_minute[active]))
+    total = np.cumsum(np.tile(counts, math.ceil(_OUTAGE_REQUESTS / counts.sum()) + 1))
+    waits = np.searchsorted(total, total[active] + _OUTAGE_REQUESTS) - active
+    wait = int(np.median(waits)) * MINUTE
+    return wait if wait > _GUARANTEED_TIME else None
+
+
+def describe_unnoticed(variation: str, wait: int) -> str:
+    return f"{variation} has so few requests that a total outage could go unnoticed for up to {duration(wait)}"
 
 
 def find_shortage(detector: Detector[Any], observations: Observations, period: TimeSpan) -> UnitShortage | None:
-    """Return why a rule with a `window` or a `for` could not fire in a period, even if all units had been harmed.
+    """Return why a rule with a `window` or a `for` could not fire in most of a period, even if all units were harmed.
 
     None if it could, if it is another kind of rule, or if no unit had a value for it.
     """
@@ -73,7 +104,7 @@ def find_shortage(detector: Detector[Any], observations: Observations, period: T
         return _silence_shortage(detector, observations, period)
     if isinstance(detector, ThresholdDetector):
         shortages = filter(None, (traffic.shortage() for traffic in _watched_traffic(detector, observations, period)))
-        return min(shortages, key=lambda shortage: (shortage.advice.is_too_early, shortage.most), default=None)
+        return min(shortages, key=lambda shortage: (shortage.advice.is_too_early, shortage.sustained), default=None)
     return None
 
 
@@ -81,14 +112,21 @@ class _Counts(NamedTuple):
     """How many units a rule counts with one length of its window."""
 
     most: int
+    sustained: int
+    """The count in the busiest quarter of the hours with traffic, which one burst does not reach."""
     at_events: Floats
-    """The count after each event that has a whole window of traffic before it. Harm only happens to traffic."""
+    """The count in each minute with events and a whole window of traffic before it. Harm only happens to traffic."""
 
     @classmethod
     def of(cls, units: Floats, ends: Integers, times: Integers, lookback: int) -> "_Counts":
         """Take the `units` of the sliding windows with these `ends`, and the `times` of the events."""
         settled = times[times >= times.min() + lookback]
-        return cls(int(units.max()), units.take(np.searchsorted(ends, settled, "right"), mode="clip"))
+        is_active = np.isin(ends // HOUR, settled // HOUR) & (ends > times.min() + lookback)
+        sustained = np.quantile(units[is_active], 1 - _BURST_SHARE) if is_active.any() else units.max()
+        # One event per minute, or else the events of a burst would be most of the traffic.
+        _, firsts = np.unique(settled // MINUTE, return_index=True)
+        at_events = units.take(np.searchsorted(ends, settled[firsts], "right"), mode="clip")
+        return cls(int(units.max()), int(sustained), at_events)
 
     @property
     def usual(self) -> int:
@@ -110,9 +148,9 @@ class _VariationTraffic:
     def shortage(self) -> UnitShortage | None:
         counts = self._count(self._lookback)
         needed = self._needed(self._lookback)
-        if not 0 < counts.most < needed:
+        if not counts.most or counts.sustained >= needed:
             return None
-        return UnitShortage(self.variation, needed, counts.most, self._lookback, self._advise(counts))
+        return UnitShortage(self.variation, needed, counts.most, counts.sustained, self._lookback, self._advise(counts))
 
     def _advise(self, counts: _Counts) -> RuleAdvice:
         """Try a longer window, then a lower `minimumUnits`, then both."""
@@ -215,8 +253,8 @@ def _silence_shortage(
         return _Counts.of(units, ends, times, BASELINE_SPANS * length)
 
     allowed = detector.rule.for_
-    most = count(allowed).most
-    if most >= MIN_EXPECTED_HITS:
+    counts = count(allowed)
+    if counts.sustained >= MIN_EXPECTED_HITS:
         return None
 
     covered = int(np.ptp(times))
@@ -234,7 +272,7 @@ def _silence_shortage(
     else:
         text = f"No duration up to {format_duration(limit)} has that many. Remove the rule until there is more traffic."
         advice = RuleAdvice(text, {})
-    return UnitShortage(None, MIN_EXPECTED_HITS, most, allowed, advice)
+    return UnitShortage(None, MIN_EXPECTED_HITS, counts.most, counts.sustained, allowed, advice)
 
 
 def _too_early(covered: int, needed: int) -> RuleAdvice:

@@ -144,15 +144,14 @@ def rules_link(rules: RulesReport, worker_delay: int) -> Link:
 
 
 def _silent_variations(records: ChainRecords, now: int) -> list[WatchedVariation]:
-    """Return the variations that a running responder finds silent, unless their exposures may wait for the relay."""
+    """Return the variations that a running responder finds silent."""
     variations = records.variations
     if variations is None:
         presence = leading_presence(records.presences)
         variations = presence.variations if presence and presence.is_running(to_datetime(now)) else ()
-
-    relayed_through = records.relay.through if records.relay else now
-    silent = [state for state in variations if state.noticed_at and state.since + _RELAY_ALLOWANCE < relayed_through]
-    return silent if records.reports else []  # the lack of any worker must not be hidden
+    if not records.reports:  # the lack of any worker must not be hidden
+        return []
+    return [state for state in variations if state.noticed_at]
 
 
 def _service_link(silent: WatchedVariation) -> Link:

@@ -70,6 +70,8 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     """None if no relay is used. Like `rules`, it is missing in the reports of version 0.8.0."""
     rules: Sequence[RulesReport] = ()
     """The owner of partition 0 evaluates the rules. Other workers pass on what they last knew."""
+    has_reached_end: bool = False
+    """Whether it ran with `--stop-at-end`, and has stopped at the end of its input."""
 
     @property
     def report_interval(self) -> int:

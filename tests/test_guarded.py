@@ -15,6 +15,7 @@ from benchmarks.canaries.scenarios import HARMS
 from benchmarks.canaries.traffic import Service
 from cli.status import render_status
 from contracts.durations import HOUR, MINUTE, SECOND
+from readout.show.headline import headline
 from readout.show.live_words import describe_protection
 from sinks.folders import Folder
 from sinks.responder_presence import retire_responders
@@ -139,6 +140,111 @@ def test_harm_that_goes_on_is_rolled_back_after_an_outage_of_hours(deployment, p
     deployment.candidate_fails, deployment.requests_per_step = True, 2
     deployment.run(HOUR + 15 * MINUTE)
     assert_recovery(deployment)
+
+
+def silent_title(variation):
+    return f"The exposures of {variation} in answer-route have stopped"
+
+
+def deployment_with(folder, monkeypatch, share, **options):
+    """Return a deployment whose candidate has had twelve requests per minute, for three minutes."""
+    deployment = GuardedDeployment(folder, monkeypatch, share=share, **options)
+    deployment.requests_per_step = round(1 / share)
+    deployment.run(3 * MINUTE)
+    return deployment
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        (0.05, "silent", "candidate", True),
+        (0.5, "silent", "control", False),
+        (1, "silent", "candidate", False),
+        (0.5, "rejected", "candidate", True),
+    ],
+    ids=str,
+)
+def test_a_person_is_told_of_a_silent_variation(tmp_path, monkeypatch, row):
+    """A hung model server and crashed pods both publish nothing."""
+    share, fault, variation, reads_split = row
+    deployment = deployment_with(tmp_path, monkeypatch, share, reads_split=reads_split)
+    getattr(deployment, fault).add(variation)
+    assert deployment.run(GUARANTEE, until=lambda: deployment.pages)
+
+    problem = assert_that_nothing_looks_healthy(deployment)
+    assert deployment.pages == [problem.title] == [headline(deployment.readout())] == [silent_title(variation)]
+    assert deployment.late_links() == ["service"]
+    assert ("dead letters" if fault == "rejected" else "model server hangs") in problem.fix
+    assert ("rollback by hand" in problem.fix) != reads_split
+
+    deployment.repair()
+    assert deployment.run(MINUTE, until=lambda: is_guarded(deployment))
+    assert not deployment.status().problems
+
+
+@pytest.mark.parametrize("share", [0.5, 1])
+def test_restarts_of_the_responder_neither_delay_nor_repeat_the_alarm_of_a_silence(tmp_path, monkeypatch, share):
+    deployment = deployment_with(tmp_path, monkeypatch, share)
+    deployment.silent.add("candidate")
+    deployment.run(2 * MINUTE)
+    deployment.responder = deployment.new_responder()
+    assert deployment.run(GUARANTEE - 2 * MINUTE, until=lambda: deployment.pages)
+
+    deployment.responder = deployment.new_responder()
+    assert not deployment.run(2 * MINUTE, until=lambda: deployment.status().fine)
+    assert deployment.pages == [silent_title("candidate")]
+
+
+def test_the_rule_for_missing_telemetry_may_roll_a_silent_canary_back(tmp_path, monkeypatch):
+    deployment = deployment_with(tmp_path, monkeypatch, 0.2, telemetry_rule="{for: 4m, rollBack: true}")
+    deployment.silent.add("candidate")
+    assert not deployment.run(4 * MINUTE - STEP, until=deployment.is_rolled_back)
+    assert deployment.run(MINUTE, until=deployment.is_rolled_back)
+
+    deployment.run(2 * MINUTE)
+    assert deployment.status().fine
+    assert not deployment.status().harm
+
+
+def disable_flag(deployment):
+    deployment.flag.file.write_text(deployment.flag.file.read_text().replace("ENABLED", "DISABLED"))
+    deployment.requests_per_step = 0
+
+
+def deploy(deployment):
+    """Replace the candidate's pods, so that none answers for two minutes."""
+    deployment.silent.add("candidate")
+    run_unnoticed(deployment, 2 * MINUTE)
+    deployment.repair()
+
+
+ORDINARY_CHANGES = {
+    "a rollback by hand": (0.5, lambda deployment: deployment.set_share(0)),
+    "a disabled flag": (1, disable_flag),
+    "a smaller share": (0.5, lambda deployment: deployment.set_share(0.01)),
+    "all users for the candidate": (0.5, lambda deployment: deployment.set_share(1)),
+    "a quiet night": (0.5, lambda deployment: setattr(deployment, "requests_per_step", 0)),
+    "a rolling deploy": (1, deploy),
+    "much slower answers": (0.5, lambda deployment: setattr(deployment, "delay", 150 * SECOND)),
+    "one busy user": (0.5, lambda deployment: setattr(deployment, "only_user", "busy")),
+}
+
+
+@pytest.mark.parametrize("name", ORDINARY_CHANGES)
+def test_an_ordinary_gap_in_the_exposures_alarms_nobody(tmp_path, monkeypatch, name):
+    share, change = ORDINARY_CHANGES[name]
+    deployment = deployment_with(tmp_path, monkeypatch, share)
+    change(deployment)
+    assert not deployment.run(4 * MINUTE, until=lambda: deployment.pages or not is_guarded(deployment))
+
+
+def test_a_relay_that_is_behind_is_not_reported_as_a_silent_variation(tmp_path, monkeypatch):
+    deployment = deployment_with(tmp_path, monkeypatch, 1)
+    deployment.faults["relay"] = "killed"
+    deployment.run(GUARANTEE + MINUTE)
+    deployment.repair()
+    deployment.run(2 * MINUTE)
+    assert deployment.pages == [CAUSES["relay"]]
 
 
 def test_a_retired_responder_is_no_link(deployment):

@@ -68,7 +68,14 @@ class NotChecked:
     seen: str
 
 
-CheckResult = DoctorFinding | PassedCheck | NotChecked
+@dataclass(frozen=True, slots=True)
+class DoctorNote:
+    """A limit that people should know, although nothing is wrong."""
+
+    seen: str
+
+
+CheckResult = DoctorFinding | PassedCheck | NotChecked | DoctorNote
 
 
 class SampleShare(NamedTuple):
@@ -116,15 +123,16 @@ class DoctorReport:
         findings = [result for result in self.results if isinstance(result, DoctorFinding)]
         return sorted(findings, key=lambda finding: finding.explanation.severity)
 
-    def texts_of(self, kind: type[PassedCheck | NotChecked]) -> list[str]:
-        """Return the texts of the checks that have passed, or of those that could not be decided."""
+    def texts_of(self, kind: type[PassedCheck | NotChecked | DoctorNote]) -> list[str]:
+        """Return the texts of the checks that have passed, of those that could not be decided, or of the notes."""
         return [result.seen for result in self.results if isinstance(result, kind)]
 
     def lines(self, width: int) -> Iterator[Text]:
         """Yield the lines of the report. Control characters from records are escaped."""
         yield from _wrap("read", "dim", _describe_sample(self.sample), width)
         yield Text()
-        for label, style, kind in (("ok", "green", PassedCheck), ("unknown", "yellow", NotChecked)):
+        kinds = (("ok", "green", PassedCheck), ("note", "yellow", DoctorNote), ("unknown", "yellow", NotChecked))
+        for label, style, kind in kinds:
             for seen in self.texts_of(kind):
                 yield from _wrap(label, style, seen, width)
         for finding in self.findings:
@@ -167,6 +175,7 @@ class DoctorReport:
             "topics": topics,
             "findings": findings,
             "ok": self.texts_of(PassedCheck),
+            "notes": self.texts_of(DoctorNote),
             "unknown": self.texts_of(NotChecked),
         }
 

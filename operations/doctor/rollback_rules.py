@@ -9,7 +9,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import DAY
+from contracts.durations import DAY, MINUTE
 from contracts.flag_files import (
     ComparisonRule,
     FailureRule,
@@ -23,9 +23,9 @@ from contracts.flag_files import (
 from contracts.lookalikes import closest_name
 from contracts.request_fields import COST_FIELD, LATENCY_FIELD
 from contracts.spellings import find_number
-from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck
+from operations.doctor.findings import CheckResult, DoctorFinding, DoctorNote, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample
-from signals.rule_fit import find_shortage
+from signals.rule_fit import describe_unnoticed, find_shortage, unnoticed_time
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import TimeRange
 from signals.rules.gross_harm import GrossHarmDetector
@@ -60,10 +60,23 @@ def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
     details = [FindingDetail(result) for result in results if isinstance(result, str)]
     unchecked = [*_unseen_by_rules(flag), *(result for result in results if isinstance(result, NotChecked))]
     yield from unchecked
+    yield from _check_outage_time(flag) if detectors else ()
     if details:
         yield DoctorFinding("unfit_rules", "rollback rules do not fit its traffic.", details)
     elif detectors and len(flag.first_exposures) >= _MIN_UNITS and not unchecked:
         yield PassedCheck("its rollback rules fit its traffic")
+
+
+def _check_outage_time(flag: FlagSample) -> Iterator[DoctorNote]:
+    """Say how long a thin candidate could fail unnoticed. No setting changes that, so it is no finding."""
+    topic = flag.topics.exposures
+    since = max(flag.topics.now - _MAX_PERIOD, topic.complete_since)
+    attempts = [request.last_attempt for request in flag.requests]
+    attempts = [attempt for attempt in attempts if since <= attempt.time <= flag.topics.now]
+    for name in flag.contract.candidates:
+        minutes = np.array([attempt.time // MINUTE for attempt in attempts if attempt.variation == name])
+        if len(minutes) > 1 and (wait := unnoticed_time(np.bincount(minutes - minutes.min()))):
+            yield DoctorNote(describe_unnoticed(name, wait))
 
 
 def _check_rule(detector: AnyDetector, flag: FlagSample) -> Iterator[str | NotChecked]:

@@ -44,7 +44,9 @@ class WorkerReporter:
         self._marks = {number: EndMarks(time) for number, time in self._complete_through.items()}
         self._published: WorkerReport | None = None
 
-    def observe(self, worker: WorkerState, status: WorkerStatus = "running") -> WorkerReport:
+    def observe(
+        self, worker: WorkerState, status: WorkerStatus = "running", *, is_at_end: bool = False
+    ) -> WorkerReport:
         """Note the ends of the topics, and return the current report."""
         reasons = why_not_ready(worker, overdue=worker.checkpoint_interval * 3 // 2)
         problems = {reason.partition: reason.message for reason in reasons}
@@ -68,6 +70,7 @@ class WorkerReporter:
             owned=partitions,
             relay=worker.relay,
             rules=self._rules,
+            has_reached_end=is_at_end,
         )
 
     def is_due(self, report: WorkerReport) -> bool:

@@ -372,7 +372,8 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "interrupted": CauseWording(
         "interrupted",
         "{halt}",
-        "To resume, split the traffic again: the evidence is kept. To end the test, set its state to decision.",
+        "If the flag still serves it, its events are lost: check its service. Otherwise split the traffic again to "
+        "resume: the evidence is kept. To end the test, set its state to decision.",
     ),
     "last_values": CauseWording("ended", "{halt} The values of the last units are still to come."),
     "untested_route": CauseWording(

@@ -41,6 +41,8 @@ def headline(readout: BaseReadout) -> str:
 def step_headline(readout: BaseReadout) -> str:
     """Return the next step. Below harm that the step does not stop, it must not read as advice on that harm."""
     step = explanation.headline(readout)
+    if readout.silence and readout.next_step not in STOP_STEPS and not explanation.decided_release(readout):
+        return "Automatic steps wait until the exposures are back"
     goes_on = readout.next_step not in {None, *STOP_STEPS} and not explanation.decided_release(readout)
     return f"Apart from that: {step}" if goes_on and ongoing_harm(readout) and step != headline(readout) else step
 
@@ -51,8 +53,7 @@ def ongoing_harm(readout: BaseReadout) -> OngoingHarm | None:
     if rollback and rollback.status == "still_exposed":
         return OngoingHarm(explanation.headline(readout), [rollback.variation])
 
-    problem = readout.pipeline_problem
-    if problem and problem.link == "service":
+    if problem := readout.silence:
         return OngoingHarm(problem.title, [], f"{problem.impact} {problem.fix}")
 
     stopped = _stopped(readout)

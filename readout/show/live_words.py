@@ -4,12 +4,14 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
+from contracts.durations import SECOND
 from contracts.formatting import amount, duration, share
 from contracts.request_fields import LATENCY_FIELD
 from readout.decide.explain.release_steps import command
 from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus
 from readout.result import BaseReadout, FullReadout
+from signals.rule_fit import describe_unnoticed
 from sinks.pipeline_health import PipelineProblem
 from sinks.responder_presence import ResponderMode
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
@@ -63,6 +65,9 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     sentences = [f"Active rules: {shortlist(protection.rules)}.", *notes, *_unmeasured_harms(protection)]
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")
+    else:
+        waits = protection.unnoticed_seconds.items()
+        sentences += [f"{describe_unnoticed(name, int(seconds * SECOND))}." for name, seconds in waits]
     if protection.responder:
         sentences.append(_RESPONDERS[protection.responder])
     else:

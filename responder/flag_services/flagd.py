@@ -19,7 +19,13 @@ from contracts.release_steps import Step
 from responder.flag_services.base import find_harmful, find_target
 from responder.flag_services.flagd_splits import read_targeting, write_targeting
 from responder.flag_services.flagd_targeting import gives_only, replace_variants, variant_name
-from responder.flag_services.rollback import CODE_DEFAULT, FlagServiceUnavailable, RollbackRefused, RollbackRequest
+from responder.flag_services.rollback import (
+    CODE_DEFAULT,
+    FlagDisabled,
+    FlagServiceUnavailable,
+    RollbackRefused,
+    RollbackRequest,
+)
 from responder.flag_services.splits import ServiceSplit, interpret_targeting, name_variations, new_default, new_seed
 
 _LOCK: Final = threading.Lock()  # rollbacks, access checks and release steps each have a thread
@@ -71,7 +77,7 @@ class FlagdFile:
             revision = self._versions[key].revision
 
         if definition.get("state") == "DISABLED":
-            raise RollbackRefused(f"the flag is disabled in {self._path.name}; if the release should go on, enable it")
+            raise FlagDisabled(f"the flag is disabled in {self._path.name}; if the release should go on, enable it")
         variants = _variants(definition)
         file_names = name_variations(flag, variants)
         names = {variant["name"]: name for variant, name in zip(variants, file_names, strict=True)}

@@ -25,6 +25,10 @@ class ChangedAfterSignal(RollbackRefused):
     """Somebody else has changed the flag since the signal: a person, or another responder."""
 
 
+class FlagDisabled(RollbackRefused):
+    """The flag is disabled, so it serves no variation."""
+
+
 class DryRun(RollbackRefused):
     """A dry run has passed: with --apply, the flag would have been changed."""
 

@@ -157,6 +157,8 @@ def _differing_traffic(situation: ReleaseSituation) -> ReleaseProblem | None:
         return None
     if traffic is None or traffic.status != "differs" or situation.history.pending:
         return None
+    if situation.readout and situation.readout.result.silence:  # the guard chain reports it
+        return None
     return ReleaseProblem(
         "traffic", f"The traffic does not show {words.describe_split(step.split, step.candidate)}.", _CHECK_THE_SDK
     )

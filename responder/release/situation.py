@@ -36,6 +36,7 @@ class ServiceReport(NamedTuple):
     """Why the service has not answered."""
     targeting: Targeting | None = None
     """The flag's rules and weights, even if they are no split of this release."""
+    is_disabled: bool = False
 
     @property
     def served(self) -> Mapping[str, Split] | None:

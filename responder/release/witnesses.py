@@ -11,7 +11,12 @@ from contracts.release_steps import Step
 from operations.readouts.schedule import ReadoutDemand, ReadoutSchedule
 from readout.observe.step_readouts import keep_readout
 from readout.result import NextStep
-from responder.flag_services.rollback import FlagServiceUnavailable, RollbackRefused, malformed_answers_as_outage
+from responder.flag_services.rollback import (
+    FlagDisabled,
+    FlagServiceUnavailable,
+    RollbackRefused,
+    malformed_answers_as_outage,
+)
 from responder.flag_services.splits import SplitService, UnfitTargeting
 from responder.policy import ResponsePolicy
 from responder.release.situation import ReleaseSituation, ServiceReport, evidence_needed_through
@@ -170,7 +175,7 @@ def ask_service(service: SplitService | None, flag: PlannedFlag) -> ServiceRepor
     except UnfitTargeting as error:
         return ServiceReport(refusal=str(error), targeting=error.targeting)
     except RollbackRefused as error:
-        return ServiceReport(refusal=str(error))
+        return ServiceReport(refusal=str(error), is_disabled=isinstance(error, FlagDisabled))
     except FlagServiceUnavailable as error:
         return ServiceReport(outage=str(error))
     return ServiceReport(split, targeting=split.targeting) if split else ServiceReport()

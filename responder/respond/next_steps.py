@@ -90,9 +90,12 @@ class NextStepAnnouncer:
 
 
 def _is_reported_as_incident(readout: BaseReadout) -> bool:
-    """Return whether the next step only results from a signal or rollback, which the responder already reports."""
+    """Return whether the next step only results from a signal, rollback or silence that is already reported."""
     if readout.next_step not in {"pause", "roll_back", "resume"}:
         return False
+
+    if readout.silence and readout.next_step == "resume":
+        return True
 
     reported = {signal.variation for signal in readout.signals if signal.holds_release and signal.severity == "severe"}
     reported |= {rollback.variation for rollback in readout.rollbacks}

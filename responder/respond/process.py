@@ -81,7 +81,7 @@ class ResponderProcess:
         release_policy = replace(policy, service=world.release_service)
         self._witnesses = ReleaseWitnesses(storage, release_policy, self.readouts, traffic, self.signals)
         self.tracker = self._witnesses.tracker
-        self.silences = SilenceWatch(self._witnesses)
+        self.silences = SilenceWatch(self._witnesses, self.health)
         with suppress(EvidenceError):  # the traffic will show a silence again
             self.silences.recall(self.clock())
 

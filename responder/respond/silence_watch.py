@@ -5,15 +5,17 @@ from collections.abc import Mapping, Sequence
 from copy import copy
 from typing import Final, NamedTuple
 
-from contracts.durations import SECOND
+from contracts.durations import MINUTE, SECOND
 from contracts.flags import UNUSED_STATES, Contract
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_datetime
 from responder.flag_services.splits import SplitService, Targeting
+from responder.release.situation import ServiceReport
 from responder.release.witnesses import ReleaseWitnesses, ask_service
 from responder.rollbacks.state import Rollback
 from responder.traffic.silence import SilenceTest
 from responder.traffic.topics import SeenExposure
+from sinks.health_reader import HealthReader
 from sinks.responder_presence import ShareSource, WatchedVariation, leading_presence, read_presences
 
 _ASK_INTERVAL: Final = 30 * SECOND
@@ -29,10 +31,11 @@ class ServedShares(NamedTuple):
 class SilenceWatch:
     """One thread calls `ask_service`, and another `update`, so a slow flag service does not delay reading Kafka."""
 
-    def __init__(self, witnesses: ReleaseWitnesses) -> None:
+    def __init__(self, witnesses: ReleaseWitnesses, health: HealthReader) -> None:
+        self._health = health
         self._witnesses = witnesses
         self._asked_at: dict[str, int] = {}
-        self._targeting: dict[str, Targeting | None] = {}
+        self._reports: dict[str, ServiceReport] = {}
         self._tests: dict[tuple[str, str], SilenceTest] = {}
         self.variations: list[WatchedVariation] = []
         """What the last update has found."""
@@ -69,11 +72,13 @@ class SilenceWatch:
 
         self._asked_at[flag_key] = now
         report = ask_service(service, self._witnesses.tracker.flag(flag_key) or PlannedFlag(contract))
-        if not report.outage or flag_key not in self._targeting:
-            self._targeting[flag_key] = report.targeting
+        if not report.outage or flag_key not in self._reports:
+            self._reports[flag_key] = report
 
     def update(self, exposures: Sequence[SeenExposure], rollbacks: Sequence[Rollback], now: int) -> None:
         """Take the exposures that were just read, and judge each variation."""
+        if not self._witnesses.tracker.released.book:  # the lake's flag files are not read yet
+            return
         by_flag = defaultdict[str | None, list[SeenExposure]](list)
         for exposure in exposures:
             if not exposure.is_excluded:
@@ -81,27 +86,38 @@ class SilenceWatch:
 
         tests = {}
         for contract in self.flags(now):
-            flag_key = contract.flag_key
             served = self._served(contract, rollbacks, now)
-            is_answered = flag_key in self._targeting or not isinstance(self._witnesses.policy.service, SplitService)
             for name in contract.variations.keys() - {*contract.flag.retired}:
-                share = served.shares.get(name, 0)
-                state = WatchedVariation(flag_key, name, share, served.source, now)
-                test = self._tests.get((flag_key, name)) or SilenceTest(state)
-                if is_answered:  # until then, a restarted responder keeps the share that it last knew
-                    test.expect(share, served.source, now)
-                if test.state.share:
-                    test.add(by_flag[flag_key], served.shares, self._witnesses.traffic.units_of(flag_key))
-                    test.judge(now, is_candidate=name in contract.candidates)
-                tests[flag_key, name] = test
+                key = contract.flag_key, name
+                initial = WatchedVariation(*key, served.shares.get(name, 0), served.source, since=now)
+                tests[key] = self._tests.get(key) or SilenceTest(initial)
+                self._follow(tests[key], contract, served, by_flag[contract.flag_key], now)
 
         self._tests = tests
-        self.variations = [copy(test.state) for _, test in sorted(tests.items())]
+        self.variations = [copy(tests[key].state) for key in sorted(tests)]
+
+    def _follow(
+        self, test: SilenceTest, contract: Contract, served: ServedShares, exposures: Sequence[SeenExposure], now: int
+    ) -> None:
+        state = test.state
+        # Until the flag service has answered, a restarted responder keeps the share that it last knew.
+        if state.flag_key in self._reports or not isinstance(self._witnesses.policy.service, SplitService):
+            test.expect(served.shares.get(state.variation, 0), served.source, now)
+        if not state.share:
+            return
+
+        test.add(exposures, served.shares, self._witnesses.traffic.units_of(state.flag_key))
+        relay = self._health.records.relay
+        if relay is None or relay.through > state.since + MINUTE:  # otherwise its exposures may wait in the relay
+            test.judge(now, is_candidate=state.variation in contract.candidates)
 
     def _served(self, contract: Contract, rollbacks: Sequence[Rollback], now: int) -> ServedShares:
         """Return what the flag service serves. If that is unknown, the plan stands in, or else the flag's state."""
-        if targeting := self._targeting.get(contract.flag_key):
-            return _read_shares(targeting, contract)
+        report = self._reports.get(contract.flag_key, ServiceReport())
+        if report.is_disabled or (report.targeting and not report.targeting.is_on):
+            return ServedShares("service", {})
+        if report.targeting:
+            return _read_shares(report.targeting, contract)
         if flag := self._witnesses.tracker.flag(contract.flag_key):
             return _approved_shares(flag)
 
@@ -120,10 +136,10 @@ def _is_in_use(contract: Contract, now: int) -> bool:
 
 def _read_shares(targeting: Targeting, contract: Contract) -> ServedShares:
     """Return the shares of a flag's split. They are exact unless a rule takes users whom the flag file includes."""
-    audiences = targeting.audiences if targeting.is_on else {}
+    audiences = targeting.audiences
     compared = [name for name in (contract.control, *contract.candidates) if name]
     if not all(rule.variation for rule in targeting.rules):  # a rule has a split of its own
-        return ServedShares("traffic", dict.fromkeys(compared if targeting.is_on else (), 1))
+        return ServedShares("traffic", dict.fromkeys(compared, 1))
 
     is_exact = all(rule.segments and {*rule.segments} <= {*contract.excluded_values} for rule in targeting.rules)
     shares = {name: audiences[name].share for name in compared if name in audiences and audiences[name].share}

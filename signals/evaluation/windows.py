@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
+from contracts.times import to_datetime
 from signals.evaluation.closures import ClosureKeeper
 from signals.evaluation.histories import HistoryKeeper
 from signals.evaluation.new_events import find_offsets
@@ -38,6 +39,7 @@ from signals.store import SignalStore
 from signals.unit_values.observations import EventArrays, Observations
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
+from sinks.responder_presence import leading_presence, read_presences
 from sinks.storage import Storage
 
 _GRACE_PERIOD: Final = 3_000_000
@@ -211,6 +213,8 @@ class WindowEvaluator:
                 waiting = self._progress.stalled_partitions(by_partition, now - detector.rule.for_)
                 if waiting and self._signals.record(signal := detector.stalled_pipeline_signal(waiting, now)):
                     yield signal
+        with self._failures.attempt("read which variations the responder finds silent"):
+            yield from filter(self._signals.record, self._find_silent_candidates(contracts, now))
 
         read_through = self._progress.read_through(by_partition)
         through = read_through
@@ -220,6 +224,17 @@ class WindowEvaluator:
         lag = now - (read_through or 0)
         self._lake = None if through is None else _CompleteLake(manifests, last_window_end(through), lag)
         return manifests
+
+    def _find_silent_candidates(self, contracts: Sequence[Contract], now: int) -> Iterator[Signal]:
+        """Yield the changes of signals that follow from a running responder's findings, for rules that roll back."""
+        rules = [rule for rule in _detectors_of(contracts) if isinstance(rule, MissingTelemetryDetector)]
+        if self._is_backfill or not any(detector.rule.roll_back for detector in rules):
+            return
+        presence = leading_presence(read_presences(self._storage))
+        if presence and presence.is_running(to_datetime(now)):
+            for detector in rules:
+                last_signals = self._signals.newest(detector.contract.flag_key, detector.name)
+                yield from detector.follow_responder(presence.variations, last_signals.values(), now)
 
     def _is_catching_up(self, lake: _CompleteLake) -> bool:
         if lake.lag <= _BACKLOG_LAG:

@@ -1,7 +1,7 @@
 """Detects exposures or outcomes that stop arriving: rules such as `{for: 10m}`. Pure."""
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -21,6 +21,7 @@ from signals.statistics.windows import STEP
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from sinks.responder_presence import WatchedVariation
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT
@@ -30,6 +31,9 @@ _KINDS: Final = ("exposures", "outcomes")
 
 _MAX_SILENCE: Final = DAY
 """After this many µs, a silence signal ends in any case, because the flag is evidently unused."""
+
+_SERVED: Final = "is_served"
+"""A key of the numbers of a signal that rests on the responder's knowledge of the split."""
 
 _UNUSED_STATES: Final[frozenset[State | None]] = frozenset({"offline", "cleanup"})
 """States in which no telemetry is expected."""
@@ -119,6 +123,25 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         numbers = {"unread": sum(waiting.values()), "partitions": len(waiting)}
         return self.signal(None, now - self.rule.for_, now, numbers)
 
+    def follow_responder(
+        self, variations: Iterable[WatchedVariation], last_signals: Iterable[Signal], now: int
+    ) -> Iterator[Signal]:
+        """Yield a signal for each candidate that the responder has proven silent for `for`, and the ends of these.
+
+        The events alone cannot tell a silent canary from a rollback. The responder can, since it knows the split.
+        """
+        flag_key = self.contract.flag_key
+        silent = {state.variation: state for state in variations if state.flag_key == flag_key and state.has_witnesses}
+        open_signals = {signal.variation: signal for signal in last_signals if signal.ended is None}
+        for variation, signal in open_signals.items():
+            if _SERVED in signal.evidence.numbers and variation not in silent:
+                yield signal.model_copy(update={"ended": max(now, signal.time)})
+
+        for name in self.contract.candidates if self.rule.roll_back else ():
+            if name in silent and name not in open_signals and now - silent[name].since >= self.rule.for_:
+                since = silent[name].since
+                yield self.signal(name, since, now, {"minutes": (now - since) / MINUTE, _SERVED: 1})
+
     def with_relay_backlog(self, signal: Signal, unread: int) -> Signal:
         """Add the relay's backlog to a signal, because the unread records may contain the missing events."""
         if not unread:
@@ -133,6 +156,8 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         if "unread" in numbers:
             where = f"{numbers['unread']:,.0f} records in {numbers['partitions']:,.0f} partitions"
             return f"the pipeline has stopped: {where} were not read for {span}"
+        if _SERVED in numbers:
+            return f"no exposures of {signal.variation} for {span}, although it is served and users keep coming"
         missing = _missing_kinds(numbers)
         subject = f" of {signal.variation}" if signal.variation else ""
         if usual_minutes := numbers.get("usual_minutes"):
@@ -252,6 +277,8 @@ def _missing_kinds(numbers: Mapping[str, float]) -> list[str]:
 def _is_over(silence: SilenceSeries, is_unused: Booleans, windows: Integers, signal: Signal) -> Booleans:
     """Return in which sliding windows the events are back, or are no longer expected."""
     numbers = signal.evidence.numbers
+    if _SERVED in numbers:  # `follow_responder` ends it
+        return is_unused | (windows > signal.time + _MAX_SILENCE)
     are_back = np.ones(len(windows), bool)
     for name in _missing_kinds(numbers):
         are_back &= silence.events[_KINDS.index(name)] > max(RESUMED_SHARE * numbers[f"usual_{name}"], 1)

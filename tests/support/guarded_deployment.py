@@ -142,7 +142,7 @@ class SimulatedWorker:
 class GuardedDeployment:
     """An A/B test with the flag file of `evidence init`. All events pass the relay."""
 
-    def __init__(self, folder, monkeypatch, *, share=0.5, reads_split=True):
+    def __init__(self, folder, monkeypatch, *, share=0.5, reads_split=True, telemetry_rule="{for: 20m}"):
         self.time = (time.time_ns() // 1000 + HOUR) // HOUR * HOUR + 10 * MINUTE  # flagd's file has the real time
         self.faults = {}
         """By part."""
@@ -166,6 +166,8 @@ class GuardedDeployment:
         self.storage = LocalStorage(folder / "lake")
         open_lake(self.storage, lambda: "lake")
         StarterFlag(self.flag.key, "old", "new").save(self.settings.flags, to_datetime(self.time) - timedelta(hours=1))
+        [file] = self.settings.flags.glob("*.yaml")
+        file.write_text(file.read_text().replace("{for: 20m}", telemetry_rule))
         [self.contract] = FlagsInUse(self.settings.flags, ContractStore(self.storage), self.now).read()
 
         monkeypatch.setattr(BackgroundJob, "start", lambda job, work, mono: mono >= job.due_at and work())

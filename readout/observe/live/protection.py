@@ -2,9 +2,12 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import get_args
 
+import numpy as np
+
+from contracts.durations import SECOND
 from contracts.flag_files import (
     ComparisonRule,
     FailureRule,
@@ -23,6 +26,7 @@ from contracts.times import to_microseconds
 from readout.live_result import ModelHealth, ProtectionStatus, RecentActivity
 from readout.observed import ObservedSignal
 from signals.responses import RollbackRecord
+from signals.rule_fit import unnoticed_time
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
 from sinks.responder_presence import ResponderMode, ResponderPresence, running_responders
 from unit_metrics.history.traffic import TrafficCounts
@@ -91,7 +95,23 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
         learning_rules=learning,
         watches_failures=any(map(_watches_failures, active.values())),
         unmeasured=_find_unmeasured(activity) if has_guard and activity else {},
+        unnoticed_seconds=_find_thin(contract, activity) if activity else {},
     )
+
+
+def _find_thin(contract: Contract, activity: RecentActivity) -> dict[str, float]:
+    """Return for how many seconds each thin candidate could fail unnoticed, at its traffic since the split changed."""
+    since = activity.since if activity.change == "split" else None
+    steps = [step for step in activity.steps if since is None or step.at >= since]
+    minutes = [(step.at - steps[0].at) // timedelta(minutes=1) for step in steps]
+
+    seconds = {}
+    for name in contract.candidates if steps else ():
+        requests = [step.variations[name].requests if name in step.variations else 0 for step in steps]
+        whole_minutes = np.bincount(minutes, requests).astype(int)[:-2]  # the lake may lack the last two
+        if wait := unnoticed_time(whole_minutes):
+            seconds[name] = wait / SECOND
+    return seconds
 
 
 def _find_unmeasured(activity: RecentActivity) -> dict[str, list[str]]:
