@@ -41,15 +41,20 @@ def headline(readout: BaseReadout) -> str:
 def step_headline(readout: BaseReadout) -> str:
     """Return the next step. Below harm that the step does not stop, it must not read as advice on that harm."""
     step = explanation.headline(readout)
+    if readout.silence and readout.next_step not in STOP_STEPS and not explanation.decided_release(readout):
+        return "Automatic steps wait until the exposures are back"
     goes_on = readout.next_step not in {None, *STOP_STEPS} and not explanation.decided_release(readout)
     return f"Apart from that: {step}" if goes_on and ongoing_harm(readout) and step != headline(readout) else step
 
 
 def ongoing_harm(readout: BaseReadout) -> OngoingHarm | None:
-    """Return the most urgent harm: a failed rollback, an outage, a model that is unusual, or another incident."""
+    """Return the most urgent harm: a failed rollback, a silence, an outage, an unusual model, or an incident."""
     rollback = leading_rollback(readout)
     if rollback and rollback.status == "still_exposed":
         return OngoingHarm(explanation.headline(readout), [rollback.variation])
+
+    if problem := readout.silence:
+        return OngoingHarm(problem.title, [], f"{problem.impact} {problem.fix}")
 
     stopped = _stopped(readout)
     outages = readout.right_now.outages if readout.right_now else {}
