@@ -202,6 +202,17 @@ services:
       - prometheus:/prometheus
     restart: unless-stopped
 
+  alertmanager:
+    image: prom/alertmanager:v0.28.1
+    profiles: [monitoring]
+    ports:
+      - host_ip: 127.0.0.1
+        published: "9093"
+        target: 9093
+    volumes:
+      - ./monitoring/alertmanager:/etc/alertmanager:ro
+    restart: unless-stopped
+
   grafana:
     image: grafana/grafana:12.1.1
     profiles: [monitoring]

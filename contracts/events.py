@@ -34,6 +34,9 @@ from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.times import MIN_TIME, format_time, parse_time
 
 HEARTBEAT_EVENT: Final = "ai_heartbeat"
+UNNAMED: Final = "none"
+"""What the clients publish for a part of a route that they do not know, such as the model of a failed call."""
+
 HEARTBEAT_UNIT_PREFIX: Final = "flag:"
 """A heartbeat is an outcome which says that a service is answering without an assignment from the flag.
 

@@ -298,7 +298,29 @@ def backtest_rule(detector: Detector[Any], history: BacktestEvents) -> Json:
         "quiet_settings": [{"name": name, "value": value} for name, value in quiet_settings.items()],
         "fired": [signal.model_dump(mode="json", by_alias=True) for signal in fired],
         "curves": curves,
+        "interval_minutes": None,
     }
+
+
+def with_timeline(rule: Json, detector: Detector[Any], history: BacktestEvents) -> Json:
+    """Return a rule's backtest, with curves that show what happened in each minute instead of its sliding window.
+
+    In a window of 15 minutes, a total outage of 90 seconds is 10%. After the rollback, that rises towards 100%, because
+    the healthy minutes leave the window first. A chart of more than four hours has intervals of several minutes.
+    """
+    all_series = [series for series in history.series_of(detector) if series.detector == detector]
+    minutes = max(math.ceil((history.until - history.since) / MINUTE / _MAX_CHART_POINTS), 1)
+    interval = minutes * MINUTE
+    edges = np.arange(history.since // interval, history.until // interval + 2) * interval
+
+    curves = []
+    for series in all_series:
+        if series.by_interval is None:
+            return rule
+        values = zip(edges[1:].tolist(), series.by_interval(edges).tolist(), strict=True)
+        points = [_point(until, value) for until, value in values]
+        curves.append({"variation": series.variation, "segment": series.segment, "points": points})
+    return rule | {"curves": curves, "interval_minutes": minutes}
 
 
 def _describe_shortage(shortage: UnitShortage) -> Json:
@@ -312,10 +334,12 @@ def _downsample(until: Integers, values: Floats, worst: Callable[..., Any]) -> l
     for rows in np.array_split(np.arange(len(values)), min(_MAX_CHART_POINTS, len(values))):
         finite_rows = rows[np.isfinite(values[rows])].tolist()
         row = worst(finite_rows, key=values.__getitem__, default=rows[-1])
-        points.append(
-            {"at": format_time(int(until[row])), "value": float(f"{values[row]:.4g}") if finite_rows else None}
-        )
+        points.append(_point(int(until[row]), values[row]))
     return points
+
+
+def _point(until: int, value: float) -> Json:
+    return {"at": format_time(until), "value": float(f"{value:.4g}") if math.isfinite(value) else None}
 
 
 def _suggest(

@@ -11,6 +11,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from contracts.durations import DAY, MINUTE
+from contracts.events import UNNAMED
 from contracts.flag_files import FailureRule
 from contracts.flags import Contract
 from signals.backtest import read_events
@@ -116,7 +117,7 @@ def _traits(exposure: dict[str, Any], *, with_route: bool) -> Iterator[tuple[Tra
         return
 
     for column, name in _ROUTE_FIELDS.items():
-        if exposure[column] is not None:
+        if exposure[column] not in {None, UNNAMED}:  # a failure is the cause of an unnamed route, not its result
             yield Trait("route", name), exposure[column]
     for name, value in json.loads(exposure["settings"] or "{}").items():
         yield Trait("setting", name), value

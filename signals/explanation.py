@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from contracts.durations import DAY
 from contracts.times import format_time
-from signals.backtest import backtest_rule, latest_contract, read_history
+from signals.backtest import backtest_rule, latest_contract, read_history, with_timeline
 from signals.concentration import locate_incident
 from signals.incidents import Incident
 from signals.rules.detector import Detector, wait_of
@@ -90,7 +90,7 @@ def _explain_rule(lake: str | Path, signal: Signal, detector: Detector[Any]) -> 
         traces = [*traced.items()][:_MAX_TRACES]
     return {
         "incidents": reports,
-        "rule": backtest_rule(detector, history) if history.event_count else None,
+        "rule": with_timeline(backtest_rule(detector, history), detector, history) if history.event_count else None,
         "query": detector.query(signal),
         "traces": [{"unit_id": unit, "trace_id": trace} for unit, trace in traces],
     }

@@ -22,7 +22,7 @@ jobs:
         with:
           programs: "" # .ci/run installs those that the part needs
       - if: matrix.part == 'programs' # .ci/run does not use sudo
-        run: sudo apt-get update && sudo apt-get install --yes prometheus
+        run: sudo apt-get update && sudo apt-get install --yes prometheus prometheus-alertmanager
       - run: .ci/run ${{ matrix.part }}
 
   image:

@@ -60,7 +60,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7.0.1
       - uses: ./.github/actions/tools
-      - run: sudo apt-get update && sudo apt-get install --yes prometheus # for promtool
+      - run: sudo apt-get update && sudo apt-get install --yes prometheus prometheus-alertmanager
       - run: make lock
       - run: .ci/run
       - uses: actions/upload-artifact@v7.0.0

@@ -202,7 +202,7 @@ def _chart(rule: Json, signal: Json) -> Text:
     labels = {_HEIGHT - 1: amount(_HEIGHT * _EIGHTHS / scale, measure), threshold_line: amount(limit, measure)}
     margin = max(_MIN_CHART_MARGIN, *map(len, labels.values()))
 
-    chart = Text(f"{rule['title']}\n", "bold")
+    chart = Text(f"{words.chart_title(rule)}\n", "bold")
     for line in reversed(range(_HEIGHT)):
         chart.append(f"{labels.get(line, ''):>{margin}} ", "dim")
         for value in columns:

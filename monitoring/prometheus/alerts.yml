@@ -341,24 +341,25 @@ groups:
 
   - name: a release does harm
     rules:
+      # The open signals, with the time at which each was raised. They keep their state for a day while no worker runs.
+      - record: evidence:signals:open
+        expr: >-
+          max by (flag_key, rule, variation, segment, severity) (last_over_time(evidence_rollback_signal_timestamp_seconds[1d]))
+          > max by (flag_key, rule, variation, segment, severity) (last_over_time(evidence_rollback_signal_end_timestamp_seconds[1d]))
+
       # Each alert follows an incident: it fires from a variation's first signal until an hour after its last signal has ended.
-      # They keep their state for a day while no worker runs. A verified rollback resolves the first alert at once.
+      # `bottomk` gives a new alert the `rule` and `segment` of that first signal, and `ALERTS` keeps them: with other labels,
+      # it would be a second alert. A verified rollback resolves the first alert at once.
       - alert: EvidenceRollbackSignal
         expr: >-
           (
-            max by (flag_key, variation) (
-              max by (flag_key, rule, variation, segment) (
-                last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
-              ) > max by (flag_key, rule, variation, segment) (
-                last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d])
-              )
-            ) or (
-              time() - max by (flag_key, variation) (
-                last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d])
-              ) < 3600
-              and on (flag_key, variation) ALERTS{alertname="EvidenceRollbackSignal"}
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceRollbackSignal"})
+            and on (flag_key, variation) (
+              evidence:signals:open{severity="severe"}
+              or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
             )
-          ) unless max by (flag_key, variation) (
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
+          ) unless on (flag_key, variation) max by (flag_key, variation) (
             last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
           ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
         labels: {severity: page}
@@ -367,15 +368,23 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbacksignal'
           dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
 
+      - alert: EvidenceExcludedUsersFailing
+        expr: >-
+          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceExcludedUsersFailing"})
+          and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
+          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
+        keep_firing_for: 1h
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.flag_key }}: requests of {{ $labels.variation }} fail in the excluded segment {{ $labels.segment }}."
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexcludedusersfailing'
+          dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
+
       - alert: EvidenceTelemetryMissing
         expr: >-
-          max by (flag_key, variation) (
-            max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule!~"field:.*|.*:(slow|expensive)"}[1d])
-            ) > max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
-            )
-          )
+          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
+          and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
+          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:
@@ -385,13 +394,9 @@ groups:
 
       - alert: EvidenceModelUnusual
         expr: >-
-          max by (flag_key, variation) (
-            max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule=~".*:(slow|expensive)"}[1d])
-            ) > max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
-            )
-          )
+          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceModelUnusual"})
+          and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
+          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:

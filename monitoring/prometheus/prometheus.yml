@@ -10,6 +10,13 @@ global:
 rule_files:
   - alerts.yml
 
+alerting:
+  alertmanagers:
+    - dns_sd_configs:
+        - names: [alertmanager]
+          type: A
+          port: 9093
+
 scrape_configs:
   - job_name: evidence
     dns_sd_configs:

@@ -128,6 +128,14 @@ def describe_worst_value(rule: Json) -> str:
     return f"{prefix}{amount(value, rule['measure'])}, threshold {amount(rule['limit'], rule['measure'])}"
 
 
+def chart_title(rule: Json) -> str:
+    """Return what a rule's curves show, as in "Units that got a fallback, in each minute"."""
+    minutes = rule["interval_minutes"]
+    if minutes is None:
+        return str(rule["title"])
+    return f"{rule['title']}, {'in each minute' if minutes == 1 else f'per {minutes} minutes'}"
+
+
 def describe_other_variations(rule: Json, signal: Json) -> str:
     """Return the values that the other variations had when the signal was raised.
 
@@ -141,7 +149,7 @@ def describe_other_variations(rule: Json, signal: Json) -> str:
         curve["variation"]: point["value"]
         for curve in other_curves
         for point in curve["points"]
-        if point["at"] <= signal["time"]
+        if point["at"] <= signal["time"] and point["value"] is not None
     }
     return ", ".join(f"{variation} {amount(value, rule['measure'])}" for variation, value in latest_values.items())
 

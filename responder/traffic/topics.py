@@ -12,7 +12,7 @@ from pydantic import ValidationError
 
 from contracts.durations import HOUR
 from contracts.errors import KafkaError
-from contracts.events import HEARTBEAT_UNIT_PREFIX, Outcome
+from contracts.events import HEARTBEAT_UNIT_PREFIX, UNNAMED, Outcome
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.records import Record
 from contracts.surrogates import replace_half_pairs
@@ -163,8 +163,8 @@ class RecentExposures:
             is_plausible = 0 < duration < _MAX_REQUEST
             reported_route = ReportedRoute(*(row[name] for name in ROUTE_COLUMNS))
             was_answered = not (row["failed"] or row["cancelled"])
-            # Only an answer shows a route. For other calls, the clients name the assigned model, or else `none`.
-            route = reported_route if was_answered and not row["fallback_used"] else None
+            shows_route = was_answered and not row["fallback_used"] and reported_route.model != UNNAMED
+            route = reported_route if shows_route else None
             model = route.model if route else None
             declared = book.flags[row["flag_key"]].variations.get(row["variation"])
             yield SeenExposure(

@@ -153,6 +153,8 @@ class RuleSeries:
     """Takes the index of a sliding window, and returns when the variation was last paused before it; 0 if never."""
     successor: Callable[[Signal], Signal | None] = lambda _signal: None
     """Takes a signal that caused no rollback, and returns the signal that replaces it once a rollback would help."""
+    by_interval: Callable[[Integers], Floats] | None = None
+    """Takes the edges of equal intervals, and returns the value in each; None if only a whole window has a value."""
     remark: str = ""
     """Continues a signal's summary with what numbers cannot say."""
 

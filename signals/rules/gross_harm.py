@@ -187,6 +187,7 @@ class _Watch:
             describe=self._describe,
             is_over=self._is_over,
             last_pause=self._last_pause,
+            by_interval=lambda edges: np.fmax.reduce([test.excess_by_interval(edges) for test in self._tests.values()]),
         )
 
     def _find_harm(self, window: int) -> tuple[Harm, Comparison] | None:

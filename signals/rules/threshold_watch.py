@@ -24,6 +24,7 @@ from signals.statistics.target import LONGEST_HANG, TargetComparison
 from signals.statistics.threshold_significance import is_outage
 from signals.unit_values.observations import Observations
 from sinks.formats.arrays import Booleans, Integers
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 
 _LONGEST_RECENT_SPAN: Final = int(RECENT_SPANS[-1])
@@ -64,6 +65,7 @@ class ThresholdWatch:
             is_over=self._is_over,
             last_pause=self._last_pause,
             successor=self._successor,
+            by_interval=None if self._detector.adds_up_events else self._by_interval,
         )
 
     def is_suspect(self, signal: Signal | None) -> bool:
@@ -71,6 +73,11 @@ class ThresholdWatch:
         if signal is None or signal.ended is not None:
             return bool(self._stands_out[-1])
         return not signal.rollback_helps and bool(self._stands_out_from_target(signal)[-1])
+
+    def _by_interval(self, edges: Integers) -> Floats:
+        if self.windows.is_provisional and not self.windows.is_mean:  # a unit's harm may come in a later interval
+            return self._log(self.variation, TimeSpan(int(edges[0]), int(edges[-1]))).share_by_interval(edges)
+        return np.asarray(self.windows.measure_intervals(edges)[self.variation])
 
     def _has_outage(self, window: int) -> bool:
         now = self._end(window)

@@ -78,6 +78,11 @@ class ThresholdWindows:
         until = now if self.is_provisional else span.until
         return self._of_sums([self._sum_terms(np.array([until]), until - span.since, np.zeros_like(self.restarts))])
 
+    def measure_intervals(self, edges: Integers) -> Floats:
+        """Return the share or mean by variation and interval, given the edges of equal intervals; NaN without units."""
+        measured = self._of_sums([self._sum_terms(edges[1:], int(edges[1] - edges[0]), np.zeros_like(self.restarts))])
+        return np.where(measured.units[0] > 0, measured.observed[0], np.nan)
+
     def _of_sums(self, sums_by_span: list[Floats]) -> SpanShares | SpanMeans:
         return (SpanMeans if self.is_mean else SpanShares).of_sums(np.stack(sums_by_span, axis=1))
 

@@ -88,6 +88,11 @@ class ThresholdDetector(Detector[_Rule]):
         upper = self.bound if self.metric.quantile is None else 1 - self.metric.quantile
         return upper if self.is_upper else 1 - upper
 
+    @property
+    def adds_up_events(self) -> bool:
+        """Whether a unit's value adds up its events, as its total cost does. One minute then shows too little of it."""
+        return not self.metric.per_call and self.metric.aggregate in {"sum", "count"}
+
     def request_log(self, units: SlidingUnits, variation: int, span: TimeSpan) -> RequestLog:
         """Return a variation's events in a span of time. An event is harmed if its value is beyond the threshold."""
         times = units.arrivals.time

@@ -142,6 +142,11 @@ class HarmTest:
         excess = candidate.share - np.maximum(control.share, self.tolerance.min_share)
         return np.asarray(np.where(has_enough, excess, np.nan)[0])
 
+    def excess_by_interval(self, edges: Integers) -> Floats:
+        """Return how far the candidate's share was above control's between each two edges; NaN without requests."""
+        usual = np.fmax(self._control.share_by_interval(edges), self.tolerance.min_share)
+        return self.candidate.share_by_interval(edges) - usual
+
     def _is_gross(self, window: int, candidate: RequestLog, control: RequestLog, newer_control: RequestLog) -> bool:
         """`newer_control` shows if control has begun to fail too, a few seconds after the candidate."""
         tolerance = self.tolerance

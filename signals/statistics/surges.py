@@ -110,6 +110,12 @@ class RequestLog:
         first = np.searchsorted(self.end, windows - lengths[:, np.newaxis])
         return self._count_rows(first, np.searchsorted(self.end, windows))
 
+    def share_by_interval(self, edges: Integers) -> Floats:
+        """Return the harmed share of the requests that began between each two edges; NaN without requests."""
+        total, _ = np.histogram(self.start, edges)
+        harmed, _ = np.histogram(self.start, edges, weights=self.harm)
+        return np.where(total > 0, harmed / np.maximum(total, 1), np.nan)
+
     def sum_terms(self) -> Floats:
         """Return the sums for `SpanShares.of_sums`, which allows for the correlation between a unit's requests."""
         _, unit = np.unique(self.unit, return_inverse=True)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from contracts.durations import MINUTE
 from contracts.times import parse_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.show import incident_words
@@ -24,6 +25,8 @@ class _Chart:
     since: int
     until: int
     top: float
+    interval: int = 0
+    """How long each value holds before its point, in µs."""
 
     def x(self, time: int) -> float:
         """Return the distance of a time (µs) from the left."""
@@ -36,8 +39,9 @@ class _Chart:
     def path(self, points: Sequence[Json]) -> str:
         """Return the SVG path of a curve, with gaps where it has no value."""
         return svg_path(
-            None if point["value"] is None else (self.x(parse_time(point["at"])), self.y(point["value"]))
+            None if point["value"] is None else (self.x(parse_time(point["at"]) - earlier), self.y(point["value"]))
             for point in points
+            for earlier in ((self.interval, 0) if self.interval else (0,))
         )
 
 
@@ -100,4 +104,5 @@ def _chart(rule: Json | None, signal: Signal) -> _Chart | None:
     times = [signal.time, *(parse_time(point["at"]) for point in points)]
     values = [point["value"] or 0 for point in points]
     highest = max([1.5 * rule["limit"], *values])  # space above the threshold
-    return _Chart(min(times), max(times), highest if highest > 0 else 1)
+    interval = (rule["interval_minutes"] or 0) * MINUTE
+    return _Chart(min(times) - interval, max(times), highest if highest > 0 else 1, interval)

@@ -1,0 +1,54 @@
+# Makes one page of the alerts of one outage. Add your pager and your ticket queue to the two receivers at the end.
+# To use an Alertmanager that you already have, copy `routes` and `inhibit_rules`; they match only these alerts.
+
+route:
+  receiver: evidence-ticket
+  routes:
+    # The pipeline has one page, whichever of its alerts fire.
+    - receiver: evidence-page
+      matchers:
+        - alertname =~ "Evidence(WorkerDown|PartitionsUnowned|CheckpointOverdue|StorageFailing|DeadLettersBlocked|NotReady|RelayBehind|ResponderDown|Unguarded|RulesBehind|AllTopicsSilent|TopicSilent)"
+      group_by: [severity]
+      group_wait: 15s
+      group_interval: 1m
+    # Each flag has one page, also if several variations fail, or if a rollback fails after its signal.
+    - receiver: evidence-page
+      matchers: [alertname =~ "Evidence.*", severity = "page", flag_key != ""]
+      group_by: [flag_key]
+      group_wait: 15s
+      group_interval: 1m
+    - receiver: evidence-page
+      matchers: [alertname =~ "Evidence.*", severity = "page"]
+      group_by: [alertname]
+    - receiver: evidence-ticket
+      matchers: [alertname =~ "Evidence.*"]
+      group_by: [alertname, flag_key]
+
+# A cause silences its effects.
+inhibit_rules:
+  - source_matchers: [alertname = "EvidenceWorkerDown"]
+    target_matchers: [alertname = "EvidencePartitionsUnowned"]
+  - source_matchers: [alertname = "EvidenceWorkerDown"]
+    target_matchers: [alertname = "EvidenceUnguarded", link = "worker"]
+  - source_matchers: [alertname = "EvidenceResponderDown"]
+    target_matchers: [alertname = "EvidenceUnguarded", link = "responder"]
+  - source_matchers: [alertname = "EvidenceRelayBehind"]
+    target_matchers: [alertname = "EvidenceUnguarded", link = "relay"]
+  - source_matchers: [alertname =~ "Evidence(StorageFailing|DeadLettersBlocked)"]
+    target_matchers: [alertname =~ "Evidence(CheckpointOverdue|NotReady)"]
+  - source_matchers: [alertname = "EvidenceUnguarded"]
+    target_matchers: [alertname =~ "Evidence(RulesBehind|LagHigh|WatermarkHeld|AllTopicsSilent|TopicSilent)"]
+  - source_matchers: [alertname = "EvidenceVariationSilent"]
+    target_matchers: [alertname = "EvidenceTelemetryMissing"]
+    equal: [flag_key]
+  - source_matchers: [alertname = "EvidenceRollbackSignal"]
+    target_matchers: [alertname =~ "Evidence(ExcludedUsersFailing|TelemetryMissing|ModelUnusual)"]
+    equal: [flag_key, variation]
+
+receivers:
+  - name: evidence-page
+    # pagerduty_configs:
+    #   - routing_key: YOUR_INTEGRATION_KEY
+  - name: evidence-ticket
+    # slack_configs:
+    #   - {api_url: YOUR_WEBHOOK_URL, send_resolved: true}
