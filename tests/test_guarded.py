@@ -65,6 +65,12 @@ def assert_that_nothing_looks_healthy(deployment):
     return status.health.problem
 
 
+def assert_pages_are_resolved(deployment):
+    assert deployment.run(2 * STEP, until=lambda: not deployment.inbox.alerts)
+    resolutions = [notification.title for notification in deployment.inbox if notification.effect == "resolve"]
+    assert resolutions == [f"Resolved: {title}" for title in deployment.pages]
+
+
 def assert_recovery(deployment):
     deployment.repair()
     assert deployment.run(GUARANTEE, until=lambda: deployment.is_rolled_back() and is_guarded(deployment))
@@ -86,6 +92,7 @@ def test_harm_is_stopped_or_a_person_is_told_whichever_part_fails(deployment, pa
     pages = deployment.pages
     assert_recovery(deployment)
     assert deployment.pages == pages
+    assert_pages_are_resolved(deployment)
 
 
 @pytest.mark.parametrize(("folder", "requests"), DENIALS)
@@ -180,6 +187,7 @@ def test_a_person_is_told_of_a_silent_variation(tmp_path, monkeypatch, row):
     deployment.repair()
     assert deployment.run(MINUTE, until=lambda: is_guarded(deployment))
     assert not deployment.status().problems
+    assert_pages_are_resolved(deployment)
 
 
 @pytest.mark.parametrize("share", [0.5, 1])
@@ -192,7 +200,7 @@ def test_restarts_of_the_responder_neither_delay_nor_repeat_the_alarm_of_a_silen
 
     deployment.responder = deployment.new_responder()
     assert not deployment.run(2 * MINUTE, until=lambda: deployment.status().fine)
-    assert deployment.pages == [silent_title("candidate")]
+    assert deployment.pages == [*deployment.inbox.alerts.values()] == [silent_title("candidate")]
 
 
 def test_the_rule_for_missing_telemetry_may_roll_a_silent_canary_back(tmp_path, monkeypatch):

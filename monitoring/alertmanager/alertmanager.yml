@@ -39,6 +39,8 @@ inhibit_rules:
   - source_matchers: [alertname = "EvidenceUnguarded"]
     target_matchers: [alertname =~ "Evidence(RulesBehind|LagHigh|WatermarkHeld|AllTopicsSilent|TopicSilent)"]
   - source_matchers: [alertname = "EvidenceVariationSilent"]
+    target_matchers: [alertname =~ "Evidence(AllTopicsSilent|TopicSilent)"]
+  - source_matchers: [alertname = "EvidenceVariationSilent"]
     target_matchers: [alertname = "EvidenceTelemetryMissing"]
     equal: [flag_key]
   - source_matchers: [alertname = "EvidenceRollbackSignal"]

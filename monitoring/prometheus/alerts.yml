@@ -101,6 +101,7 @@ groups:
       - alert: EvidenceRollbackFailed
         expr: time() - evidence_responder_rollback_failure_timestamp_seconds < 900
         for: 1m
+        keep_firing_for: 2m # a restart of the responder must not resolve the page
         labels: {severity: page}
         annotations:
           summary: The rollback of {{ $labels.flag_key }} has failed.
@@ -109,6 +110,7 @@ groups:
       - alert: EvidenceUnapprovedTraffic
         expr: max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1
         for: 1m
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: More users get the candidate of {{ $labels.flag_key }} than were approved.
@@ -152,6 +154,7 @@ groups:
       - alert: EvidenceUnguarded
         expr: max by (link) (evidence_responder_late_links{link!~"rules|service"} or evidence_late_links{link!="rules"})
         for: 30s
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: No flag is guarded, because of the {{ $labels.link }}.
@@ -160,6 +163,7 @@ groups:
       - alert: EvidenceRulesBehind
         expr: max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"})
         for: 30s
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: The rollback rules of {{ $labels.flag_key }} are not evaluated.
@@ -168,6 +172,7 @@ groups:
       - alert: EvidenceVariationSilent
         expr: max by (flag_key) (evidence_responder_late_links{link="service"})
         for: 15s
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: The exposures of a variation in {{ $labels.flag_key }} have stopped.

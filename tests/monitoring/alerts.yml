@@ -333,7 +333,7 @@ tests:
     promql_expr_test:
       - expr: 'count_over_time(ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}[5h])'
         eval_time: 299m
-        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="candidate",severity="page"}', value: 298}]
+        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="candidate",severity="page"}', value: 298}]
   - name: EvidenceRollbackSignal fires for the fallback as well while the candidate does harm
     interval: 1m
     input_series:
@@ -345,8 +345,8 @@ tests:
       - expr: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}'
         eval_time: 30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="candidate",severity="page"}', value: 1}
-          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="fallback",severity="page"}', value: 1}
+          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="candidate",severity="page"}', value: 1}
+          - {labels: 'ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="fallback",severity="page"}', value: 1}
   - name: EvidenceRollbackSignal keeps quiet an hour after the harm has ended, also if a worker that died had not seen that
     interval: 1m
     input_series:
@@ -365,7 +365,18 @@ tests:
     promql_expr_test:
       - expr: 'count_over_time(ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}[5h])'
         eval_time: 190m
-        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",variation="candidate",severity="page"}', value: 125}]
+        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="candidate",severity="page"}', value: 125}]
+  - name: EvidenceRollbackSignal keeps the rule and segment of its first signal, also if a slower rule finds earlier harm
+    interval: 1m
+    input_series:
+      - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="segments",variation="candidate",segment="plan=free",severity="severe"}', values: 120x10}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="segments",variation="candidate",segment="plan=free",severity="severe"}', values: 0x5 300x5}
+      - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",segment="",severity="severe"}', values: _x3 60x7}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",segment="",severity="severe"}', values: _x3 0x7}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertname="EvidenceRollbackSignal"}[1h])'
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="segments",segment="plan=free",variation="candidate",severity="page"}', value: 11}]
   - name: EvidenceRollbackSignal keeps quiet after a verified rollback, and fires for harm after that
     interval: 1m
     input_series:
@@ -383,6 +394,24 @@ tests:
       - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="fallbacks",variation="candidate",severity="severe"}', values: _x10 300x10}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRollbackSignal"}', eval_time: 15m}]
 
+  - name: EvidenceExcludedUsersFailing names the segment, and is no missing telemetry
+    interval: 1m
+    input_series:
+      - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="unanswered",variation="control",segment="plan=enterprise",severity="warning"}', values: _x2 120x3}
+      - {series: 'evidence_rollback_signal_end_timestamp_seconds{flag_key="route",rule="unanswered",variation="control",segment="plan=enterprise",severity="warning"}', values: _x2 0x3}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceExcludedUsersFailing"}', eval_time: 1m}
+      - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing"}', eval_time: 4m}
+    alert_rule_test:
+      - alertname: EvidenceExcludedUsersFailing
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {flag_key: route, rule: unanswered, segment: plan=enterprise, variation: control, severity: page}
+            exp_annotations:
+              summary: "route: requests of control fail in the excluded segment plan=enterprise."
+              runbook_url: http://localhost:8080/docs/alerts.md#evidenceexcludedusersfailing
+              dashboard_url: http://localhost:8080/signals/
+
   - name: EvidenceTelemetryMissing fires until there has been telemetry for an hour, and wakes nobody
     interval: 1m
     input_series:
@@ -391,7 +420,7 @@ tests:
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing"}'
         eval_time: 30m
-        exp_samples: [{labels: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing",flag_key="route",severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing",flag_key="route",rule="silence",severity="ticket"}', value: 1}]
       - {expr: 'count(ALERTS{alertname="EvidenceTelemetryMissing"})', eval_time: 95m, exp_samples: [{labels: '{}', value: 1}]}
       - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing",alertstate="firing"}', eval_time: 105m}
 
@@ -403,7 +432,7 @@ tests:
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing"}'
         eval_time: 30m
-        exp_samples: [{labels: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing",flag_key="route",severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing",flag_key="route",rule="gross_harm:slow",severity="ticket"}', value: 1}]
       - {expr: 'count(ALERTS{alertname="EvidenceModelUnusual"})', eval_time: 95m, exp_samples: [{labels: '{}', value: 1}]}
       - {expr: 'ALERTS{alertname="EvidenceModelUnusual",alertstate="firing"}', eval_time: 105m}
       - {expr: 'ALERTS{alertname="EvidenceTelemetryMissing"}', eval_time: 30m}
@@ -544,3 +573,9 @@ tests:
     interval: 1m
     input_series: [{series: 'evidence_lossy_topic_settings{topic="outcomes",setting="retention.bytes",level="note"}', values: 1x5}]
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceTopicLosesEvents",alertstate="firing"}', eval_time: 4m}]
+
+  - name: EvidenceUnguarded goes on while the responder restarts
+    interval: 1m
+    input_series: [{series: 'evidence_responder_late_links{link="worker"}', values: 1x3 stale 1x3}]
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="EvidenceUnguarded",alertstate="firing"})', eval_time: 4m, exp_samples: [{labels: '{}', value: 1}]}

@@ -10,6 +10,7 @@ from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
 from pipeline.telemetry.metrics import METRICS
+from responder.respond.metrics import RESPONDER_METRICS
 from tests.support.deployment.dashboard import FILE, panels, queries
 
 
@@ -33,8 +34,16 @@ def lost(written: Any, read: Any, path: str = "$") -> list[str]:  # JSON
 
 def test_panels_use_existing_metrics() -> None:
     names = {name for _, query in queries("1m") for name in re.findall(r"\bevidence_\w+", query)}
-    assert {re.sub(r"_(bucket|sum)$", "", name) for name in names} <= METRICS.keys()
+    assert {re.sub(r"_(bucket|sum)$", "", name) for name in names} <= METRICS.keys() | RESPONDER_METRICS.keys()
     assert "evidence_records_total" in names
+
+
+def test_the_first_row_shows_the_present_and_missing_data_is_not_green() -> None:
+    for panel in (panel for panel in panels() if panel["type"] == "stat"):
+        defaults = panel["fieldConfig"]["defaults"]
+        assert panel["targets"][0]["instant"]
+        assert defaults["thresholds"]["steps"][0]["color"] != "green"
+        assert defaults["mappings"][-1]["options"]["result"]["text"] == "Unknown"
 
 
 def test_panels_have_a_description() -> None:

@@ -1,11 +1,13 @@
 """Responders that share a lake send a notification once, and lose none."""
 
+from contracts.errors import StorageUnavailable
 from responder.notifications.notifier import Notification
 from responder.notifications.outbox import CLAIM_TIME, Outbox
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.rehearsal import Inbox
 
 NEWS = Notification("News: route", [], "", needs_action=False)
+OUTAGE = Notification("No worker", [], "", needs_action=True, subject="responses/links/worker")
 
 
 class Hanging:
@@ -22,3 +24,32 @@ def test_one_other_responder_takes_over_a_delivery_that_does_not_end():
         for outbox in outboxes:
             outbox.send("responses/news", NEWS, now)
         assert inbox == sent
+
+
+def test_responders_resolve_a_subject_once_and_take_over_a_resolution_that_was_not_delivered():
+    storage, inbox = MemoryStorage(), Inbox()
+    Outbox(storage, inbox).send(OUTAGE.subject, OUTAGE, 1)
+    outboxes = [Outbox(storage, notifier) for notifier in (Hanging(), inbox, inbox)]
+    for now in (2, 2 + CLAIM_TIME, 9 * CLAIM_TIME):
+        for outbox in outboxes:
+            outbox.flush(now)
+            outbox.resolve("responses/links", [], now)
+
+    assert [notification.title for notification in inbox] == ["No worker", "Resolved: No worker"]
+    assert storage.list("responses/links") == []
+
+
+def test_an_outage_of_the_lake_itself_is_resolved():
+    def refuse(*_):
+        raise StorageUnavailable("down")
+
+    storage, inbox = MemoryStorage(refuse), Inbox()
+    outbox = Outbox(storage, inbox)
+    outbox.send(OUTAGE.subject, OUTAGE, 1)
+    assert inbox.alerts
+
+    storage.on_call = lambda *_: None
+    for now in (2, 3):
+        outbox.resolve("responses/links", [], now)
+        outbox.flush(now)
+    assert (len(inbox), inbox.alerts) == (2, {})

@@ -6,7 +6,7 @@ import shutil
 import msgspec
 import pytest
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE
 from contracts.exclusions import AttributeValue
 from pipeline.flags.in_use import FlagsInUse
 from readout.decide.explain.release_steps import UNAPPROVED
@@ -109,11 +109,25 @@ def test_a_stopped_candidate_that_comes_back_is_reported_each_time(release):
         release.flag.set_by_hand(share)
         release.respond(2)
         assert release.process.metric("release_problem", release.flag.key, "unapproved") == bool(share)
-    assert release.inbox.titles == [UNAPPROVED, UNAPPROVED]
+    assert release.inbox.titles == [UNAPPROVED, f"Resolved: {UNAPPROVED}", UNAPPROVED]
 
     release.edit("expand]", "expand, stop]")
     release.respond(1)
     assert release.flag.served() == set()
+
+
+def test_a_finding_in_the_traffic_pages_once_across_midnight_and_restarts_until_it_has_ended(release):
+    for hours in (24, 24, 0.5):
+        release.process = Process(release, release.flag.service())
+        release.respond(1)
+        release.expose(range(30), "candidate")
+        release.respond(1)
+        assert release.inbox.alarms == [UNAPPROVED]
+        release.now += round(hours * HOUR)
+
+    release.now += HOUR
+    release.respond(1)
+    assert (release.inbox.titles[-1], release.inbox.alerts) == (f"Resolved: {UNAPPROVED}", {})
 
 
 def test_traffic_beyond_the_split_is_reported_although_the_service_agrees(release):

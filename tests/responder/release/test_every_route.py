@@ -59,7 +59,7 @@ def test_after_a_finish_a_share_of_any_other_variation_is_reported_and_left_alon
         release.respond(2)
         assert release.flag.served(variation=name)
     assert release.inbox.alarms == [OTHER_ROUTE] * 2
-    assert release.inbox[-1].lines[0].startswith("The flag serves control (old) to 50% of users.")
+    assert release.inbox[-2].lines[0].startswith("The flag serves control (old) to 50% of users.")
 
 
 @pytest.mark.parametrize(("segments", "alarms"), [([], [OTHER_ROUTE]), (["testers"], [])])
@@ -109,7 +109,7 @@ def test_the_next_release_waits_while_the_flag_is_off(release):
     release.flag.add_variation("v3")
     release.flag.turn_off()
     deploy_next(release)
-    assert (release.flag.is_on(), release.steps, release.inbox.alarms[-1]) == (False, [], "Release halted")
+    assert (release.flag.is_on(), release.steps, release.inbox.titles[-1]) == (False, [], "Release halted")
     release.flag.set_by_hand(0, "v3", others="candidate")
     release.respond()
     assert release.steps == [("canary", "verified")]
@@ -129,7 +129,7 @@ def test_messages_of_a_second_release_name_the_model_and_the_role(release):
 def test_the_split_of_a_reverted_plan_is_reported_and_can_be_stopped(release):
     release.edit(f"release: {{{PLAN}}}", "states: [{state: offline, from: 2026-01-01T00:00:00Z}]")
     release.respond(1)
-    assert release.inbox.alarms == ["Plan withdrawn"]
+    assert (release.inbox.titles, release.inbox.alarms) == (["Plan withdrawn"], [])
     release.stop()
     release.respond(1)
     assert release.flag.served() == set()
@@ -201,7 +201,8 @@ def test_old_conversations_may_resume_but_new_users_of_their_route_are_reported(
         real.expose(users, former)
         real.work()
         real.respond()
-        assert (real.steps, len(real.inbox.alarms)) == (steps, alarms)
+        assert (real.steps, len(real.inbox)) == (steps, alarms)
+    assert real.inbox.titles == [UNAPPROVED if step == "stop" else "The traffic differs from the split"]
 
 
 @pytest.fixture
@@ -303,6 +304,9 @@ def test_conversations_of_any_age_may_resume(real):
         (["untested"], {}, [OTHER_ROUTE]),
         (["untested"], {"fallbackUsed": True}, []),
         (["untested"], {"segments": ["testers"]}, []),
+        (["none"], {"failed": True}, []),
+        (["none"], {"cancelled": True}, []),
+        (["none"], {}, []),
         (["openai/new"], {}, []),
         (["new", "helper"], {}, []),
     ],

@@ -224,4 +224,5 @@ def test_four_releases_follow_each_other(release):
     results = [past.result for past in release.readout().release.releases]
     assert results == ["released", "released", "stopped", "released"]
     assert len(release.flag.served(variation="v5")) == 400
-    assert release.inbox.alarms == ["Approval needed"]  # whether to restart v4
+    assert release.inbox.titles.count("Approval needed") == 1  # whether to restart v4
+    assert release.inbox.alarms == []

@@ -137,3 +137,36 @@ def test_the_metrics_show_which_signals_a_verified_rollback_covers(scene):
     assert covered() == {}
     scene.after(1)
     assert raised_at < covered()["route", "candidate"] <= scene.now
+
+
+def test_the_page_of_a_refused_rollback_is_resolved_if_the_harm_ends_while_no_responder_runs(scene):
+    scene.hook.status = 401
+    began = scene.now
+    scene.signal()
+    scene.after(0.2)
+    assert [*scene.inbox.alerts.values()] == ["Action needed: candidate of route"]
+
+    scene.signal(time=began, ended=scene.now)
+    scene.start()
+    scene.skip(59)
+    assert scene.inbox.alerts
+    scene.skip(2)
+    assert not scene.inbox.alerts
+
+
+def test_a_late_end_of_an_incident_does_not_resolve_the_next_incident(scene):
+    burst(scene, 2, **NO_HEALTHIER)
+    scene.now += 120 * MINUTE
+    scene.signal(**NO_HEALTHIER)
+    scene.start()
+    scene.skip(1)
+    assert (scene.inbox.titles[-1], len(scene.inbox.alerts)) == ("Incident over", 1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_urgent"),
+    [({"kind": "telemetry_missing"}, False), ({"kind": "failures", "segment": "plan=enterprise"}, True)],
+)
+def test_a_warning_is_urgent_only_if_users_are_known_to_be_harmed(scene, fields, is_urgent):
+    burst(scene, severity="warning", **fields)
+    assert [notification.needs_action for notification in scene.inbox] == [is_urgent]

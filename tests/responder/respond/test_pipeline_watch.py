@@ -25,7 +25,8 @@ def test_each_outage_is_announced_once_even_if_the_responder_restarts():
             health.refresh(now + minute * MINUTE)
             watch.step(now + minute * MINUTE)
 
-    assert [notification.title for notification in inbox] == ["No worker is running", "The workers are behind"]
+    titles = [notification.title for notification in inbox]
+    assert titles == ["No worker is running", "Resolved: No worker is running", "The workers are behind"]
     assert inbox[0].link == "http://pages/pipeline/"
 
 
@@ -53,6 +54,21 @@ def test_the_rules_of_many_flags_cause_one_notification():
 
     [notification] = inbox
     assert notification.lines[-1] == "The same applies to 2 other flags."
+
+
+def test_the_page_about_many_flags_stays_open_until_the_last_has_recovered():
+    storage, inbox = MemoryStorage(), Inbox()
+    health = HealthReader(storage)
+    watch = PipelineWatch(storage, health, inbox, "http://pages", NOON - MINUTE)
+    open_alerts = []
+    for minute, flags in enumerate(["ab", "b", ""]):
+        now = NOON + minute * MINUTE
+        rules = [RulesReport(flag, "window", None if flag in flags else now, since=NOON - HOUR) for flag in "ab"]
+        write_report(storage, worker_report(now, rules=rules))
+        health.refresh(now)
+        watch.step(now)
+        open_alerts.append(len(inbox.alerts))
+    assert (open_alerts, len(inbox)) == ([1, 1, 0], 2)
 
 
 def test_a_dead_worker_is_found_on_time_with_few_requests():

@@ -95,6 +95,24 @@ def serving(home: Path, targets: Sequence[str], rules: str) -> Iterator[Server]:
         process.wait(START_S)
 
 
+@contextmanager
+def alertmanager(home: Path, configuration: dict[str, Any]) -> Iterator[str]:
+    """Run Alertmanager on loopback until the end of the block; yield the address that takes alerts."""
+    (home / "alertmanager.yml").write_text(yaml.safe_dump(configuration))
+    address = f"127.0.0.1:{free_port()}"
+    options = [f"--config.file={home / 'alertmanager.yml'}", f"--storage.path={home}", "--cluster.listen-address="]
+    log = home / "alertmanager.log"
+    with log.open("wb") as errors:
+        command = [_program("prometheus-alertmanager"), *options, f"--web.listen-address={address}"]
+        process = subprocess.Popen(command, stderr=errors)
+    try:
+        until(lambda: "Listening on" in log.read_text(), START_S, "Alertmanager")
+        yield f"http://{address}/api/v2/alerts"
+    finally:
+        process.terminate()
+        process.wait(START_S)
+
+
 def _answers(server: Server) -> bool:
     try:
         return bool(server.query("vector(1)"))
@@ -105,5 +123,5 @@ def _answers(server: Server) -> bool:
 def _program(name: str) -> str:
     found = shutil.which(name)
     if found is None:
-        raise PrometheusMissing(f"{name} is missing; install Debian's package prometheus")
+        raise PrometheusMissing(f"{name} is missing; install Debian's prometheus and prometheus-alertmanager")
     return found
