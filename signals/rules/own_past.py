@@ -171,6 +171,7 @@ class _Watch:
             curve=np.full(len(windows), np.nan),
             describe=lambda _: {},
             is_over=self._is_over,
+            by_interval=lambda edges: self._log.mean(edges[:-1], edges[1:]),
         )
         if not self._is_alone.any():  # during a test, no requests need to be assembled
             return quiet

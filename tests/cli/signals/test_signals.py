@@ -9,6 +9,7 @@ from typing import Final
 import pytest
 
 from cli.signals.terminal import render_explanation
+from contracts.times import parse_time
 from operations.demo.traffic import HarmName
 from readout.decide.readout import readout
 from readout.observe.lake import observe
@@ -79,6 +80,19 @@ def test_a_backtest_finds_a_harm_and_its_query_confirms_the_numbers(harm: HarmNa
             "some outcomes name it wrongly"
         )
         assert sum(row["events"] for row in late) > 100
+
+
+@pytest.mark.slow
+def test_the_chart_of_an_incident_shows_each_minute_by_itself(tmp_path: Path) -> None:
+    """A sliding window would rise for 15 minutes after the harm has begun."""
+    lake = written(tmp_path / "lake", "failures")
+    for rule in (rule for rule in replayed(lake)["rules"] if rule["fired"]):
+        charted = explain_signal(lake, Signal.model_validate(rule["fired"][0]))["rule"]
+        [curve] = (curve for curve in charted["curves"] if curve["variation"] == "candidate")
+        values = {(parse_time(point["at"]) - HARM) // MINUTE: point["value"] for point in curve["points"]}
+        assert words.chart_title(charted).endswith(", in each minute")
+        assert values[0] < 0.05
+        assert min(values[1], values[2]) > 0.15
 
 
 @pytest.mark.slow

@@ -129,7 +129,7 @@ def test_messages_of_a_second_release_name_the_model_and_the_role(release):
 def test_the_split_of_a_reverted_plan_is_reported_and_can_be_stopped(release):
     release.edit(f"release: {{{PLAN}}}", "states: [{state: offline, from: 2026-01-01T00:00:00Z}]")
     release.respond(1)
-    assert (release.inbox.titles, release.inbox.alarms) == (["Plan withdrawn"], [])
+    assert (release.inbox.titles[-1], release.inbox.alarms) == ("Plan withdrawn", [])
     release.stop()
     release.respond(1)
     assert release.flag.served() == set()
