@@ -22,6 +22,13 @@ WAIT_S: Final = 0.2
 """How often to check whether checkpoints have freed memory."""
 
 
+DECODE_WAIT: Final = 2_000_000
+"""How long a partition's records may wait to be decoded, however few they are, so that their dead letters are sent.
+
+Rollback rules do not wait for this: checkpoints and the outage watch decode all pending records themselves.
+"""
+
+
 @dataclass(slots=True)
 class FetchIntake:
     """Reads fetches into the partitions that this worker owns."""
@@ -81,16 +88,16 @@ class FetchIntake:
                 owned.partition.unsaved.is_urgent = True
             await asyncio.sleep(WAIT_S)
 
-    def decode_oldest(self) -> None:
-        """Decode the records of the partition that has waited longest, unless a checkpoint is running.
+    def decode_due(self) -> None:
+        """Decode all records once the oldest has waited `DECODE_WAIT` per partition with records.
 
-        Called at a fixed rate, this bounds the fixed cost of decoding for any number of partitions.
+        This bounds the fixed cost of decoding for any number of partitions. It does not run beside a checkpoint.
         """
-        partitions = (owned.partition for owned in self.partitions.owned.values())
-        waiting = {partition.undecoded_since: partition for partition in partitions}
-        oldest = min((since for since in waiting if since is not None), default=None)
-        if oldest is not None and not self.cpu_lock.locked():
-            waiting[oldest].decode()
+        partitions = [owned.partition for owned in self.partitions.owned.values()]
+        since = [partition.undecoded_since for partition in partitions if partition.undecoded_since is not None]
+        if since and self.clock.mono() - min(since) >= DECODE_WAIT * len(since) and not self.cpu_lock.locked():
+            for partition in partitions:
+                partition.decode()
 
     def include_copy(self, topic: str, partition: int, offset: int) -> None:
         """Make `--stop-at-end` also wait for the copy of a misplaced record, which Kafka has stored at this offset."""

@@ -69,7 +69,7 @@ class ComparisonEvaluator:
         self._storage = storage
         self._signals = signals
         self._lake = lake
-        self._recent = RecentEvents(storage)
+        self._recent = RecentEvents(storage, is_clustered=True)
         self._read_until = 0
         self._contracts: Sequence[Contract] = ()
         self._versions: dict[str, Contract] = {}

@@ -37,7 +37,12 @@ _CODED_COLUMNS: Final = [
 ]
 """The texts that repeat in table files. As dictionary codes, they are quicker to read, to hash and to search."""
 
-_BATCH_ROWS: Final = 250_000
+_IN_SEGMENTS: Final = {"unit_id": "unit_hash", "generation": "origin_generation"}
+"""The columns of segments that stand for columns of tables."""
+
+_KEY_COLUMNS: Final = ("flag_key", "variation", "unit_id")
+
+_BATCH_ROWS: Final = 100_000
 """How many events are in memory with all their columns. Smaller batches are slower: each batch has a cost per rule."""
 
 _POSITION_SCHEMA: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64())])
@@ -96,6 +101,8 @@ class NewEvents:
     """The read position of each partition, which `read` advances."""
     sample: Callable[[str, pa.Table], pa.Table] = lambda _source, events: events
     """Takes a source and some of its events, and returns those to yield. It sees them before they are copied."""
+    wants_file: Callable[[str, Iterable[pa.Table]], bool] = lambda _source, _keys: True
+    """Takes a source and a lazy reader of a file's `_KEY_COLUMNS`, and returns whether to read the other columns."""
 
     def read(self, manifests: Iterable[Manifest]) -> Iterator[tuple[str, pa.Table]]:
         """Yield batches of events, each with its source. Raises FileNotFoundError if a file of the lake is lost."""
@@ -103,8 +110,9 @@ class NewEvents:
         rows = 0
         for manifest in manifests:
             for source, events in self._read_partition(manifest):
-                pending.setdefault(source, []).append(self.sample(source, events))
-                rows += len(events)
+                sampled = self.sample(source, events)
+                pending.setdefault(source, []).append(sampled)
+                rows += len(sampled)
                 if rows >= _BATCH_ROWS:
                     yield from _take_batches(pending)
                     rows = 0
@@ -170,22 +178,26 @@ class NewEvents:
     ) -> Iterator[tuple[str, pa.Table]]:
         """Yield the events of a file that are recent enough and were not read before, with their source."""
         source = SEGMENTS_SOURCE if isinstance(file, SegmentRef) else file.table
-        for events in self._read_columns(file):
+        if not self.wants_file(source, self._read_columns(file, _KEY_COLUMNS)):
+            return
+        columns = {"flag_key", "topic", "offset", "generation", *self.event_filter.columns}
+        for events in self._read_columns(file, columns):
             is_new = to_microseconds(events["event_time"]) >= self.event_filter.since
             is_new &= position.are_unread(events, manifest.generation)
             if is_new.any():
                 yield source, events if is_new.all() else events.filter(pa.array(is_new))
 
-    def _read_columns(self, file: FileRef | SegmentRef) -> Iterator[pa.Table]:
-        """Yield all rows of a file, with the columns that the rules need and each record's position."""
-        columns = {"flag_key", "topic", "offset", *self.event_filter.columns}
+    def _read_columns(self, file: FileRef | SegmentRef, columns: Collection[str]) -> Iterator[pa.Table]:
+        """Yield some columns of all rows of a file, with `unit_hash` in place of `unit_id`."""
         if isinstance(file, SegmentRef):
-            columns = (columns - {"unit_id"}) | {"unit_hash", "origin_generation"}
-            batches = open_segment(file, self.storage.partial_source(file)).tables(sorted(columns))
-            return (events.rename_columns({"origin_generation": "generation"}) for events in batches)
-
-        names = UNIT_EVENTS.names if file.table == UNIT_EVENTS_SOURCE else sorted({*columns, "generation"})
-        return map(_hash_unit_ids, read_table_file(self.storage, file, names, _CODED_COLUMNS))
+            names = sorted(columns)
+            stored = [_IN_SEGMENTS.get(name, name) for name in names]
+            segment = open_segment(file, self.storage.partial_source(file)).fastest_for(stored)
+            for events in segment.tables(stored):
+                yield events.rename_columns([UNIT_HASH.name if name == "unit_id" else name for name in names])
+        else:
+            names = UNIT_EVENTS.names if file.table == UNIT_EVENTS_SOURCE else sorted(columns)
+            yield from map(_hash_unit_ids, read_table_file(self.storage, file, names, _CODED_COLUMNS))
 
 
 def find_offsets(

@@ -1,7 +1,7 @@
 """Caches each rule's recent observations in memory, so that an evaluation reads only new events."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import numpy as np
@@ -33,10 +33,12 @@ class _RuleBuffer:
     factors: Integers
     """The sampling factor of each variation, a power of two."""
     parts: list[EventArrays]
+    partitions: int
+    """See `_is_sampled`."""
 
     @classmethod
-    def empty(cls, detector: Detector[Any]) -> "_RuleBuffer":
-        return cls(np.ones(len(detector.contract.variations), int), [detector.observe_nothing()])
+    def empty(cls, detector: Detector[Any], partitions: int) -> "_RuleBuffer":
+        return cls(np.ones(len(detector.contract.variations), int), [detector.observe_nothing()], partitions)
 
     def __len__(self) -> int:
         return sum(map(len, self.parts))
@@ -55,7 +57,8 @@ class _RuleBuffer:
         """Return the events to keep. An event without a flag is kept if any variation would keep its unit."""
         if self.one_in == 1:
             return observations
-        return sample_units(observations, np.append(self.factors, self.factors.min())[observations.variation])
+        factors = np.append(self.factors, self.factors.min())[observations.variation]
+        return observations.at(_is_sampled(observations.unit, factors, self.partitions))
 
     def drop_before(self, time: int) -> None:
         """Drop old events only once they exceed 10% of the buffer, because dropping copies the remaining events."""
@@ -75,7 +78,8 @@ class _SharedSample:
     Sampling factors only double during a read, so no rule needs a dropped unit later.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, partitions: int) -> None:
+        self._partitions = partitions
         self._factors: dict[tuple[str, str], int] = {}
         """By flag and variation: the least sampling factor of all rules."""
 
@@ -90,12 +94,22 @@ class _SharedSample:
 
     def select(self, source: str, events: pa.Table) -> pa.Table:
         """Return the events that some rule may keep."""
-        if source == UNIT_EVENTS_SOURCE or max(self._factors.values(), default=1) == 1:
-            return events
+        return events if self._keeps_all(source) else events.take(np.flatnonzero(self._are_kept(events)))
+
+    def wants_file(self, source: str, keys: Iterable[pa.Table]) -> bool:
+        """Return whether some rule may keep an event of a file. `keys` reads its flags, variations and units."""
+        if self._keeps_all(source) or self._partitions == 1:
+            return True
+        return any(self._are_kept(events).any() for events in keys)
+
+    def _keeps_all(self, source: str) -> bool:
+        return source == UNIT_EVENTS_SOURCE or max(self._factors.values(), default=1) == 1
+
+    def _are_kept(self, events: pa.Table) -> Booleans:
         groups = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(events["variation"]))
         factors = groups.map_to_integers(lambda *key: self._factors.get(key, 1))
         units = truncate_unit_hashes(events["unit_hash"].to_numpy().view(np.int64))
-        return events.take(np.flatnonzero(_is_sampled(units, factors)))
+        return _is_sampled(units, factors, self._partitions)
 
 
 class RecentEvents:
@@ -103,15 +117,23 @@ class RecentEvents:
 
     If there are too many events, the rule with the most events samples half of its units, then a quarter, and so on.
     Where the rule allows it, only its busiest variation is sampled, so that control does not crowd out a canary.
+
+    A sample is spread over all partitions, unless it is *clustered*. Then it has the units of the first partitions, and
+    the files of all others are skipped: one unit in four means three partitions of twelve. That suits rules that read
+    days of events, but not rules that must act while a partition is late.
     """
 
-    def __init__(self, storage: Storage, max_events: int = MAX_EVENTS, max_lookback: int = NEVER) -> None:
+    def __init__(
+        self, storage: Storage, max_events: int = MAX_EVENTS, max_lookback: int = NEVER, *, is_clustered: bool = False
+    ) -> None:
         self._storage = storage
         self._max_events = max_events
         self._max_lookback = max_lookback
         self._buffers: dict[Detector[Any], _RuleBuffer] = {}
         self._positions: dict[int, ReadPosition] = {}
         self._generation = 0
+        self._is_clustered = is_clustered
+        self._partitions = 1
         self._errors: dict[Detector[Any], Exception] = {}
         """The rules that could not observe their events in the last `read`. The next `read` starts over for them."""
 
@@ -136,6 +158,10 @@ class RecentEvents:
         intact = [detector for detector in detectors if detector in earlier and detector not in self._errors]
         known = [detector for detector in intact if not self._is_sparse(detector)]
         added = [detector for detector in detectors if detector not in known]
+        if self._is_clustered and not earlier:
+            self._partitions = max(
+                (topic.partitions for each in manifests for topic in each.topics.values()), default=1
+            )
         self._generation = generation
         self._errors = {}
 
@@ -164,13 +190,13 @@ class RecentEvents:
             flags={detector.contract.flag_key for detector in detectors},
             windows={contract.flag_key: contract.window_us for contract in contracts_with_tables},
         )
-        buffers = {detector: _RuleBuffer.empty(detector) for detector in detectors if detector not in self._buffers}
-        buffers |= {
-            detector: _RuleBuffer(buffer.factors, [*buffer.parts]) for detector, buffer in self._buffers.items()
-        }
+        added = [detector for detector in detectors if detector not in self._buffers]
+        buffers = {detector: _RuleBuffer.empty(detector, self._partitions) for detector in added}
+        buffers |= {detector: replace(buffer, parts=[*buffer.parts]) for detector, buffer in self._buffers.items()}
 
-        sample = _SharedSample()
-        reader = NewEvents(self._storage, wanted, dict(positions), sample.select)
+        sample = _SharedSample(self._partitions)
+        sample.follow({detector: buffers[detector] for detector in detectors})
+        reader = NewEvents(self._storage, wanted, dict(positions), sample.select, sample.wants_file)
         for source, events in reader.read(manifests):
             for detector, observations in self._observe(detectors, source, events):
                 needed = observations.at(observations.time >= since - self._lookback(detector))
@@ -224,13 +250,21 @@ class RecentEvents:
         return min(detector.lookback, self._max_lookback)
 
 
-def sample_units(observations: EventArrays, one_in: Integers | int) -> EventArrays:
-    """Return the events of one unit in `one_in`, chosen by the unit's hash. Each event may have its own factor."""
-    return observations.at(_is_sampled(observations.unit, one_in))
+def sample_units(observations: EventArrays, one_in: int) -> EventArrays:
+    """Return the events of one unit in `one_in`, chosen by the unit's hash."""
+    return observations.at(_is_sampled(observations.unit, one_in, partitions=1))
 
 
-def _is_sampled(units: Integers, one_in: Integers | int) -> Booleans:
-    return np.asarray((units >> _LOW_BITS) % one_in == 0)
+def _is_sampled(units: Integers, one_in: Integers | int, partitions: int) -> Booleans:
+    """Return which unit hashes are in a sample that fills the first of `partitions` partitions before the next.
+
+    Each partition has `one_in` slots, and the sample takes the first `partitions` slots of all. Only the hash decides,
+    so the sample is also right if a producer has put the unit in another partition.
+    """
+    hashes = units.astype(np.uint32)  # divides four times as fast
+    slot_in_partition = (hashes >> _LOW_BITS) % np.asarray(one_in, np.uint32)
+    earlier_slots = (hashes % partitions).astype(np.int64) * one_in
+    return np.asarray(earlier_slots + slot_in_partition < partitions)
 
 
 def _split_by_readers(

@@ -119,6 +119,8 @@ class WindowEvaluator:
         self._closures = ClosureKeeper(storage)
         self._unsampled = frozenset[Detector[Any]]()
         """The rules of which `evaluate_windows` has all events in memory."""
+        self._last_outage_check: tuple[int, Sequence[Detector[Any]]] | None = None
+        """The last complete sliding window in which `watch_newest` has looked for outages, and with which rules."""
         self._lake: _CompleteLake | None = None
         self._behind_since: int | None = None
         self.read_through: int | None = None
@@ -246,6 +248,8 @@ class WindowEvaluator:
         ]
         if self._is_backfill or window < now - _BACKLOG_LAG:
             detectors = []
+        if (window, detectors) == self._last_outage_check and not awaited_window:
+            return  # the lake has not advanced
 
         for detector, observations in self._newest.read(manifests, detectors, window).items():
             one_in = self._newest.one_in(detector)
@@ -254,6 +258,7 @@ class WindowEvaluator:
                 self._newest.raise_error(detector)
                 changes = self._find_changes(detector, observations, time_range, manifests)
                 yield from (signal for signal in changes if signal.ended is None and self._signals.record(signal))
+        self._last_outage_check = None if is_partial else (window, detectors)
 
     def _evaluate_rules(
         self, detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest], since: int, until: int

@@ -9,7 +9,7 @@ import pytest
 
 from contracts.flags import Contract
 from signals.evaluation.comparisons import ComparisonEvaluator
-from signals.evaluation.recent import RecentEvents
+from signals.evaluation.recent import RecentEvents, _SharedSample
 from signals.evaluation.windows import WindowEvaluator
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
@@ -127,6 +127,30 @@ def test_a_sample_of_units_is_kept_if_not_all_events_fit() -> None:
     assert (all_, some) == ([1, 1, 1], [4, 4, 1])
     assert scaled == pytest.approx(units, rel=0.15)
     assert estimate == pytest.approx(share, abs=0.05)
+
+
+@pytest.mark.parametrize("partitioner", ["murmur2", "other"])
+def test_a_clustered_sample_skips_files_and_has_the_same_units_with_any_partitioner(partitioner, monkeypatch):
+    if partitioner == "other":
+        monkeypatch.setattr(
+            "tests.support.signals.lakes.murmur2_partition", lambda units, count: np.arange(len(units)) % count
+        )
+    lake = Lake(EVENTS, flag_key=CONTRACT.flag_key)
+    for number in range(PARTITIONS):
+        lake.checkpoint(number, END)
+    monkeypatch.setattr("signals.evaluation.new_events._BATCH_ROWS", 1)
+    select, files = _SharedSample.select, []
+    monkeypatch.setattr(_SharedSample, "select", lambda *arguments: files.append(1) or select(*arguments))
+
+    recent = RecentEvents(lake.storage, 2_000, is_clustered=True)
+    kept = recent.read([*lake.manifests()], [FALLBACKS], START)[FALLBACKS]
+    assert len(files) == (1 if partitioner == "murmur2" else PARTITIONS)
+
+    everything = RecentEvents(lake.storage).read([*lake.manifests()], [FALLBACKS], START)[FALLBACKS]
+    one_in = recent.one_in(FALLBACKS)[0]
+    assert len(kept) * one_in == pytest.approx(len(everything), rel=0.15)
+    assert len(kept) == np.isin(everything.unit, kept.unit).sum()  # all events of each sampled unit
+    assert set(kept.unit % PARTITIONS) == {0}
 
 
 @pytest.mark.parametrize("detector", DETECTORS, ids=lambda detector: detector.key)
@@ -267,6 +291,15 @@ def test_a_new_worker_finds_an_outage_without_reading_older_events():
     worker.lake.storage.delete(*(manifest.segments[0].name for manifest in worker.lake.manifests()))
     [signal] = worker.watch_newest(45)
     assert (signal.variation, signal.time - signal.evidence.since) == ("candidate", 6 * MINUTE)
+
+
+def test_the_newest_minutes_are_judged_again_only_when_the_lake_has_advanced(monkeypatch):
+    worker, reads = Worker(outages.requests(0)), []
+    read = RecentEvents.read
+    monkeypatch.setattr(RecentEvents, "read", lambda *arguments: reads.append(arguments[-1]) or read(*arguments))
+    for second, read_until in (25, 25), (45, 25), (65, 65):
+        worker.watch_newest(second, read_until)
+    assert len(reads) == len(set(reads)) == 2
 
 
 def test_a_blip_is_no_outage_in_the_newest_minutes_either():

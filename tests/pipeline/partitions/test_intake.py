@@ -8,7 +8,7 @@ import pytest
 from contracts.durations import HOUR
 from contracts.flags import ContractBook
 from pipeline.decode.decoder import BatchDecoder
-from pipeline.partitions.intake import FetchIntake
+from pipeline.partitions.intake import DECODE_WAIT, FetchIntake
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions, TopicFetches
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.fetch import PartitionFetch
@@ -61,12 +61,14 @@ async def test_records_of_a_new_flag_are_accepted_before_the_next_checkpoint() -
 @pytest.mark.asyncio
 async def test_records_that_wait_are_decoded_between_checkpoints() -> None:
     lab = Lab(decode_bytes=10_000)
-    intake, _ = intake_of(lab)
+    intake, owned = intake_of(lab)
     await intake.read_fetch("outcomes", 0, fetch("outcomes", b"{"))
+    intake.decode_due()
+    intake.clock.mono = lambda: owned.partition.undecoded_since + DECODE_WAIT
     async with intake.cpu_lock:
-        intake.decode_oldest()
+        intake.decode_due()
     assert lab.sent == []
-    intake.decode_oldest()
+    intake.decode_due()
     assert len(lab.sent) == 1
 
 
