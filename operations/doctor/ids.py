@@ -1,10 +1,12 @@
 """Checks for event IDs that different events share, and for request IDs that several requests seem to share."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import compress
 from typing import Final
 
 import numpy as np
+import pyarrow as pa
 
 from contracts.relay_markers import VERSION_MARKER
 from contracts.text import shorten
@@ -19,6 +21,7 @@ from operations.doctor.findings import (
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 from operations.doctor.units import MAX_SHOWN_ID_LENGTH, shared_id
 from unit_metrics.kernel.event_ids import EventCopies
+from unit_metrics.kernel.request_ids import IdForms
 
 MIN_DOUBTED_SHARE: Final = 0.5
 """If IDs look unique, this share of the requests must be doubted. Fewer may be slow tools, or waits for approval."""
@@ -41,16 +44,20 @@ def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
 def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     """Report IDs that seem to name several requests of a unit.
 
-    A pause in a request may be a slow tool. So it is a finding only if most requests are doubted, or if their IDs were
-    not made for one request: other units have them too, as they have a turn's number, or they are the unit's own ID.
+    A pause in a request may be a slow tool. So it is a finding only if the IDs were not made for one request: other
+    units have them too, as they have a turn's number, or they are the unit's own ID. It is also a finding if most
+    requests are doubted, and their IDs are not random like a UUID.
     """
     if shared_id(flag.exposures) is not None:  # the requests of many people are mixed
         return
     uses = {(_request_id(event), event.unit) for event in flag.exposures}
     unit_counts = Counter(request_id for request_id, _ in uses)
-    reused_ids = {request_id for request_id, unit in uses if unit_counts[request_id] > 1 or request_id == unit}
     doubted = flag.doubted_requests
-    repeated = [event for event in doubted if _request_id(event) in reused_ids]
+    request_ids = pa.array([_request_id(event) for event in doubted], pa.string())
+    unit_ids = pa.array([event.unit for event in doubted], pa.string())
+    forms = IdForms.of(request_ids, unit_ids, flag.contract.unit)
+    is_reused = np.array([unit_counts[_request_id(event)] > 1 for event in doubted], bool)
+    repeated = [*compress(doubted, is_reused | forms.is_unit_id)]
 
     request_count = len(flag.requests)
     is_repeated = SampleShare(len(repeated), request_count).is_substantial
@@ -62,17 +69,17 @@ def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     example = suspects[0]
     field = "userRequestId" if example.request_id else "traceId"
     named = _name(_request_id(example), example)
-    if is_repeated or _are_most_doubted(flag):
+    if is_repeated or _are_most(flag, compress(doubted, ~forms.is_random)):
         detail = FindingDetail(f"{share} requests go on after a pause, {named}", example.position)
         yield DoctorFinding("reused_request_id", f"several requests of a unit seem to have the same {field}.", [detail])
     else:
         yield NotChecked(f"whether {share} requests wait for a tool or a person, or repeat a {field}, {named}")
 
 
-def _are_most_doubted(flag: FlagSample) -> bool:
+def _are_most(flag: FlagSample, doubted_requests: Iterable[SampledEvent]) -> bool:
     """Count only requests whose outcomes are in the sample. Without its latency, a slow step looks like a pause."""
     outcomes = flag.topics.outcomes
-    doubted = sum(outcomes.has_all_since(event.record_time) for event in flag.doubted_requests)
+    doubted = sum(outcomes.has_all_since(event.record_time) for event in doubted_requests)
     requests = sum(outcomes.has_all_since(request.last_attempt.record_time) for request in flag.requests)
     return doubted >= max(MIN_FAULTY_RECORDS, MIN_DOUBTED_SHARE * requests)
 

@@ -136,7 +136,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "shared_request_id": CauseWording(
         "ids",
-        "{finding}. Leaving out their pauses gives another result: {changes}.",
+        "{finding}. Splitting them at their pauses gives another result: {changes}.",
         "Give each request its own userRequestId, such as a UUID; if these are steps of one request, give them the "
         "same traceId. Then {restart}.",
     ),

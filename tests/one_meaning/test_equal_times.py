@@ -1,5 +1,6 @@
 """A gateway logs whole seconds, so steps begin at equal times. All readers order these steps alike."""
 
+import gc
 import random
 from contextlib import closing
 from itertools import count
@@ -111,6 +112,15 @@ def test_a_query_without_events_finds_no_requests(play):
     rule, _ = observe(play, "gross")
     signal = SIGNAL.model_copy(update={"flag_key": "other"})
     assert play.ask(rule.query(signal)) == []
+
+
+def test_a_cursor_outlives_its_connection(play):
+    cursor = connect(play.root).cursor()
+    gc.collect()
+    call = f"source.requests(records, '{play.contract().version}', 'ai_model_call')"
+    [(requests, steps)] = cursor.sql(f"FROM source.records SELECT len({call}), len(source.steps(records))").fetchall()
+    assert min(requests, steps) > 0
+    assert all(cursor.sql(f"FROM {view} LIMIT 1").fetchall() for view in ("events", "facts", "comparison_route"))
 
 
 def test_a_query_names_the_flag_file_that_its_lake_lacks(play):

@@ -1,6 +1,8 @@
 """A verdict that rests on IDs which the data contradicts holds the release. True copies and slow steps do not."""
 
 import json
+from itertools import product
+from uuid import NAMESPACE_OID, uuid5
 
 import pytest
 
@@ -71,7 +73,13 @@ def session_id(unit, call):
 
 @pytest.mark.parametrize(
     ("ids", "example"),
-    [(turn_number, "'turn-0'"), (session_id, "-session-0'"), (lambda *_: {"userRequestId": "0000"}, "'0000'")],
+    [
+        (turn_number, "'turn-0'"),
+        (lambda unit, call: {"userRequestId": f"{unit}-turn-{call % 2}"}, "-turn-0'"),
+        (lambda _, call: {"userRequestId": f"session-{call // 2}"}, "'session-0'"),
+        (lambda *_: {"userRequestId": "0000"}, "'0000'"),
+        (lambda unit, _: {"userRequestId": unit}, "such as 'u"),
+    ],
 )
 def test_a_repeated_request_id_does_not_expand_a_slower_candidate(tmp_path, ids, example):
     result = serve(started(tmp_path), ids, slower=2.2).read()
@@ -177,14 +185,21 @@ def test_slow_tools_and_approvals_hold_nothing_back(tmp_path, seconds):
     assert (result.next_step, status(result, "evidence")) == ("expand", "shown")
 
 
-def test_an_agent_with_slow_tools_may_win_with_fewer_and_larger_steps(tmp_path):
+def test_what_only_looks_like_a_conversation_is_a_note(tmp_path):
+    result = serve(started(tmp_path), session_id, slower=2.2).read()
+    assert result.next_step == "expand"
+    assert "may be several requests with the same userRequestId" in evidence(result)
+
+
+@pytest.mark.parametrize(("tasks", "pause"), [(1, 20), (2, 20), (1, 4_000)], ids=["tools", "parallel", "approvals"])
+def test_an_agent_that_sends_uuids_may_win_with_fewer_and_slower_steps(tmp_path, tasks, pause):
     play = started(tmp_path)
     for day, unit, variation in play.units(0, 2, 400):
-        steps, size, solves = (2, 1.35, 0.8) if variation == "candidate" else (3, 1, 0.5)
-        for step in range(steps):
-            began, call = day + 20 * step * SECOND, f"{unit}-{step}"
-            play.expose(began, unit, variation, eventId=call, userRequestId=f"{unit}-request")
-            latency, cost = (size * usual * play.rng.uniform(0.8, 1.2) for usual in (2_000, 1))
+        steps, thinking, solves = (2, 5_000, 0.8) if variation == "candidate" else (3, 2_000, 0.5)
+        for task, step in product(range(tasks), range(steps)):
+            began, call = day + (pause * step + 8 * task) * SECOND, f"{unit}-{task}-{step}"
+            play.expose(began, unit, variation, eventId=call, userRequestId=str(uuid5(NAMESPACE_OID, f"{unit}-{task}")))
+            latency, cost = (usual * play.rng.uniform(0.8, 1.2) for usual in (thinking, 1))
             values = {"latencyMs": latency, "estimatedCost": cost, "eventId": f"{call}.call"}
             play.send("outcomes", began + latency / 1_000 * SECOND, unit, variation, event=CALL, **values)
         play.send("outcomes", day + 60 * SECOND, unit, variation, event="done", solved=bool(play.rng.random() < solves))

@@ -1,15 +1,17 @@
 """Which duplicates are different events, and which requests may be several requests."""
 
 import numpy as np
+import pyarrow as pa
 import pytest
 
 from contracts.durations import DAY, SECOND
 from unit_metrics.kernel.call_outcomes import TimedOutcomes
 from unit_metrics.kernel.calls import IS_REQUEST_ID, Attempts, CallMark
 from unit_metrics.kernel.event_ids import EventCopies
-from unit_metrics.kernel.request_ids import RequestDoubts
+from unit_metrics.kernel.request_ids import IdForms, RequestDoubts
 
 TRACE = 2
+UUID, UNIT_ID = "0b8f6c1e-52d4-4c57-9a0e-3f1d2c7b8a90", "7c9e6679-7425-40de-944b-e07fc1f90ae7"
 REQUEST, OTHER_REQUEST = 4 | IS_REQUEST_ID, 6 | IS_REQUEST_ID
 
 
@@ -36,13 +38,14 @@ def attempt(second, key=REQUEST, *, trace=0, failed=False, latency=1_000.0, unit
     return round(second * SECOND), key, trace, CallMark.FAILED.value * failed, latency, unit
 
 
-def doubts_of(attempts):
+def doubts_of(attempts, request_id="r1", assignment_unit="user"):
     time, keys, traces, marks, latency, units = map(np.array, zip(*attempts, strict=True))
     shared = {"time": time, "unit": units, "variation": np.zeros_like(time)}
     shared["call_id"] = 100 + np.arange(len(time))
     outcomes = TimedOutcomes(**shared, is_from_client=np.ones(len(time), bool), latency=latency)
     attempts = Attempts(**shared, arrival=time, request_key=keys, marks=marks, checksum=np.arange(len(time)))
-    return RequestDoubts.of(attempts, outcomes, traces)
+    forms = IdForms.of(pa.array([request_id] * len(time)), pa.array([UNIT_ID] * len(time)), assignment_unit)
+    return RequestDoubts.of(attempts, outcomes, traces, forms)
 
 
 @pytest.mark.parametrize(
@@ -50,7 +53,7 @@ def doubts_of(attempts):
     [
         pytest.param([attempt(0), attempt(6)], 0, 1, id="a quick step"),
         pytest.param([attempt(0), attempt(6.1), attempt(60)], 1, 1, id="a conversation, or slow tools"),
-        pytest.param([attempt(0), attempt(9, failed=True), attempt(60)], 1, 2, id="a failure in a conversation"),
+        pytest.param([attempt(0), attempt(9, failed=True), attempt(60)], 1, 1, id="a failure in a conversation"),
         pytest.param([attempt(0, latency=90_000.0), attempt(92)], 0, 1, id="a slow answer"),
         pytest.param([attempt(0, latency=np.nan), attempt(60)], 0, 1, id="a minute without a latency"),
         pytest.param([attempt(0, latency=np.nan), attempt(61)], 1, 1, id="over a minute without a latency"),
@@ -75,12 +78,25 @@ def test_a_recount_splits_a_request_whose_id_is_contradicted(attempts, doubted, 
         assert (doubts.is_doubted.sum(), len({*doubts.split_keys})) == (doubted, requests)
 
 
-def test_a_recount_leaves_out_the_pauses_of_what_may_be_slow_tools():
-    attempts = [
-        attempt(0),
-        attempt(11),
-        attempt(32),
-        attempt(0, OTHER_REQUEST, unit=1),
-        attempt(8, OTHER_REQUEST, unit=1),
-    ]
-    assert (doubts_of(attempts).skipped_time / SECOND).tolist() == [0, 10, 30, 0, 7]
+CONVERSATION = [attempt(0), attempt(60)]
+APPROVAL = [attempt(0), attempt(7_200)]
+
+
+@pytest.mark.parametrize(
+    ("attempts", "request_id", "assignment_unit", "requests"),
+    [
+        (APPROVAL, UUID, "user", 1),
+        (APPROVAL, UUID.replace("-", ""), "user", 1),
+        (APPROVAL, "req_01J9ZQ4K8M3T7V2XW5", "user", 1),
+        (APPROVAL, f"{UUID}-turn-1", "user", 2),
+        ([attempt(0), attempt(30, OTHER_REQUEST), attempt(60)], UUID, "user", 2),
+        ([*CONVERSATION, attempt(0, unit=1)], "00000000-0000-0000-0000-000000000000", "user", 3),
+        (CONVERSATION, UNIT_ID, "user", 2),
+        (CONVERSATION, UNIT_ID, "request", 1),
+    ],
+)
+def test_a_random_id_is_taken_at_its_word_unless_it_names_something_else(
+    attempts, request_id, assignment_unit, requests
+):
+    doubts = doubts_of(attempts, request_id, assignment_unit)
+    assert (doubts.is_doubted.sum(), len({*doubts.split_keys})) == (1, requests)

@@ -11,7 +11,7 @@ from contracts.durations import DAY, SECOND
 from contracts.flags import Contract
 from contracts.spellings import call_field
 from contracts.windows import MetricWindow
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Booleans, is_run_start
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,
     CallOutcomes,
@@ -39,12 +39,11 @@ OUTCOME_COLUMNS: Final = {
 class CallRoles:
     """The role of each call in its request. A request's columns are on its final attempt."""
 
-    def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents, skipped_time: Integers) -> None:
-        """`skipped_time` is as in `RequestDoubts`, but for each call. It is 0 except in a recount."""
+    def __init__(self, contract: Contract, calls: UnitEvents, readings: UnitEvents) -> None:
         self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
         attempts = as_attempts(calls.without(~self.is_attempt))
         may_have_steps = len(find_shared_keys(attempts)) > 0
-        self.steps = _find_steps(attempts, readings, skipped_time[self.is_attempt]) if may_have_steps else None
+        self.steps = _find_steps(attempts, readings) if may_have_steps else None
         """For each reading; None if every request has one attempt."""
 
         # Entries need the outcomes of requests only for faults, and to divide traces.
@@ -134,10 +133,10 @@ def as_outcomes(readings: UnitEvents) -> CallOutcomes:
     return CallOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
 
 
-def _find_steps(attempts: Attempts, readings: UnitEvents, skipped_time: Integers) -> Steps:
+def _find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
     """Return for each reading which request it is a step of."""
     is_call = np.equal(readings["preference"], OutcomePreference.CALL_EVENT)
-    return Steps.of(attempts, as_outcomes(readings.without(~is_call)), skipped_time).spread(is_call)
+    return Steps.of(attempts, as_outcomes(readings.without(~is_call))).spread(is_call)
 
 
 def _faults_with_metric(contract: Contract) -> int:

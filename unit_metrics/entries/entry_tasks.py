@@ -99,14 +99,12 @@ class EntryTask:
         aftermaths = OutageIntervals.of(calls.unit, calls["time"], is_offline)
         calls = calls.without(is_offline)
         readings = readings.without(aftermaths.contain(readings.unit, readings["time"]))
-        requests = CheckedRequests.of(calls, readings)
-        skipped_time = np.zeros(len(calls.rows), np.int64)
+        requests = CheckedRequests.of(calls, readings, self.calls.contract.unit)
         if query.is_recount:
             calls = requests.split()
-            skipped_time = requests.skipped_time
 
         entering = FirstExposures.among(calls)
-        roles = CallRoles(self.calls.contract, calls, readings, skipped_time)
+        roles = CallRoles(self.calls.contract, calls, readings)
         columns = describe_calls(entering, roles, self.windows, self.counted_routes, query.grows_until)
         if query.is_recount:
             window = MetricWindow(max(window.minimum for window in self.windows), longest_window)

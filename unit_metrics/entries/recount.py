@@ -1,8 +1,8 @@
 """Checks the IDs of calls and readings, and prepares these rows for a recount.
 
 Entries take each ID at its word, and only note which units have a doubted ID. If any unit has one, a readout reads the
-entries again, as a *recount*: different events with one `eventId` all count, and doubted requests lose their
-pauses. A recount decides nothing by itself. It shows whether a verdict rests on these IDs.
+entries again, as a *recount*: different events with one `eventId` all count, and contradicted requests are
+split. A recount decides nothing by itself. It shows whether a verdict rests on these IDs.
 """
 
 from collections.abc import Iterable, Sequence
@@ -25,7 +25,7 @@ from unit_metrics.kernel.event_ids import EventCopies
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents
-from unit_metrics.kernel.request_ids import RequestDoubts
+from unit_metrics.kernel.request_ids import IdForms, RequestDoubts
 
 IdField = Literal["eventId", "userRequestId", "traceId"]
 ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)
@@ -99,13 +99,11 @@ class CheckedRequests(NamedTuple):
     calls: UnitEvents
     is_doubted: Booleans
     split_keys: Integers
-    skipped_time: Integers
-    """These three columns are as in `RequestDoubts`, but for each call."""
+    """These two columns are as in `RequestDoubts`, but for each call."""
 
     @classmethod
-    def of(cls, calls: UnitEvents, readings: UnitEvents) -> Self:
-        count = len(calls.rows)
-        checked = cls(calls, np.zeros(count, bool), calls["request_key"].copy(), np.zeros(count, np.int64))
+    def of(cls, calls: UnitEvents, readings: UnitEvents, assignment_unit: str | None) -> Self:
+        checked = cls(calls, np.zeros(len(calls.rows), bool), calls["request_key"].copy())
         if not checked.split_keys.any():
             return checked
 
@@ -113,10 +111,10 @@ class CheckedRequests(NamedTuple):
         attempts = as_attempts(calls.without(~is_attempt))
         if len(find_shared_keys(attempts)):
             outcomes = as_outcomes(readings.without(np.equal(readings["preference"], OutcomePreference.NONE)))
-            doubts = RequestDoubts.of(attempts, outcomes, calls["trace"][is_attempt])
+            forms = _read_id_forms(calls.table, calls.rows[is_attempt], assignment_unit)
+            doubts = RequestDoubts.of(attempts, outcomes, calls["trace"][is_attempt], forms)
             checked.is_doubted[is_attempt] = doubts.is_doubted
             checked.split_keys[is_attempt] = doubts.split_keys
-            checked.skipped_time[is_attempt] = doubts.skipped_time
         return checked
 
     def split(self) -> UnitEvents:
@@ -164,6 +162,14 @@ def count_doubted_ids(
     for field, (counts, ids) in doubts.items():
         columns |= {f"doubts_{field}": counts, f"doubted_{field}": ids}
     return columns
+
+
+def _read_id_forms(calls: pa.Table, rows: Integers, assignment_unit: str | None) -> IdForms | None:
+    """Return the forms of some calls' request IDs; None except in a recount, since only a recount reads the texts."""
+    if "request_id" not in calls.column_names:
+        return None
+    unit_ids = calls["assigned_id" if "assigned_id" in calls.column_names else "unit_id"]
+    return IdForms.of(calls["request_id"].take(rows), unit_ids.take(rows), assignment_unit)
 
 
 def _find_copies(rows: pa.Table, is_marked: Booleans) -> Integers:

@@ -2,32 +2,50 @@
 
 A request is *doubted* if it goes on after a pause, and one of these holds:
 
-- The pause lasts an hour.
-- The pause follows an answer, and the unit begins another request meanwhile.
-- The pause follows an answer, and other units have the same ID, so it was not made for one request.
-- The pause follows an answer, and no answer is followed by a quick step. That is how a conversation looks.
+1. The pause follows an answer, and other units have the same ID, so the ID was not made for one request.
+2. The pause lasts an hour, or it follows an answer and the unit begins another request meanwhile.
+3. The pause follows an answer, and no answer is followed by a quick step. That is how a conversation looks.
 
-The first three contradict the ID. The last may as well be an agent with slow tools, whose steps are no requests. So a
-recount splits only the first three at each pause. Of the last, it leaves out the time of the pauses after answers.
+An agent with slow tools, with parallel tasks or with approvals shows the last two signs too. So a doubt is only a note,
+unless the ID is *contradicted*: by the first sign, by the second if the ID is not random like a UUID, or by any sign if
+it is the ID of its unit. A recount splits only contradicted requests, at each pause.
 
 A `traceId` that two attempts share besides their `userRequestId` confirms the step between them, unless it takes an
-hour. A doubt is no proof, because a slow tool or a wait for approval can look the same. So it regroups no request.
+hour.
 """
 
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.durations import HOUR
 from sinks.formats.arrays import Booleans, Integers, is_run_start
-from unit_metrics.kernel.arrays import Floats, hash_rows, max_by_group, unit_time_keys
+from unit_metrics.kernel.arrays import Floats, hash_rows, is_set, max_by_group, unit_time_keys
 from unit_metrics.kernel.call_outcomes import TimedOutcomes, durations
 from unit_metrics.kernel.calls import IS_REQUEST_ID, NO_KEY, Attempts, CallMark, Codes
 from unit_metrics.kernel.grouping import MAX_PAUSE, MAX_UNMEASURED_PAUSE, find_shared_keys
 
 MAX_REST: Final = HOUR
 """A request that goes on after a pause of this length is always doubted."""
+
+_RANDOM_ENDING: Final = r"([0-9a-fA-F]{4}-[0-9a-fA-F]{12}|[0-9A-Za-z]{16})$"
+"""How a UUID ends, or an ID like `req_01J9ZQ4K8M3T7V2XW5`."""
+
+
+class IdForms(NamedTuple):
+    """What the text of each attempt's request ID says about its origin."""
+
+    is_random: Booleans
+    is_unit_id: Booleans
+
+    @classmethod
+    def of(cls, request_ids: pa.Array, unit_ids: pa.Array, assignment_unit: str | None) -> Self:
+        """Judge the IDs. If each request is a unit, a request may well have the ID of its unit."""
+        is_unit_id = is_set(pc.equal(request_ids, unit_ids)) & (assignment_unit != "request")
+        return cls(is_set(pc.match_substring_regex(request_ids, _RANDOM_ENDING)), is_unit_id)
 
 
 @dataclass(frozen=True)
@@ -37,14 +55,15 @@ class RequestDoubts:
     is_doubted: Booleans
     """True for one attempt of each doubted request: the first attempt that may begin another request."""
     split_keys: Integers
-    """The request keys with which a recount splits the doubted requests."""
-    skipped_time: Integers
-    """The length of the pauses that a recount leaves out before the attempt, in µs."""
+    """The request keys with which a recount splits the contradicted requests."""
 
     @classmethod
-    def of(cls, attempts: Attempts, outcomes: TimedOutcomes, traces: Codes) -> Self:
-        """Check attempts and call outcomes without duplicates. `traces` has a hash of each attempt's trace, or 0."""
-        doubts = cls(np.zeros(len(attempts), bool), attempts.request_key.copy(), np.zeros(len(attempts), np.int64))
+    def of(cls, attempts: Attempts, outcomes: TimedOutcomes, traces: Codes, forms: IdForms | None = None) -> Self:
+        """Check attempts and call outcomes without duplicates. `traces` has a hash of each attempt's trace, or 0.
+
+        Without `forms`, requests are only doubted, and none is split.
+        """
+        doubts = cls(np.zeros(len(attempts), bool), attempts.request_key.copy())
         rows = find_shared_keys(attempts)
         if not len(rows):
             return doubts
@@ -56,22 +75,25 @@ class RequestDoubts:
 
         has_long_rest = gaps.in_same_key(gaps.is_long_rest)
         has_rest = gaps.in_same_key(gaps.is_rest)
-        is_contradicted = has_long_rest | gaps.in_same_key(gaps.find_overtaken(attempts) | gaps.find_reused(attempts))
+        is_reused = gaps.in_same_key(gaps.find_reused(attempts))
+        is_interrupted = has_long_rest | gaps.in_same_key(gaps.find_overtaken(attempts))
         is_conversation = has_rest & ~gaps.in_same_key(gaps.is_quick_step)
         # A trace without a request ID is split at its pauses anyway, once an answer is followed by a pause.
         is_retried_late = has_long_rest & ~has_rest
-        is_doubted = np.where(gaps.attempts.has_request_id, is_contradicted | is_conversation, is_retried_late)
+        has_request_id = gaps.attempts.has_request_id
+        is_doubted = np.where(has_request_id, is_reused | is_interrupted | is_conversation, is_retried_late)
 
         is_pause = is_doubted & (gaps.is_pause | gaps.is_long_rest)
         pauses = np.flatnonzero(is_pause)
         doubts.is_doubted[rows[pauses[is_run_start(gaps.key[pauses])]]] = True
+        if forms is None:
+            return doubts
 
-        is_skipped = is_pause & gaps.is_rest & ~is_contradicted
-        doubts.skipped_time[rows] = gaps.total_in_key(gaps.length * is_skipped)
-
-        part = np.cumsum(is_pause & ~is_skipped)[is_doubted]
-        doubted = rows[is_doubted]
-        doubts.split_keys[doubted] = hash_rows(attempts.request_key[doubted], part) | IS_REQUEST_ID
+        is_contradicted = is_reused | (is_interrupted & ~forms.is_random[rows]) | forms.is_unit_id[rows]
+        is_split = is_doubted & (is_contradicted | ~has_request_id)
+        part = np.cumsum(is_pause)[is_split]
+        split = rows[is_split]
+        doubts.split_keys[split] = hash_rows(attempts.request_key[split], part) | IS_REQUEST_ID
         return doubts
 
 
@@ -83,7 +105,7 @@ class _Gaps:
         self.key: Integers = np.cumsum(starts_key) - 1
         busy_until = np.maximum.accumulate(unit_time_keys(self.key, attempts.time + durations(latency))).imag
         self._idle_since = np.where(starts_key, attempts.time, np.roll(busy_until, 1)).astype(np.int64)
-        self.length = length = attempts.time - self._idle_since
+        length = attempts.time - self._idle_since
 
         is_confirmed = attempts.has_request_id & (traces != NO_KEY) & (traces == np.roll(traces, 1))
         is_open = ~starts_key & ~is_confirmed
@@ -99,12 +121,6 @@ class _Gaps:
     def in_same_key(self, is_marked: Booleans) -> Booleans:
         """Return for each attempt whether any attempt with its key is marked."""
         return np.asarray(np.bincount(self.key, is_marked)[self.key] > 0)
-
-    def total_in_key(self, values: Integers) -> Integers:
-        """Return for each attempt the sum of the values up to it, among the attempts with its key."""
-        total = np.cumsum(values)
-        before_key = (total - values)[is_run_start(self.key)]
-        return np.asarray(total - before_key[self.key])
 
     def find_overtaken(self, all_attempts: Attempts) -> Booleans:
         """Return the rests during which their unit has begun another attempt."""

@@ -40,11 +40,8 @@ class Steps:
         return cls(np.full(count, NO_STEP), np.zeros(count))
 
     @classmethod
-    def of(cls, exposures: Attempts, outcomes: TimedOutcomes, skipped_time: Integers | int = 0) -> Self:
-        """Find the steps, given exposures and call outcomes without duplicates.
-
-        `skipped_time` is as in `RequestDoubts`, and does not count towards a step's delay.
-        """
+    def of(cls, exposures: Attempts, outcomes: TimedOutcomes) -> Self:
+        """Find the steps, given exposures and call outcomes without duplicates."""
         steps = cls.none(len(outcomes))
         units = exposures.unit[find_shared_keys(exposures)]
         if not len(units):
@@ -61,8 +58,7 @@ class Steps:
         groups = AttemptGroups.of(attempts, max_by_group(outcomes.latency[rows], attempt, len(attempts)))
         first = groups.first[attempt]
         steps.request[rows] = np.where(first == groups.last[attempt], NO_STEP, first)
-        start = (exposures.time - skipped_time)[kept]
-        steps.delay[rows] = (start[attempt] - start[first]) / 1_000
+        steps.delay[rows] = (attempts.time[attempt] - attempts.time[first]) / 1_000
         return steps
 
     @property

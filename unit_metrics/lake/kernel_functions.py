@@ -10,7 +10,7 @@ A list must fit into memory. So each function first reduces the records to a few
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import fields
-from functools import partial
+from functools import cache
 from typing import Any, Final
 
 import duckdb
@@ -56,12 +56,19 @@ _REQUEST: Final = pa.schema(
     | dict.fromkeys(["latency", "cost"], pa.float64())
 )
 
+_CONTRACTS: Final[dict[str, Contract]] = {}
+"""The flag files of all connections, by version. A version is a hash of its file."""
+
 
 def create_kernel_functions(connection: duckdb.DuckDBPyConnection, contracts: Iterable[Contract]) -> None:
-    """Create `source.steps` and `source.requests`."""
-    read_calls = partial(_read_calls, {contract.version: contract for contract in contracts})
+    """Create `source.steps` and `source.requests`.
+
+    DuckDB frees a Python function with its connection, although a cursor may still call it. So all connections share
+    the same functions, which caches keep alive.
+    """
+    _CONTRACTS.update((contract.version, contract) for contract in contracts)
     step_event = _create_reader(connection, "read_step_event", _read_step_events, _STEP_INPUTS, _STEP_EVENT)
-    call_event = _create_reader(connection, "read_call_event", read_calls, CALL_COLUMNS, _CALL_EVENT)
+    call_event = _create_reader(connection, "read_call_event", _read_calls, CALL_COLUMNS, _CALL_EVENT)
     _create_list_function(connection, "find_steps", _find_steps, _STEP_EVENT, _STEP)
     _create_list_function(connection, "find_requests", _find_requests, _CALL_EVENT, _REQUEST)
 
@@ -82,13 +89,9 @@ def _create_reader(
     """Create a function of some columns of a record, and of constant texts. Return its first argument, in SQL."""
     inputs = pa.schema(map(_RECORD.field, sorted(columns)))
 
-    def read_batch(records: pa.ChunkedArray, texts: pa.ChunkedArray) -> pa.ChunkedArray:
-        events = pa.Table.from_struct_array(records)
-        owner = {"unit_id": events["unit_id"], "variation_name": events["variation"]}
-        return _as_table({**read(events, *texts[0].as_py()), **owner}, result).to_struct_array()
-
     parameters = [_sql_type(connection, pa.struct(inputs)), "VARCHAR[]"]
-    connection.create_function(name, read_batch, parameters, _sql_type(connection, pa.struct(result)), type="arrow")
+    returned = _sql_type(connection, pa.struct(result))
+    connection.create_function(name, _on_batches(read, result), parameters, returned, type="arrow")
 
     values = {column: _CONVERSIONS.get(column, f'record."{column}"') for column in inputs.names}
     return "{" + ", ".join(f"'{column}': {value}" for column, value in values.items()) + "}"
@@ -102,14 +105,28 @@ def _create_list_function(
     result: pa.Schema,
 ) -> None:
     """Create a function from a list of rows to another list of rows."""
+    parameter, returned = (_sql_type(connection, pa.list_(pa.struct(row))) for row in (inputs, result))
+    connection.create_function(name, _on_lists(compute, result), [parameter], returned, type="arrow")
 
+
+@cache
+def _on_batches(read: Callable[..., Mapping[str, Any]], result: pa.Schema) -> Callable[..., pa.ChunkedArray]:
+    def read_batch(records: pa.ChunkedArray, texts: pa.ChunkedArray) -> pa.ChunkedArray:
+        events = pa.Table.from_struct_array(records)
+        owner = {"unit_id": events["unit_id"], "variation_name": events["variation"]}
+        return _as_table({**read(events, *texts[0].as_py()), **owner}, result).to_struct_array()
+
+    return read_batch
+
+
+@cache
+def _on_lists(compute: Callable[[pa.Table], pa.Table], result: pa.Schema) -> Callable[..., pa.Array]:
     def compute_lists(lists: pa.ChunkedArray) -> pa.Array:
         tables = [compute(pa.Table.from_struct_array(rows.values)) for rows in lists]
         rows = pa.concat_tables([result.empty_table(), *tables]).to_struct_array().combine_chunks()
         return pa.ListArray.from_arrays(np.cumsum([0, *map(len, tables)]), rows)
 
-    parameter, returned = (_sql_type(connection, pa.list_(pa.struct(row))) for row in (inputs, result))
-    connection.create_function(name, compute_lists, [parameter], returned, type="arrow")
+    return compute_lists
 
 
 def _read_step_events(events: pa.Table) -> dict[str, Any]:
@@ -133,10 +150,10 @@ def _find_steps(events: pa.Table) -> pa.Table:
     return _as_table({"unit_id": events["unit_id"], "copy": events["copy"], **vars(steps)}, _STEP).filter(steps.is_step)
 
 
-def _read_calls(contracts: Mapping[str, Contract], events: pa.Table, version: str, call_event: str) -> dict[str, Any]:
-    if version not in contracts:
+def _read_calls(events: pa.Table, version: str, call_event: str) -> dict[str, Any]:
+    if version not in _CONTRACTS:
         raise EvidenceError(f"the lake has no flag file of the version {version}; query the lake that has the signal")
-    return vars(CallEvents.of(contracts[version], events, call_event))
+    return vars(CallEvents.of(_CONTRACTS[version], events, call_event))
 
 
 def _find_requests(events: pa.Table) -> pa.Table:

@@ -60,6 +60,7 @@ def test_a_constant_request_id_is_found_among_agent_steps():
         pytest.param(lambda _, call: {"userRequestId": f"turn-{call}"}, (0, 40), id="unique within a unit"),
         pytest.param(lambda user, _: {"userRequestId": f"r{user}"}, (0, 3, 600), id="an agent with a slow tool"),
         pytest.param(lambda user, _: {"userRequestId": f"r{user}", "traceId": f"t{user}"}, (0, 600), id="one trace"),
+        pytest.param(lambda user, _: {"userRequestId": f"{user:032x}"}, (0, 20, 40), id="slow tools and UUIDs"),
     ],
 )
 def test_the_advised_ids_are_no_finding(ids, seconds):
