@@ -36,7 +36,7 @@ _BURST_SHARE: Final = 0.25
 """A rule that has enough units for less than this share of the hours with traffic owes them to a burst."""
 
 _OUTAGE_REQUESTS: Final = 40
-"""How many failed requests the rules of `evidence init` need at most."""
+"""How many failed requests the rules of `evidence init` need in an A/B test. A small canary needs fewer."""
 
 _GUARANTEED_TIME: Final = 5 * MINUTE
 
@@ -90,7 +90,7 @@ def unnoticed_time(requests_by_minute: Integers) -> int | None:
 
 
 def describe_unnoticed(variation: str, wait: int) -> str:
-    return f"{variation} has so few requests that a total outage could go unnoticed for up to {duration(wait)}"
+    return f"{variation} has so few requests that a total outage could go unnoticed for about {duration(wait)}"
 
 
 def find_shortage(detector: Detector[Any], observations: Observations, period: TimeSpan) -> UnitShortage | None:

@@ -40,7 +40,7 @@ class WatchedVariation(msgspec.Struct):
     steady_since: int = 0
     """When its latest 25 units began to arrive."""
     stops: tuple[int, ...] = ()
-    """When its steady traffic has stopped at once, in the last days."""
+    """For each hour of the day, when its steady traffic has last stopped at once."""
     ended_at: int = 0
     """When it was last known to have no users. Earlier exposures say nothing about its share."""
 

@@ -60,8 +60,8 @@ def render_gate(result: GateResult, width: int) -> RenderableType:
 
 
 def _pipeline_alert(readout: BaseReadout) -> Iterator[Text]:
-    """Yield a red notice while the flag is not guarded."""
-    if problem := readout.pipeline_problem:
+    """Yield a red notice while the flag is not guarded, unless the headline says so."""
+    if (problem := readout.pipeline_problem) and problem.title != headline(readout):
         yield Text.assemble((f"{problem.title}\n", "bold red"), f"{problem.impact} {safe_text(problem.fix)}\n")
 
 

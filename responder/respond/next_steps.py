@@ -94,7 +94,7 @@ def _is_reported_as_incident(readout: BaseReadout) -> bool:
     if readout.next_step not in {"pause", "roll_back", "resume"}:
         return False
 
-    if readout.silence and readout.next_step == "resume":
+    if readout.silence and readout.next_step != "roll_back":
         return True
 
     reported = {signal.variation for signal in readout.signals if signal.holds_release and signal.severity == "severe"}

@@ -20,8 +20,9 @@ _STEADY_UNITS: Final = 25
 _STEADY_TIME: Final = 4 * MINUTE
 """Traffic is steady if its last 25 units came within four minutes. Traffic that fades in the evening is not."""
 
-_STOP_MEMORY: Final = 8 * DAY
-_STOPS_OF_BURSTS: Final = 3
+_STOP_MEMORY: Final = 15 * DAY
+_BURST_HOURS: Final = 3
+"""Traffic that has stopped at once in this many different hours of the day comes in bursts."""
 
 
 class SilenceTest:
@@ -125,9 +126,10 @@ class SilenceTest:
         if not (has_most_users and self._was_steady):
             return False
 
-        ages = [state.since - stop for stop in state.stops if state.since - stop < _STOP_MEMORY]
+        stops = [stop for stop in state.stops if state.since - stop < _STOP_MEMORY]
+        ages = (state.since - stop for stop in stops)
         is_closing_time = any(age > HOUR and (age + HOUR) % DAY < 2 * HOUR for age in ages)
-        comes_in_bursts = sum(age < DAY for age in ages) >= _STOPS_OF_BURSTS
+        comes_in_bursts = len({stop % DAY // HOUR for stop in stops}) >= _BURST_HOURS
         return not is_closing_time and not comes_in_bursts
 
     @property
@@ -137,7 +139,8 @@ class SilenceTest:
     def _remember_stop(self) -> None:
         state = self.state
         if self._was_steady and not state.has_witnesses:
-            state.stops = (*(stop for stop in state.stops if state.since - stop < _STOP_MEMORY), state.since)
+            by_hour = {stop % DAY // HOUR: stop for stop in (*state.stops, state.since)}
+            state.stops = tuple(by_hour.values())
 
     def _restart(self, time: int) -> None:
         state = self.state
