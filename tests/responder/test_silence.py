@@ -1,0 +1,110 @@
+"""When the lack of a variation's exposures counts as a silence."""
+
+from itertools import count
+
+import pytest
+
+from contracts.durations import DAY, HOUR, MINUTE, SECOND
+from readout.decide.release.excess import UnitExposure
+from responder.traffic.silence import SilenceTest
+from responder.traffic.topics import SeenExposure
+from sinks.responder_presence import WatchedVariation
+
+
+class Traffic:
+    """The candidate's test, with a new user for each request."""
+
+    def __init__(self, share, source="service"):
+        self.now, self.users, self.units = 1_000 * DAY, count(), []
+        self.test = SilenceTest(WatchedVariation("route", "candidate", share, source, self.now))
+
+    def run(self, minutes, duration=0, **per_minute):
+        """Let minutes pass with these requests of each variation. Return whether the candidate is silent."""
+        for _ in range(minutes):
+            self.now += MINUTE
+            names = [name for name, requests in per_minute.items() for _ in range(requests)]
+            times = {"event_time": self.now - duration, "arrived_at": self.now}
+            exposures = [
+                SeenExposure("route", name, 0, duration, unit_id=next(self.users) + 1, **times) for name in names
+            ]
+            self.units += [UnitExposure(self.now, name, (), is_excluded=False) for name in names]
+            self.test.add(exposures, {"control", "candidate"}, self.units[-1_000:])
+            self.test.judge(self.now, is_candidate=True)
+        return bool(self.test.state.noticed_at)
+
+    def stop_and_resume(self, after):
+        """Return whether steady traffic that stops at once is a silence. It resumes `after` its start."""
+        start = self.now
+        self.run(5, candidate=10)
+        is_silent = self.run(4)
+        self.now = start + after
+        return is_silent
+
+
+@pytest.mark.parametrize(("share", "needed"), [(0.01, 1_535), (0.05, 301), (0.5, 23)])
+def test_a_silence_needs_witnesses_whose_chance_is_one_in_five_million(share, needed):
+    traffic = Traffic(share)
+    traffic.run(1, control=needed - 1)
+    assert not traffic.run(10)
+    assert traffic.run(1, control=1)
+
+
+def test_a_silence_lasts_three_minutes_from_its_first_witness():
+    traffic = Traffic(0.5)
+    traffic.run(60)
+    assert not traffic.run(3, control=1_000)
+    assert traffic.run(1, control=1_000)
+    assert not traffic.run(1, candidate=1)
+
+
+def test_a_slow_candidate_gets_the_time_that_its_requests_take():
+    traffic = Traffic(0.5)
+    traffic.run(1, duration=10 * MINUTE, candidate=5)
+    assert not traffic.run(13, control=100)
+    assert traffic.run(1, control=100)
+
+
+def test_old_conversations_of_a_stopped_variation_and_replays_are_no_witnesses():
+    traffic = Traffic(0.5)
+    assert not traffic.run(10, retired=100)
+    assert not traffic.run(10, duration=HOUR, control=100)
+
+
+def test_witnesses_of_a_small_share_do_not_count_for_a_larger_share():
+    traffic = Traffic(0.01)
+    traffic.run(10, control=10)
+    traffic.test.expect(0.5, "service", traffic.now)
+    assert not traffic.run(3, control=10)
+    assert traffic.run(1, control=10)
+
+
+def test_without_a_known_share_only_a_variation_that_had_users_is_silent_and_for_a_day():
+    traffic = Traffic(1, "traffic")
+    assert not traffic.run(10, control=200)
+    traffic.run(5, control=190, candidate=10)
+    assert traffic.run(4, control=190)
+
+    traffic.now += DAY
+    assert not traffic.run(10, control=190)
+
+
+@pytest.mark.parametrize(("per_minute", "is_silent"), [(4, False), (5, True)])
+def test_a_candidate_with_all_users_is_silent_unless_its_traffic_has_faded(per_minute, is_silent):
+    traffic = Traffic(1)
+    traffic.run(30, candidate=100)
+    traffic.run(10, candidate=per_minute)
+    assert not traffic.run(2)
+    assert traffic.run(1) == is_silent
+    assert traffic.run(600) == is_silent
+
+
+def test_a_daily_closing_time_alarms_once_and_hides_no_outage_at_another_time():
+    traffic = Traffic(1)
+    pauses = [DAY + 20 * MINUTE, DAY - 10 * MINUTE, 18 * HOUR, 10 * MINUTE, HOUR]
+    assert [*map(traffic.stop_and_resume, pauses)] == [True, False, False, True, True]
+
+
+def test_traffic_that_comes_in_bursts_alarms_three_times_until_it_has_been_steady_for_two_weeks():
+    traffic = Traffic(1)
+    pauses = [3 * HOUR, 3 * HOUR, 3 * HOUR, 15 * DAY + SECOND, HOUR]
+    assert [*map(traffic.stop_and_resume, pauses)] == [True, True, True, False, True]
