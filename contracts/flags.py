@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, time
+from itertools import pairwise
 from types import MappingProxyType
 from typing import ClassVar, Final, Literal
 
@@ -432,6 +433,12 @@ class Contract:
     def state_at(self, at_us: int) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""
         return next((state for state, since in reversed(self.states) if since <= at_us), None)
+
+    def offline_time(self, since: int, until: int) -> int:
+        """Return for how long the experiment is `offline` between two times, in µs."""
+        states = pairwise([*self.states, (None, MAX_TIME)])
+        pauses = ((start, end) for (state, start), (_, end) in states if state == "offline")
+        return sum(max(min(end, until) - max(start, since), 0) for start, end in pauses)
 
     def fact_state(self, variation: str, at_us: int) -> State | None:
         """Return the state of a fact. Before the first state, control and the rollback target are `offline`.

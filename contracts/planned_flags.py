@@ -15,7 +15,7 @@ from contracts.durations import DAY
 from contracts.exclusions import AttributeValue
 from contracts.flag_files import State
 from contracts.flags import Contract, load_contract
-from contracts.release_history import ReleaseHistory, last_stage_step
+from contracts.release_history import ReleaseHistory
 from contracts.release_plan import SHARE_DIGITS, STAGES, ReleasePlan, Stage
 from contracts.release_steps import ADOPTED, EVERYONE, RouteParts, Split, Step, StepTerms, route_changes
 from contracts.times import MIN_TIME, format_time, to_microseconds
@@ -84,7 +84,7 @@ class PlannedFlag:
 
     @property
     def next_stage(self) -> Stage | None:
-        """The stage that comes next: the first one after a stop, and None after the last one."""
+        """The stage that comes next: the first one after a stop, unless it is resumed, and None after the last one."""
         stage = self.history.stage
         if self.history.finish:
             return None
@@ -183,25 +183,28 @@ class PlannedFlag:
 
     @property
     def test_end(self) -> datetime | None:
-        """When the A/B test ends. A test of a week or more ends at midnight, as all tests of version 0.6.0 do."""
+        """When the A/B test ends.
+
+        Without a pause, a test of a week or more ends at midnight, as all tests of version 0.6.0 do.
+        """
         test = next((step for step in self.history.measured_steps if step.kind == "ab"), None)
         if test is None or test.since is None:
             return None
         length = timedelta(microseconds=(test.terms or self.terms).test_us or 0)
         end = test.since.astimezone(UTC) + length
         is_of_earlier_version = test.terms is not None and test.terms.is_inferred
-        return _next_midnight(end) if length >= _WEEK or is_of_earlier_version else end
+        return self._after_pauses(test, _next_midnight(end) if length >= _WEEK or is_of_earlier_version else end)
 
     @property
     def stage_deadline(self) -> datetime | None:
         """When the running stage must be decided. Before the test, that is a week after the stage could have ended."""
-        step = last_stage_step(self.history.attempt)
+        step = next((step for step in self.history.measured_steps if step.kind == self.history.stage), None)
         if step is None or step.since is None or self.history.state != "running":
             return None
         if step.kind == "ab":
             return self.test_end
         planned_time = self.plan.canary_time if step.kind == "canary" else None
-        return step.since + timedelta(microseconds=planned_time or 0) + _WEEK
+        return self._after_pauses(step, step.since + timedelta(microseconds=planned_time or 0) + _WEEK)
 
     @property
     def finish_due_at(self) -> datetime | None:
@@ -233,7 +236,7 @@ class PlannedFlag:
 
         finish = self.history.finish
         steps = [step for step in self.history.measured_steps if finish is None or step.number <= finish.number]
-        stages = {step.kind: step for step in steps}
+        stages = {step.kind: step for step in reversed(steps)}  # each stage as it began
         experiment.insert(position, "states", _states([step for step in steps if step.kind in STATE_OF_STAGE]))
         if end := self.test_end:
             if end.time() != time():
@@ -252,6 +255,14 @@ class PlannedFlag:
         if self.retired:
             add_retired(content["flag"], self.retired)
         return load_contract(dump_yaml(content), self.file.file)
+
+    def _after_pauses(self, stage: Step, deadline: datetime) -> datetime:
+        """Return a stage's deadline, moved by the length of each pause that began before it."""
+        for step in self.history.attempt:
+            is_resumption = step.kind == stage.kind and step.number > stage.number
+            if is_resumption and step.resumes and step.since and step.resumes.since < deadline:
+                deadline += step.since - step.resumes.since
+        return deadline
 
 
 def describe_route(file: Contract, variation: str) -> str:
@@ -290,15 +301,26 @@ def _route_parts(file: Contract, variation: str) -> RouteParts:
 
 
 def _states(stages: Sequence[Step]) -> list[CommentedMap]:
-    """Return the entries of `states`. Their times ascend even if the clocks of the steps disagree."""
+    """Return the entries of `states`. Their times ascend even if the clocks of the steps disagree.
+
+    A pause is `offline`. Once a winner has all users again, its canary is a part of that pause.
+    """
     if not stages:
         return [inline({"state": "offline", "from": format_time(MIN_TIME)})]
 
+    starts: list[tuple[State, datetime]] = []
+    for step in stages:
+        is_first = step is stages[0]
+        if step.resumes and not is_first and starts[-1][0] != "offline":
+            starts.append(("offline", step.resumes.since))
+        if is_first or not (step.returns_to and step.kind == "canary"):
+            starts.append((STATE_OF_STAGE[step.kind], step.since or step.approved_at))
+
     entries = []
     since = 0
-    for step in stages:
-        since = max(to_microseconds(step.since or step.approved_at), since + 1)
-        entries.append(inline({"state": STATE_OF_STAGE[step.kind], "from": format_time(since, "microseconds")}))
+    for state, start in starts:
+        since = max(to_microseconds(start), since + 1)
+        entries.append(inline({"state": state, "from": format_time(since, "microseconds")}))
     return entries
 
 

@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import dropwhile, pairwise, takewhile
+from itertools import pairwise, takewhile
 from typing import Literal
 
 from msgspec.structs import replace
 
 from contracts.release_plan import STAGES, Stage
-from contracts.release_steps import Split, Step, StepTerms
+from contracts.release_steps import OutageRecord, Split, Step, StepTerms
 
 ReleaseState = Literal["not_started", "running", "expanded", "stopping", "stopped", "finished"]
 """Where a release is. docs/architecture.md has the diagram."""
@@ -20,7 +20,8 @@ class ReleaseHistory:
     """A flag's whole log, as seen from one version of its flag file.
 
     A *release* is the steps under one experiment key. An *attempt* is a part of a release in which one route goes
-    through the stages. What the flag may serve, and which step is pending, do not depend on the experiment key.
+    through the stages. A stop ends the attempt, unless the next stage resumes it. What the flag may serve, and which
+    step is pending, do not depend on the experiment key.
     """
 
     records: Sequence[Step]
@@ -108,28 +109,26 @@ class ReleaseHistory:
 
     @property
     def is_return(self) -> bool:
-        """Whether the attempt is a winner's way back after a rollback for failures: a canary, and then all users."""
+        """Whether a winner has resumed its attempt. It takes a canary first, because at 100% it has no control."""
         step = last_stage_step(self.attempt)
         return step is not None and step.returns_to is not None
 
     @property
     def win(self) -> Step | None:
-        """The step that gave the candidate all users: in this attempt, or in the attempt to which it returns."""
-        step = last_stage_step(self.attempt)
-        if step and step.returns_to:
-            return next((earlier for earlier in self.taken if earlier.number == step.returns_to), None)
-        return step if step and step.kind == "expand" else None
+        """The step of the attempt that first gave the candidate all users."""
+        return next((step for step in self.attempt if step.kind == "expand"), None)
+
+    @property
+    def outages(self) -> list[OutageRecord]:
+        """The outages after which the attempt was resumed."""
+        return [step.resumes for step in self.attempt if step.resumes]
 
     @property
     def measured_steps(self) -> list[Step]:
-        """The steps whose units are compared: the attempt, unless a winner is back at all users.
-
-        That winner keeps the result of its test. So its first attempt counts, followed by its new expansion.
-        """
-        if not (self.is_return and self.stage == "expand"):
-            return self.attempt
-        tested = next((attempt for attempt in self._attempts if self.win in attempt), [])
-        return [*tested, *dropwhile(lambda step: step.kind != "expand", self.attempt)]
+        """The steps whose units are compared: the attempt, unless a winner's canary must be judged by its own units."""
+        stage = last_stage_step(self.attempt)
+        is_winners_canary = stage and stage.returns_to and stage.kind == "canary"
+        return self.attempt[self.attempt.index(stage) :] if stage and is_winners_canary else self.attempt
 
     @property
     def finish(self) -> Step | None:
@@ -194,7 +193,7 @@ class ReleaseHistory:
 
     @property
     def stage(self) -> Stage | None:
-        """The furthest stage of the attempt, even if it was stopped."""
+        """The last stage of the attempt, even if it was stopped."""
         return _stage_of(self.attempt)
 
     @property
@@ -208,7 +207,8 @@ class ReleaseHistory:
 
         Once a later stage is taken, such a write gives the candidate to nobody new, unless that stage is stopped.
         """
-        stages = [step.number for step in self.last_attempt if step.stage]
+        resumed_at = max((step.number for step in self.last_attempt if step.resumes), default=0)
+        stages = [step.number for step in self.last_attempt if step.stage and step.number >= resumed_at]
         first = min(stages, default=0) if self.is_stopped else max(stages, default=0) + 1
         confirmed = {step.begun_at for step in self.taken}
         settled = {step.number for step in self.all_steps if step.is_taken or step.status == "dropped"}
@@ -264,11 +264,12 @@ def last_stage_step(steps: Sequence[Step]) -> Step | None:
 
 
 def _continues(attempt: Sequence[Step], step: Step) -> bool:
-    """Return whether a step belongs to an attempt: a stop, an exclusion, or a later stage of the same route."""
+    """Return whether a step belongs to an attempt: a stop, an exclusion, a resumption, or the route's next stage."""
     previous = attempt[-1]
     if step.experiment_key != previous.experiment_key:
         return False
-    if step.stage is None or any(earlier.kind == "finish" for earlier in attempt):
+    is_finished = any(earlier.kind == "finish" for earlier in attempt)
+    if step.stage is None or step.resumes or step.returns_to or is_finished:
         return True
 
     reached = _stage_of(attempt)

@@ -113,6 +113,17 @@ class StepTerms(Struct, frozen=True, kw_only=True):
         own_changes = route_changes(self.route, other.route) - route_changes(self.control_route, other.control_route)
         return self.candidate == other.candidate and not own_changes
 
+    def has_same_control(self, other: "StepTerms") -> bool:
+        """Return whether control's route is unchanged, apart from changes that the candidate has got too."""
+        return route_changes(self.control_route, other.control_route) <= route_changes(self.route, other.route)
+
+
+class OutageRecord(Struct, frozen=True):
+    """The failures for which a candidate was rolled back. A pause lasts from their start until the stage is resumed."""
+
+    incident_id: str
+    since: datetime
+
 
 class Step(Struct, frozen=True, kw_only=True):
     """One change of a release's split. The field names are those of the JSON, and must not change."""
@@ -144,6 +155,8 @@ class Step(Struct, frozen=True, kw_only=True):
     """For a rollback: its signal."""
     returns_to: int | None = None
     """For a stage on a winner's way back, which has no test: the `number` of the step that first gave it all users."""
+    resumes: OutageRecord | None = None
+    """For a stage that continues its attempt after a rollback: the outage that has interrupted it."""
 
     begun_at: datetime | None = None
     """When a responder last began to change the flag."""
@@ -194,6 +207,11 @@ class Step(Struct, frozen=True, kw_only=True):
     def stage(self) -> Stage | None:
         """The stage that the step begins; None for the steps that give the candidate to nobody new."""
         return next((stage for stage in STAGES if stage == self.kind), None)
+
+    @property
+    def resumes_stage(self) -> bool:
+        """Whether the step continues the stage that was stopped, unlike a winner's canary."""
+        return self.resumes is not None and self.returns_to is None
 
     @property
     def control(self) -> str:

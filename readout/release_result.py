@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from contracts.exclusions import AttributeValue
 from contracts.release_plan import Stage, StepKind
-from contracts.release_steps import Split, Step
+from contracts.release_steps import OutageRecord, Split, Step
 from contracts.release_summaries import ReleaseSummary
 
 
@@ -51,7 +51,10 @@ class ProposedStep(Struct, frozen=True):
     due_at: datetime | None = None
     """For `finish`: when the plan takes it, or asks for it. A person may take it earlier."""
     returns_to: int | None = None
-    """As in `Step`."""
+    resumes: OutageRecord | None = None
+    """`returns_to` and `resumes` are as in `Step`."""
+    discards: str = ""
+    """For a step that begins a new attempt: the evidence that then no longer counts, such as "5,528 users"."""
 
 
 ProblemCode = Literal[
@@ -108,8 +111,13 @@ class ObservedPlan(Struct, frozen=True):
     candidate_seen_at: datetime | None = None
     check: ReleaseCheck = ReleaseCheck()
     resumed: Sequence[str] = ()
-    outage: str | None = None
-    """The ID of the incident for which a winner was rolled back, if its only harm was failures."""
+    stopped_for: OutageRecord | None = None
+    """The outage for which the candidate was rolled back, if its only harm was failures."""
+    outages: Sequence[OutageRecord] = ()
+    """The outages after which the attempt was resumed."""
+    attempt_since: datetime | None = None
+    replaced_units: int = 0
+    """After a change of the candidate's route: the units of the stage that its earlier route has reached."""
     is_return: bool = False
     """Whether the candidate is a winner on its way back."""
     first_stage: Stage = "internal"
@@ -138,6 +146,10 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     has_responder: bool
     resume: ProposedStep | None = None
     """After a rollback: the return to the stage that it has ended. That always needs a reason."""
+    restart: ProposedStep | None = None
+    """If `next_stage` resumes the attempt: the first stage of a new attempt, which a person may choose instead."""
+    outages: Sequence[OutageRecord] = ()
+    """The outages after which the attempt was resumed."""
     candidate_seen_at: datetime | None = None
     """The time of the candidate's last exposure."""
     served: Split | None = None
@@ -166,7 +178,8 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
 
     def stage_step(self, stage: StepKind) -> ProposedStep | None:
         """Return the step that would begin a stage; None if that stage cannot come next."""
-        return next((step for step in (self.resume, self.next_stage, self.finish) if step and step.kind == stage), None)
+        steps = (self.resume, self.next_stage, self.restart, self.finish)
+        return next((step for step in steps if step and step.kind == stage), None)
 
     @property
     def pending(self) -> Step | None:

@@ -198,10 +198,10 @@ class DayRow(Struct, frozen=True):
 
 
 class TimelineMilestone(Struct, frozen=True):
-    """An edit of the flag file, an edit that corrects the past, or a provider's new model version."""
+    """A release step, an edit of the flag file, an edit that corrects the past, or a provider's new model version."""
 
     at: datetime
-    kind: Literal["edit", "correction", "model"]
+    kind: Literal["step", "edit", "correction", "model"]
     text: str
 
 

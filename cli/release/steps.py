@@ -17,6 +17,7 @@ from contracts.release_plan import Milestone, read_share
 from contracts.release_steps import Split, Step
 from contracts.text import safe_text
 from readout.decide.release.ending import describe_cleanup
+from readout.decide.release.resumption import describe_evidence
 from readout.result import BaseReadout
 from readout.show import release_words as words
 from responder.release.approvals import (
@@ -25,6 +26,7 @@ from responder.release.approvals import (
     approve,
     confirmation,
     new_step,
+    resume_if_proposed,
     split_without,
     step_to_advance,
     verify_by_traffic,
@@ -164,11 +166,17 @@ def adopt(
         print_result(safe_text(f"{flag}: Approve {describe_route(planned.file, planned.control)} as the control."))
     else:
         step = adoption(planned, split, session.now(), by=_user(), why=reason)
+        step = resume_if_proposed(step, progress)
     print_result(
         safe_text(f"{flag}: Adopt {words.describe_split(step.split, step.candidate)}, as the step {step.kind}.")
     )
-    if step.kind in {"canary", "ab"}:
+    if step.resumes:
+        print_result(safe_text(step.because))
+    elif step.kind in {"canary", "ab"}:
         print_result("That stage begins now, so earlier units do not count.")
+    is_new_attempt = len(PlannedFlag(planned.file, (*planned.records, step)).history.attempt) == 1
+    if is_new_attempt and (evidence := describe_evidence(planned, readout)):
+        print_result(safe_text(words.describe_loss(evidence)))
     _confirm(yes=yes)
     desk.record(planned, step, readout)
     print_result(f"Recorded step {step.position}. The responder verifies it by traffic.")

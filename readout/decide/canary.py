@@ -7,6 +7,7 @@ from typing import Final, Self
 
 from contracts.flags import Contract
 from contracts.formatting import duration
+from contracts.times import to_microseconds
 from readout.decide.objections import ReleaseObjection
 from readout.format import unit_name
 from readout.observed import ObservedRelease
@@ -36,9 +37,9 @@ class CanarySize:
         # With a fixed set of accounts, the traffic goes on after the last new unit.
         last = max(filter(None, [first, observed.last_entry, plan.candidate_seen_at if plan else None]))
         units = observed.units.get(candidate, 0)
-        return cls(
-            candidate, units, unit_name(contract.assignment_unit), last - first, plan.canary_time if plan else None
-        )
+        paused = timedelta(microseconds=contract.offline_time(to_microseconds(first), to_microseconds(last)))
+        planned_time = plan.canary_time if plan else None
+        return cls(candidate, units, unit_name(contract.assignment_unit), last - first - paused, planned_time)
 
     def shortfalls(self) -> Iterator[ReleaseObjection]:
         """Yield what the canary still lacks."""

@@ -50,6 +50,12 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "In its last day of traffic, {share:share} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:share} in {control}.",
     ),
+    "unreliable": CauseWording(
+        "failures",
+        "{candidate} was rolled back for failures {count} times since {since:moment} UTC (incidents {incidents}). The "
+        "figures leave these outages out.",
+        "Give its route a fallback or another provider. One outage is tolerated, and one more for each week.",
+    ),
     "falls_back": CauseWording(
         "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."
     ),
@@ -93,8 +99,9 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "diluted_by_calls": CauseWording(
         "dilution",
-        "Non-inferiority on {metrics} cannot be shown because of fallbacks, crossover or an alias of the same model: "
-        "the contrast between the routes that ran is {contrast:share}, and must be at least {needed:share}.",
+        "Non-inferiority on {metrics} cannot be shown because of fallbacks, crossover, a pause or an alias of the same "
+        "model: the contrast between the routes that ran is {contrast:share}, and must be at least {needed:share}.",
+        "If a long pause is the cause, start a new test.",
     ),
     "diluted_by_units": CauseWording(
         "dilution",

@@ -14,7 +14,7 @@ from contracts.times import to_datetime, to_microseconds
 from readout.observe.arrivals import new_customers_per_unit
 from readout.observe.calls import read_calls, with_recounted_rates
 from readout.observe.days import days_with_values
-from readout.observe.dilution import measure_dilution
+from readout.observe.dilution import measure_dilution, measure_paused_share
 from readout.observe.field_use import read_field_use
 from readout.observe.influential_units import InfluenceFinder
 from readout.observe.live.values import provisional_values
@@ -106,7 +106,8 @@ class CandidateReader:
         if metric.unit:
             sampler = replace(sampler, identified=self._cohort().summarise(_count_identified, metric.unit))
         dilution = measure_dilution(sampler, metric)
-        return replace(sampler, undiluted=dilution.undiluted_quantiles), dilution.contrast
+        paused = measure_paused_share(sampler.cohort, metric, self._measure(metric).due.candidate.minutes)
+        return replace(sampler, undiluted=dilution.undiluted_quantiles), dilution.contrast * (1 - paused)
 
     def _read_metric(self, metric: Metric | RatioMetric) -> MetricStats:
         """Return all statistics of a metric. Those that only a decision needs are left out for the role `other`."""

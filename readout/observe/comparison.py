@@ -58,7 +58,6 @@ def add_comparison(
     """Return a release with the statistics of its units. If no unit counts, its notes say where the records went."""
     units = population.units_by_variation()
     population.reader.progress("Computing the timeline", None)
-    planned_versions = {release.version for release in metadata.releases if release.plan}
     entered = entry_span(units.values())
 
     losses, gap_notes = records.read_losses(population, entered)
@@ -70,7 +69,7 @@ def add_comparison(
         units={name: len(variation_units) for name, variation_units in units.items()},
         losses=losses,
         lacks_deciding_data=records.lacks_deciding_data(population, entered),
-        timeline=timeline.read_timeline(population, planned_versions, to_microseconds(observed.as_of)),
+        timeline=timeline.read_timeline(population, metadata, to_microseconds(observed.as_of)),
         provisional=() if metadata.imported else provisional,
     )
     if entered is None:
@@ -94,7 +93,7 @@ def add_comparison(
         sql=analyst_query(history, final_at),
         notes=[
             *timeline.describe_restarts(population),
-            *timeline.describe_outages(history, entered),
+            *timeline.describe_outages(history, entered, metadata.steps),
             *describe_exclusions(population.reader, history),
             *gap_notes,
             *_describe_absent_attributes(population.attributes, [*units.values()]),

@@ -9,9 +9,11 @@ from contracts.flags import Metric, RatioMetric
 from contracts.windows import MetricWindow
 from readout.observe.percentages import PercentageSums
 from readout.observe.samples import MetricSampler, all_units
-from unit_metrics.cohorts.cohort import UnitWeights
+from unit_metrics.cohorts.cohort import Cohort, UnitWeights
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.history.pauses import paused_shares
+from unit_metrics.tasks.summaries import TimeCounts
 
 _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
@@ -53,6 +55,20 @@ def measure_dilution(sampler: MetricSampler, metric: Metric | RatioMetric) -> Di
     foreign_shares = ControlAndCandidate(control.foreign_values.share, candidate.foreign_values.share)
     low_is_good = metric.goal == "decrease"
     return Dilution(contrast, _bound_quantiles(sampler, metric.quantile, foreign_shares, low_is_good=low_is_good))
+
+
+def measure_paused_share(cohort: Cohort, metric: Metric | RatioMetric, entries: TimeCounts) -> float:
+    """Return the mean share of these units' metric windows that lies in pauses. It dilutes a difference by as much.
+
+    For example, a pause of 3 days hides 3 of 7 days of complaints, or lets control repair a week's retention.
+    The values of single calls and visits are not diluted, since those of the pause are left out.
+    """
+    history = cohort.history
+    is_per_visit = metric.quantile or metric.window.counts_later_visits or all(part.per_call for part in metric.parts)
+    if is_per_visit or not history.pauses or not entries.total:
+        return 0.0
+    shares = paused_shares(entries.starts, metric.window.minimum, history.pauses, history.traffic.running_total)
+    return float(np.average(shares, weights=entries.counts))
 
 
 def _bound_quantiles(

@@ -14,11 +14,14 @@ def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRele
     """Return the end of the test in µs, if it was fixed before the first unit entered and has not been moved since.
 
     Anyone who moves the decision date or ends the test early may have seen the results, which would bias the analysis.
+    A date that has moved by exactly the length of the pauses leaves the test its planned length.
     """
     contracts = _contracts_since(history, releases, first_entry)
-    decision_times = {contract.decision_time for contract in contracts if contract.experiment}
-    decision_time = decision_times.pop() if len(decision_times) == 1 else None
-    if decision_time is None:
+    decision_time = history.contract.decision_time
+    experiments = [contract for contract in contracts if contract.experiment]
+    decision_times = {contract.decision_time for contract in experiments}
+    lengths = {_length_of_test(contract, first_entry) for contract in experiments}
+    if decision_time is None or 1 not in {len(decision_times), len(lengths)}:
         return None
 
     planned_end = _end_of_test(contracts[0], decision_time, first_entry)
@@ -64,6 +67,12 @@ def _is_same_metric(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics read the same values, and compare them in the same way."""
     is_compared_alike = (metric.kind, metric.per_call, metric.window) == (other.kind, other.per_call, other.window)
     return is_compared_alike and has_same_definition(metric, other)
+
+
+def _length_of_test(contract: Contract, first_entry: int) -> int | None:
+    """Return the time from the first entry to the decision date, without the pauses that begin before that date."""
+    end = contract.decision_time
+    return end and end - first_entry - contract.offline_time(first_entry, end)
 
 
 def _end_of_test(contract: Contract, decision_time: int, first_entry: int) -> int:

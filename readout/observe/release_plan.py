@@ -9,10 +9,11 @@ from contracts.durations import DAY
 from contracts.exclusions import AttributeValue
 from contracts.flag_files import SegmentRule
 from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
-from contracts.times import to_datetime, to_microseconds
+from contracts.release_history import last_stage_step
+from contracts.release_steps import OutageRecord, Step
+from contracts.times import MAX_TIME, to_datetime, to_microseconds
+from readout.decide.release.resumption import find_outage
 from readout.decide.release.traffic import UnitCount, is_off_plan, judge_traffic, segments_to_count
-from readout.decide.release.way_back import find_outage
 from readout.observe.early_traffic import has_eligible_users
 from readout.observe.release_checks import read_check
 from readout.observe.resumed_units import earlier_days, find_resumed, segment_number_sql
@@ -51,6 +52,13 @@ _UNITS: Final = """
     GROUP BY span_number, segment
 """
 
+_UNITS_OF_STAGE: Final = """
+    SELECT count(DISTINCT unit_id)
+    FROM source.records
+    WHERE flag_key = {flag_key} AND kind = 'exposure' AND NOT ({is_left_out})
+        AND epoch_us(event_time) BETWEEN {since} AND {until}
+"""
+
 
 def observe_plan(
     reader: SnapshotReader,
@@ -87,10 +95,38 @@ def observe_plan(
         candidate_seen_at=_candidate_seen_at(reader, history, flag),
         check=check if is_checked else ReleaseCheck(),
         resumed=find_resumed(reader, history.traffic, flag, check.audiences or ()),
-        outage=outage.incident_id if outage else None,
+        stopped_for=_from_first_failure(outage, history, flag.candidate) if outage else None,
+        outages=flag.history.outages,
+        attempt_since=flag.history.attempt[0].since if flag.history.attempt else None,
+        replaced_units=_count_replaced_units(reader, flag),
         is_return=flag.history.is_return,
         first_stage=flag.plan.stages[0],
     )
+
+
+def _from_first_failure(outage: OutageRecord, history: ExperimentHistory, candidate: str) -> OutageRecord:
+    """Return an outage from its first failed exposure, if there is one. A rule's window may begin much earlier."""
+    traffic = history.traffic
+    since = to_microseconds(outage.since)
+    failures = traffic.extent(traffic.is_incident & traffic.is_variation(candidate) & (traffic.last >= since))
+    return OutageRecord(outage.incident_id, to_datetime(max(since, failures.since))) if failures else outage
+
+
+def _count_replaced_units(reader: SnapshotReader, flag: PlannedFlag) -> int:
+    """Count the units of the last compared stage of a replaced route. The readout no longer has them."""
+    history = flag.history
+    steps = [step for step in history.last_attempt if step.experiment_key == history.experiment_key]
+    stage = next((step for kind in ("ab", "canary") for step in steps if step.kind == kind), None)
+    if history.attempt or stage is None:
+        return 0
+
+    last = last_stage_step(steps) or stage
+    ends = (step for step in steps if step.kind == "expand" or (step.kind == "stop" and step.number > last.number))
+    until = next((step.since_us for step in ends), MAX_TIME)
+    query = _UNITS_OF_STAGE.format(
+        flag_key=literal(flag.file.flag_key), is_left_out=is_excluded_sql(flag.file), since=stage.since_us, until=until
+    )
+    return sum(count for (count,) in reader.query(query))
 
 
 def _candidate_seen_at(reader: SnapshotReader, history: ExperimentHistory, flag: PlannedFlag) -> datetime | None:

@@ -1,7 +1,7 @@
 """The timeline of a release: each day's traffic and values, edits of the flag file, and changes of model versions."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -11,8 +11,11 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Contract
 from contracts.formatting import share
 from contracts.model_names import parse_model
+from contracts.release_steps import Step
 from contracts.times import to_datetime
+from readout.decide.explain.release_steps import describe_outcome
 from readout.format import join_names, moment, to_second
+from readout.observe.metadata import FlagMetadata
 from readout.observe.timeline_steps import read_steps
 from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
 from unit_metrics.cohorts.population import ExperimentPopulation
@@ -31,6 +34,8 @@ _STEPS: Final = {
 }
 """Maps each possible time step of a timeline to the maximum duration of a release that is shown with that step."""
 
+_SET_BY_STEPS: Final = ("states", "decisionDate", "decisionTime", "allocation")
+
 
 class _FirstUse(NamedTuple):
     """The first answer of a dated version of a model."""
@@ -41,11 +46,8 @@ class _FirstUse(NamedTuple):
     model: str
 
 
-def read_timeline(population: ExperimentPopulation, planned: Collection[str], now: int) -> ReleaseTimeline:
-    """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago.
-
-    `planned` are the versions of the flag file whose states follow from the steps of a release plan.
-    """
+def read_timeline(population: ExperimentPopulation, metadata: FlagMetadata, now: int) -> ReleaseTimeline:
+    """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago."""
     history = population.history
     traffic = population.history.traffic
     used = traffic.extent(history.span.intersection(history.covered).contains(traffic.first))
@@ -54,7 +56,8 @@ def read_timeline(population: ExperimentPopulation, planned: Collection[str], no
 
     step = next(step for step, longest in _STEPS.items() if used.length <= longest)
     spans = [TimeSpan(start, start + step) for start in range(used.since // step * step, used.until, step)]
-    milestones = [*_edits(history, planned, now), *_model_changes(history)]
+    plans = {release.version: release.plan for release in metadata.releases if release.plan}
+    milestones = [*_steps(history, metadata.steps, used), *_edits(history, plans, now), *_model_changes(history)]
     return ReleaseTimeline(
         step=step / 1_000_000,
         days=read_steps(population, spans),
@@ -62,21 +65,28 @@ def read_timeline(population: ExperimentPopulation, planned: Collection[str], no
     )
 
 
-def describe_outages(history: ExperimentHistory, entered: TimeSpan) -> Iterator[str]:
-    """Say which time is left out because the flag file marks it as offline."""
+def describe_outages(history: ExperimentHistory, entered: TimeSpan, steps: Sequence[Step]) -> Iterator[str]:
+    """Say which time is left out because it is offline. A release plan's steps name the incident of each pause."""
     for outage in history.spans_of_states(["offline"], entered.since):
         until = "on" if outage.until == ALL_TIME.until else f"to {moment(to_datetime(outage.until))} UTC"
-        yield f"Left out for all variations: offline from {moment(to_datetime(outage.since))} {until}."
+        span = f"from {moment(to_datetime(outage.since))} {until}"
+        causes = [step.resumes for step in steps if step.resumes and outage.since < step.since_us <= outage.until]
+        incidents = join_names([*dict.fromkeys(cause.incident_id[:8] for cause in causes)]) if causes else ""
+        reason = f"the pause {span}, for incident {incidents}" if incidents else f"offline {span}"
+        yield f"Left out for all variations: {reason}."
 
 
 def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
     """Say which comparisons restarted after a route changed, and which continued since both routes changed alike."""
     for candidate, since in population.candidates.items():
-        if since > population.history.span.since:
+        restart = f"The comparison of {candidate} restarted on {moment(to_datetime(since))} UTC"
+        if since and since == population.history.reassigned_at:
             yield (
-                f"The comparison of {candidate} restarted on {moment(to_datetime(since))} UTC, when a route or the "
-                "assignment unit changed."
+                f"{restart}, because the flag service assigned units anew after the pause. Earlier units no longer "
+                "count. If too little time is left, start a new test."
             )
+        elif since > population.history.span.since:
+            yield f"{restart}, when a route or the assignment unit changed."
         changes = [moment(to_datetime(time)) for time in population.history.shared_changes(candidate) if time > since]
         if changes:
             yield (
@@ -112,32 +122,40 @@ def _complete_span(used: TimeSpan | None, declared: TimeSpan, covered: TimeSpan)
     return TimeSpan(since, until)
 
 
-def _edits(history: ExperimentHistory, planned: Collection[str], now: int) -> Iterator[TimelineMilestone]:
+def _steps(history: ExperimentHistory, steps: Sequence[Step], used: TimeSpan) -> Iterator[TimelineMilestone]:
+    """Yield the steps that the experiment's release plan has taken since the first call."""
+    for step in steps:
+        if step.experiment_key == history.contract.experiment_key and step.since_us > used.since:
+            yield TimelineMilestone(to_second(to_datetime(step.since_us)), "step", describe_outcome(step))
+
+
+def _edits(history: ExperimentHistory, plans: Mapping[str, str], now: int) -> Iterator[TimelineMilestone]:
     """Yield the edits of the flag file, each at the time of the last call before it.
 
-    An edit that no call has followed yet is shown at `now`. Edits before the first call are left out.
+    An edit that no call has followed yet is shown at `now`. Edits before the first call are left out. `plans` has the
+    version of the plan from which a version was made. What a step has changed is no edit, apart from exclusions.
     """
     versions = history.experiment_versions
     last_call = 0
     for position, (before, after) in enumerate(pairwise(versions), 1):
         last_call = max(last_call, before.used.until if before.used else 0)
-        text = _describe_edit(before.contract, after.contract)
-        if not last_call or not text:
+        plan = plans.get(after.contract.version)
+        changes_exclusions = set(before.contract.exclusions) != set(after.contract.exclusions)
+        is_step = plan and plan == plans.get(before.contract.version) and not changes_exclusions
+        text = _describe_edit(before.contract, after.contract, ignored=_SET_BY_STEPS if plan else ())
+        if not last_call or not text or is_step:
             continue
 
         has_later_calls = any(version.used for version in versions[position:])
         time = to_second(to_datetime(last_call if has_later_calls else now))
-        is_by_hand = after.contract.version not in planned
-        changes_exclusions = set(before.contract.exclusions) != set(after.contract.exclusions)
-        is_correction = changes_exclusions or (
-            is_by_hand and _changes_the_past(before.contract, after.contract, last_call)
-        )
-        yield TimelineMilestone(time, "correction" if is_correction else "edit", text)
+        changes_the_past = not plan and _changes_the_past(before.contract, after.contract, last_call)
+        yield TimelineMilestone(time, "correction" if changes_exclusions or changes_the_past else "edit", text)
 
 
-def _describe_edit(before: Contract, after: Contract) -> str:
+def _describe_edit(before: Contract, after: Contract, ignored: Collection[str]) -> str:
     """Return a text such as "Changed states and allocation (control 50%, candidate 50%)"; empty if nothing changed."""
     fields = [*_changed_fields(before.flag, after.flag), *_changed_fields(before.experiment, after.experiment)]
+    fields = [name for name in fields if name not in ignored]
     if "allocation" in fields and after.allocation:
         shares = ", ".join(f"{name} {share(value)}" for name, value in after.allocation.items())
         fields[fields.index("allocation")] = f"allocation ({shares})"

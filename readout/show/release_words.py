@@ -30,15 +30,6 @@ ACTIONS: Final[Mapping[StepKind, str]] = {
     "stop": "Roll back",
     "finish": "Finish the release",
 }
-RESULTS: Final[Mapping[StepKind, str]] = {
-    "internal": "Internal traffic has started",
-    "canary": "The canary has started",
-    "ab": "The A/B test has started",
-    "expand": "Expanded to all users",
-    "exclude": "Segment excluded",
-    "stop": "Rolled back",
-    "finish": "The release is finished",
-}
 STATUSES: Final[Mapping[StepStatus, str]] = {
     "approved": "approved, not applied yet",
     "applying": "being applied",
@@ -74,7 +65,7 @@ def path(progress: ReleaseProgress) -> Iterator[PathStop]:
         yield PathStop(TITLES["expand"], "past", _describe_share_and_start(win))
         yield PathStop(TITLES["stop"], "past", moment(rollback.since or rollback.approved_at))
 
-    taken_steps = {step.kind: step for step in progress.steps if step.is_taken}
+    taken_steps = {step.kind: step for step in progress.steps if step.is_taken and not step.resumes_stage}
     reached_index = progress.stages.index(progress.stage) if progress.stage in progress.stages else -1
     for index, stage in enumerate(progress.stages):
         # After a restart, the later stages were taken only in an earlier attempt.
@@ -124,7 +115,8 @@ def step_cells(step: Step, position: int) -> list[str]:
         f"Reason: {step.why.rstrip('.')}." if step.why else step.because,
     ]
     time = moment(step.since or step.approved_at)
-    return [f"{position}. {TITLES[step.kind]}", time, str(step.split), step.by, " ".join(filter(None, status))]
+    title = TITLES[step.kind] + (", resumed" if step.resumes_stage else "")
+    return [f"{position}. {title}", time, str(step.split), step.by, " ".join(filter(None, status))]
 
 
 def describe_record(step: Step) -> str:
@@ -140,9 +132,17 @@ def describe_record(step: Step) -> str:
 def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
     """Say what a proposed step does, as in "Start the canary, with the candidate for 5% of users"."""
     action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
+    if step.resumes and not step.returns_to:
+        action = ACTIONS[step.kind].replace("Start", "Resume")
     is_split_obvious = step.kind in {"stop", "finish"} or (step.kind == "expand" and not step.split.excluded)
     text = f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split, progress.candidate)}."
-    return f"{text} All users follow, without a new test." if step.returns_to and step.kind == "canary" else text
+    if step.returns_to and step.kind == "canary":
+        return f"{text} All users follow, without a new test."
+    return f"{text} {describe_loss(step.discards)}" if step.discards else text
+
+
+def describe_loss(evidence: str) -> str:
+    return f"That discards the evidence so far: {evidence}."
 
 
 def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:

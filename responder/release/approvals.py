@@ -56,7 +56,7 @@ def approve(  # noqa: PLR0913 - the parts of an approval
 ) -> Step:
     """Return the approval of a step that a readout has proposed."""
     step = new_step(flag, proposed.kind, proposed.split, now, by=by, why=why, readout=readout)
-    return replace(step, because=proposed.because, returns_to=proposed.returns_to)
+    return replace(step, because=proposed.because, returns_to=proposed.returns_to, resumes=proposed.resumes)
 
 
 def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> Step:
@@ -98,6 +98,14 @@ def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: st
     only_excludes = not history.is_stopped and history.split != split == history.split.without(split.excluded)
     step = new_step(flag, "exclude" if only_excludes else stage, split, now, by=by, why=why)
     return step.settled("applied", now, ADOPTED)
+
+
+def resume_if_proposed(adopted: Step, progress: ReleaseProgress) -> Step:
+    """Return an adoption as the resumption of its attempt, if a person has set the split of that resumption by hand."""
+    proposed = progress.stage_step(adopted.kind)
+    if proposed is None or proposed.resumes is None or proposed.split != adopted.split:
+        return adopted
+    return replace(adopted, because=proposed.because, returns_to=proposed.returns_to, resumes=proposed.resumes)
 
 
 def confirmation(flag: PlannedFlag, now: datetime, *, by: str, why: str) -> Step:

@@ -161,9 +161,9 @@ def _continue_step(situation: ReleaseSituation, step: Step) -> Step | None:
 
 def _needs_readout(situation: ReleaseSituation, step: Step) -> bool:
     """Return whether a step waits for the lake. Every stage does, except a fresh order to undo a rollback."""
-    is_urgent = step.why and situation.traffic.failing
+    is_urgent = situation.traffic.failing
     is_restart = step.kind == ("canary" if step.returns_to else situation.flag.next_stage)
-    undoes_rollback = situation.history.is_stopped and (is_urgent or not is_restart)
+    undoes_rollback = situation.history.is_stopped and step.why and (is_urgent or not is_restart)
     return step.stage is not None and not (undoes_rollback and situation.now < step.approved_us + _MAX_RETRY_PAUSE)
 
 
@@ -195,6 +195,8 @@ def _readout_objection(situation: ReleaseSituation, step: Step, progress: Releas
     stage = progress.stage_step(step.kind)
     if stage is None or stage.split != step.split or step.returns_to not in {None, stage.returns_to}:
         return "It is no longer the next step."
+    if step.resumes and not stage.resumes:
+        return "The candidate has shown other harm than failures, so it needs a new test."
 
     # A restored lake may have the approval of a start, but lack the stop that followed it.
     is_start = not situation.history.split.serves_candidate

@@ -53,7 +53,8 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
         ]
         if step.kind == "finish" and situation.history.finish:
             lines[0] = describe_cleanup(situation.flag, situation.service.audiences)
-        return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines, needs_action=False)
+        title = f"{release_steps.describe_outcome(step)}: {step.flag_key}"
+        return ReleaseNotice(name, title, lines, needs_action=False)
     # If the plan's approval is dropped, the plan approves the step again when it is due.
     if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
         lines = [

@@ -15,7 +15,7 @@ from pipeline.flags.in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release
-from readout.decide.release.way_back import find_outage
+from readout.decide.release.resumption import find_outage
 from readout.observe.lake import observe
 from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
@@ -277,7 +277,7 @@ class ScriptedRehearsal(Rehearsal):
         plan = ObservedPlan(flag.file.text, flag.records, True, True, None, traffic, pending)  # noqa: FBT003
         outage = find_outage(flag, SignalStore(self.storage).all())
         check = read_check(self.storage, self.flag.key)
-        return with_release(result, msgspec.structs.replace(plan, check=check, outage=outage and outage.id))
+        return with_release(result, msgspec.structs.replace(plan, check=check, stopped_for=outage))
 
     def says(self, next_step):
         """Change the readout, which takes an hour without new records."""

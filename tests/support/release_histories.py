@@ -35,7 +35,7 @@ from operations.readouts.schedule import ScheduledReadout
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import release_progress
-from readout.decide.release.way_back import find_outage
+from readout.decide.release.resumption import find_outage
 from readout.observe.release_checks import read_check
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.release_result import ObservedPlan, SplitTraffic
@@ -263,7 +263,7 @@ class World:
             traffic=traffic,
             candidate_seen_at=seen_at,
             resumed=self.resumed,
-            outage=outage and outage.id,
+            stopped_for=outage,
         )
         return structs.replace(result, release=release_progress(flag, result, plan, unexplained))
 

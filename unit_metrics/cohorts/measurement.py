@@ -20,7 +20,7 @@ from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues, ReadValues, read_ratio, values_of
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.silences import find_one_sided_silences, find_silences
-from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.tasks.summaries import Extent, TimeCounts, align_counts
 
 
@@ -153,9 +153,11 @@ def _combine_ratio(cohort: Cohort, numerator: CohortMeasurement, denominator: Co
 def _find_interrupted(cohort: Cohort, metric: Metric) -> list[TimeSpan]:
     """Return the entry times of the units that may still have been active when a variation's traffic stopped.
 
-    Their values may be incomplete, so these units are left out of both variations.
+    Their values may be incomplete, so these units are left out of both variations. A pause is left out of both
+    variations anyway, so it interrupts no unit.
     """
-    stop_times = [cohort.history.span.until, *(stop.since for stops in cohort.stops for stop in stops)]
+    stops = np.array([stop.since for stops in cohort.stops for stop in stops], np.int64)
+    stop_times = [cohort.history.span.until, *stops[~is_during(cohort.history.pauses, stops)].tolist()]
     return [
         TimeSpan(time - min(metric.window.minimum, cohort.active_duration), time)
         for time in stop_times

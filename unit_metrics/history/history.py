@@ -19,6 +19,7 @@ from contracts.flag_files import State
 from contracts.flags import Contract, Route, unit_kind
 from sinks.formats.arrays import Booleans, DictionaryColumn
 from unit_metrics.history.calendar import ExperimentCalendar
+from unit_metrics.history.pauses import find_reassignment
 from unit_metrics.history.survey import FlagSurvey
 from unit_metrics.history.traffic import TrafficCounts
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, enclosing_span
@@ -59,6 +60,8 @@ class ExperimentHistory:
     calendar: ExperimentCalendar
     covered: TimeSpan
     """The survey has all calls of this span, and the flag's latest calls. See `selection.py`."""
+    reassigned_at: int = 0
+    """The end of the last pause after which the flag service has assigned units anew."""
 
     @classmethod
     def read(cls, reader: SnapshotReader, calendar: ExperimentCalendar, current: Contract, covered: TimeSpan) -> Self:
@@ -74,7 +77,9 @@ class ExperimentHistory:
             versions.append(FlagVersion(contract, snapshot.epochs.get(contract.version, newest_epoch), used))
 
         history = cls(versions, current, survey, calendar, covered)
-        return replace(history, contract=replace(current, variations=history.tested_routes()))
+        compared = history.spans_of_states([history.phase_at(ALL_TIME.until)])
+        tested = replace(current, variations=history.tested_routes())
+        return replace(history, contract=tested, reassigned_at=find_reassignment(reader, current, compared))
 
     @property
     def traffic(self) -> TrafficCounts:
@@ -116,7 +121,7 @@ class ExperimentHistory:
         return self.traffic.last >= self.span.since
 
     def comparison_start(self, candidate: str) -> int:
-        """Return when a candidate's comparison began: after the last call with a replaced route or assignment unit."""
+        """Return when a candidate's comparison began: after a replaced route, assignment unit or assignment."""
         traffic = self.traffic
         is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
         is_other_unit = traffic.version.zip_with(traffic.unit).where(self._is_replaced_unit)
@@ -124,7 +129,7 @@ class ExperimentHistory:
             self._ran_route_replaced_in(self._contracts_of_same_test(candidate)) & is_compared
         ) | is_other_unit
         before = traffic.extent(is_outdated & self._test_span.contains(traffic.last))
-        return before.until if before else self.span.since
+        return max(before.until if before else self.span.since, self.reassigned_at)
 
     def shared_changes(self, candidate: str) -> list[int]:
         """Return the times at which the routes of control and a candidate changed in the same way."""
@@ -217,6 +222,11 @@ class ExperimentHistory:
             if state in states
         )
         return [span for span in spans if span.length]
+
+    @cached_property
+    def pauses(self) -> list[TimeSpan]:
+        """The spans of the state `offline` that another state has ended."""
+        return [span for span in self.spans_of_states(["offline"]) if span.until < self.span.until]
 
     @cached_property
     def allocations(self) -> list[DeclaredSplit]:

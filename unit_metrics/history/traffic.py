@@ -119,6 +119,12 @@ class TrafficCounts:
         return self.slot[self._slot_starts] * SLOT
 
     @property
+    def running_total(self) -> tuple[Integers, Integers]:
+        """The start and the end of each slot that has any traffic, and the number of calls up to these times."""
+        totals = np.concatenate([[0], np.add.reduceat(self.calls, self._slot_starts).cumsum()])
+        return np.add.outer(self.slot_times, [0, SLOT - 1]).ravel(), totals.repeat(2)[1:-1]
+
+    @property
     def _slot_starts(self) -> Integers:
         return np.flatnonzero(np.diff(self.slot, prepend=-1))
 

@@ -1,9 +1,11 @@
 """The sentences about the steps of a release plan that are part of a readout. All times are UTC."""
 
 import shlex
+from collections.abc import Mapping
 from typing import Final
 
 from contracts.formatting import share
+from contracts.release_plan import StepKind
 from contracts.release_steps import Step
 from contracts.release_summaries import ReleaseSummary
 from readout.format import moment
@@ -11,6 +13,16 @@ from readout.release_result import GroupTraffic, ReleaseProblem, SplitTraffic
 
 UNAPPROVED: Final = "More users get the candidate than were approved"
 WITHDRAWN: Final = "No worker has the flag file of this plan any more, so the candidate gets no further users."
+
+_RESULTS: Final[Mapping[StepKind, str]] = {
+    "internal": "Internal traffic has started",
+    "canary": "The canary has started",
+    "ab": "The A/B test has started",
+    "expand": "Expanded to all users",
+    "exclude": "Segment excluded",
+    "stop": "Rolled back",
+    "finish": "The release is finished",
+}
 
 
 def unapproved_headline(problem: ReleaseProblem) -> str:
@@ -23,6 +35,11 @@ def stop_headline(stop: Step) -> str:
         return "A rollback is approved, but not applied yet"
     status = "verified" if stop.status == "verified" else "not verified yet"
     return f"Rolled back on {moment(stop.since or stop.approved_at)}, {status}"
+
+
+def describe_outcome(step: Step) -> str:
+    """Say what a step has done, as in "The canary has started"."""
+    return _RESULTS[step.kind].replace("started", "resumed") if step.resumes_stage else _RESULTS[step.kind]
 
 
 def describe_result(release: ReleaseSummary) -> str:

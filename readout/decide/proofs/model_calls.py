@@ -2,16 +2,17 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from typing import Final
 
-from contracts.formatting import amount, share
+from contracts.formatting import amount, count_of, share
 from contracts.margins import Margin
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, has_margin
 from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.answers import answer_objections, summarise_answers
 from readout.decide.proofs.proof import Proof, share_metric
-from readout.format import join_names
+from readout.format import join_names, shortlist
 from readout.observed import FAILURE_RATE, MetricSample
 from readout.statistics import single_mean_bounds
 from readout.thresholds import (
@@ -34,6 +35,7 @@ def prove_model_calls(assessment: CandidateAssessment) -> Proof:
     objections = [
         *_incident_objections(assessment),
         *_outage_objections(assessment),
+        *_reliability_objections(assessment),
         *_failure_objections(assessment),
         *answer_objections(assessment),
         *_route_objections(assessment),
@@ -82,6 +84,8 @@ def _summarise(assessment: CandidateAssessment) -> str:
         text += f"; {amount(_share_or_zero(candidate), 'proportion')} of its requests failed or were cancelled"
         if control.summary:
             text += f", against {amount(_share_or_zero(control), 'proportion')} in {names.control}"
+    if incidents := _paused_incidents(assessment):
+        text += f". That leaves out {count_of(len(incidents), 'outage')} of {names.candidate}"
     if any(calls.retried):
         control_rate, candidate_rate = (amount(rate, "proportion") for rate in calls.retried)
         text += f". Failed attempts that were retried: {candidate_rate} against {control_rate}"
@@ -147,6 +151,24 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     ran_own_route_earlier = calls.own_route_share >= MIN_OWN_ROUTE_SHARE  # otherwise `_route_objections` reports it
     if ran_own_route_earlier and _falls_back_lately(assessment):
         yield assessment.objection("falls_back", share=_share_or_zero(calls.latest_fallbacks), stops_rollout=True)
+
+
+def _reliability_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
+    """Yield an objection if a candidate has had more than one outage, plus one per week. No rate includes them.
+
+    For example, a second outage holds the candidate until its attempt is a week old, and a third until two weeks.
+    """
+    observed = assessment.observed
+    incidents = _paused_incidents(assessment)
+    since = observed.plan.attempt_since if observed.plan else None
+    if since and not assessment.is_decided and len(incidents) > 1 + (observed.as_of - since) / timedelta(weeks=1):
+        yield assessment.objection("unreliable", count=len(incidents), since=since, incidents=shortlist(incidents))
+
+
+def _paused_incidents(assessment: CandidateAssessment) -> list[str]:
+    """Return the short IDs of the incidents after which a release plan has resumed."""
+    plan = assessment.observed.plan
+    return [*dict.fromkeys(outage.incident_id[:8] for outage in plan.outages)] if plan else []
 
 
 def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:

@@ -1,6 +1,7 @@
 """Chooses the step of a release plan that follows from a readout."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -9,16 +10,18 @@ from contracts.flags import load_contract
 from contracts.planned_flags import PlannedFlag
 from contracts.release_history import last_stage_step
 from contracts.release_plan import SHARE_DIGITS, StepKind
-from contracts.release_steps import Split
+from contracts.release_steps import OutageRecord, Split, Step
 from contracts.release_summaries import summarize_releases
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import describe_cleanup, propose_finish, without_orders
 from readout.decide.release.obstacles import Obstacle, find_obstacles
-from readout.decide.release.way_back import WayBack, find_way_back
+from readout.decide.release.resumption import describe_evidence, explain_resumption, may_resume
 from readout.observed import EarlyTraffic
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
 from readout.result import BaseReadout, FullReadout
+
+_UNDOES_ROLLBACK: Final = Obstacle("early", "It undoes the rollback.")
 
 
 def with_release(readout: BaseReadout, observed: ObservedPlan, unexplained: Sequence[EarlyTraffic] = ()) -> BaseReadout:
@@ -51,11 +54,12 @@ def release_progress(
     harmed = [*dict.fromkeys([*_harmed_segments(readout), *observed.signalled_segments])]
     harmed = [segment for segment in harmed if segment not in history.split.excluded]
     obstacles = [*find_obstacles(flag, readout, observed)]
-    way_back = None if history.finish else find_way_back(flag, readout, observed)
-    if way_back:
-        next_stage: ProposedStep | None = _propose_return(flag, way_back, obstacles)
-    else:
-        next_stage = _held_while_unguarded(_propose_stage(flag, readout, obstacles, unexplained), readout)
+    planned = _held_while_unguarded(_propose_stage(flag, readout, obstacles, unexplained), readout)
+    if planned and (history.is_stopped or not history.attempt):
+        planned = replace(planned, discards=describe_evidence(flag, readout, observed.replaced_units))
+    outage = observed.stopped_for
+    resumption = _propose_resumption(flag, outage, obstacles) if outage and may_resume(flag, readout, outage) else None
+    next_stage = resumption or planned
     return ReleaseProgress(
         version=flag.file.version,
         candidate=flag.candidate,
@@ -71,7 +75,9 @@ def release_progress(
         harmed_segments=harmed,
         is_current=observed.is_current,
         has_responder=observed.has_responder,
-        resume=None if observed.is_withdrawn else _propose_resumption(flag, observed, obstacles, next_stage),
+        resume=None if observed.is_withdrawn else _propose_undoing(flag, observed, obstacles, next_stage),
+        restart=planned if resumption else None,
+        outages=history.outages,
         candidate_seen_at=observed.candidate_seen_at,
         finish=_held_while_unguarded(propose_finish(flag, readout, observed), readout),
         cleanup=describe_cleanup(flag, observed.check.audiences) if history.finish else None,
@@ -133,13 +139,19 @@ def _propose_stage(
     return replace(step, is_automatic=_is_automatic(flag, stage) and flag.history.is_first_attempt)
 
 
-def _propose_return(flag: PlannedFlag, way_back: WayBack, obstacles: Sequence[Obstacle]) -> ProposedStep:
-    """Return the canary with which a winner's way back begins. Like any restart, it needs an approval."""
-    step = _stage_step("canary", flag.split_of("canary"), obstacles)
-    return replace(step, because=way_back.because, returns_to=way_back.win.number)
+def _propose_resumption(flag: PlannedFlag, outage: OutageRecord, obstacles: Sequence[Obstacle]) -> ProposedStep | None:
+    """Return the step that resumes the stopped stage, or a winner's canary. Like any restart, it needs an approval."""
+    stopped = last_stage_step(flag.history.attempt)
+    if win := flag.history.win:
+        step = replace(_stage_step("canary", flag.split_of("canary"), obstacles), returns_to=win.number)
+    elif stopped:
+        step = _stage_step(stopped.kind, _split_before_stop(flag, stopped), obstacles)
+    else:
+        return None
+    return replace(step, because=explain_resumption(flag, outage), resumes=outage)
 
 
-def _propose_resumption(
+def _propose_undoing(
     flag: PlannedFlag, observed: ObservedPlan, obstacles: Sequence[Obstacle], restart: ProposedStep | None
 ) -> ProposedStep | None:
     """Return the step back to the split that a rollback has ended; None if an ordinary restart does that.
@@ -152,11 +164,18 @@ def _propose_resumption(
     if not history.is_stopped or has_lost or reached is None:
         return None
     is_urgent = any(problem.code == "rollback_failing" for problem in observed.check.problems)
-    if restart and reached.kind == restart.kind and not (is_urgent and obstacles):
-        return None
-    split = reached.split.without([*history.split.excluded, *flag.exclusions])
-    step = _stage_step(reached.kind, split, [*obstacles, Obstacle("early", "It undoes the rollback.")])
-    return replace(step, status="early", returns_to=(restart or reached).returns_to)
+    if restart and reached.kind == restart.kind:
+        may_hurry = is_urgent or reached.kind != flag.plan.stages[0]
+        if not (may_hurry and obstacles):
+            return None
+    step = _stage_step(reached.kind, _split_before_stop(flag, reached), [*obstacles, _UNDOES_ROLLBACK])
+    step = replace(step, status="early", returns_to=(restart or reached).returns_to)
+    return replace(step, resumes=restart.resumes, discards=restart.discards) if restart else step
+
+
+def _split_before_stop(flag: PlannedFlag, stage: Step) -> Split:
+    """Return the split of a stopped stage, with all exclusions since."""
+    return stage.split.without([*flag.history.split.excluded, *flag.exclusions])
 
 
 def _held_while_unguarded(step: ProposedStep | None, readout: BaseReadout) -> ProposedStep | None:

@@ -50,6 +50,7 @@ def page(
         "root": home,
         "trace_url": trace_url,
         "kept_readouts": kept_readouts,
+        "winning_test": kept_readouts[-1] if kept_readouts and readout.release and readout.release.win else None,
         "release_rows": _release_rows(readout),
         "earlier": _earlier_releases(readout, kept_readouts),
         "evidence_words": evidence_words,

@@ -4,7 +4,7 @@ import pytest
 
 from contracts.release_history import ReleaseHistory
 from contracts.release_steps import Step
-from readout.decide.release import way_back
+from readout.decide.release import resumption
 from responder.release import decision, problems, traffic, witnesses
 from responder.release.approvals import new_stop
 from responder.release.situation import ServiceReport
@@ -57,7 +57,7 @@ def test_a_winner_returns_without_a_test_only_after_failures():
 
 
 def test_the_histories_find_a_return_after_harm_to_a_metric(monkeypatch):
-    monkeypatch.setattr(way_back, "is_about_failures", lambda _: True)
+    monkeypatch.setattr(resumption, "is_about_failures", lambda _: True)
     assert any((violations_of(seed, kind=WinnersHistory) or "").startswith("3") for seed in range(16))
 
 

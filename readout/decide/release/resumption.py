@@ -1,0 +1,86 @@
+"""Decides whether a candidate that was rolled back may resume its attempt, and so keep its evidence.
+
+A provider's failures say nothing about the users before them. Any other harm does, and so does another route.
+"""
+
+from collections.abc import Iterable
+
+from contracts.planned_flags import PlannedFlag
+from contracts.release_history import last_stage_step
+from contracts.release_steps import OutageRecord, Step
+from contracts.times import to_datetime
+from readout.format import moment, unit_name
+from readout.result import BaseReadout, FullReadout
+from signals.rules.harms import is_about_failures
+from signals.signal import Signal
+
+
+def find_outage(flag: PlannedFlag, signals: Iterable[Signal]) -> OutageRecord | None:
+    """Return the failures during which the attempt was stopped; None if the candidate has caused other harm too."""
+    history = flag.history
+    stage = last_stage_step(history.attempt)
+    if stage is None or not history.is_stopped or history.finish:
+        return None
+
+    excluded = {f"{segment.attribute}={segment.value}" for segment in history.split.excluded}
+    of_stage = (signal for signal in signals if signal.time >= stage.since_us and signal.segment not in excluded)
+    harms = [
+        signal for signal in of_stage if signal.severity == "severe" and signal.variation in {flag.candidate, None}
+    ]
+    stop = next(step for step in history.steps if step.kind == "stop" and step.number > stage.number)
+    causes = [signal for signal in harms if _has_caused(signal, stop)]
+    if not causes or not all(map(is_about_failures, harms)):
+        return None
+
+    since = max(min(signal.evidence.since for signal in causes), stage.since_us)
+    return OutageRecord(causes[0].incident_id or causes[0].id, to_datetime(since))
+
+
+def may_resume(flag: PlannedFlag, readout: BaseReadout, outage: OutageRecord) -> bool:
+    """Return whether the evidence from before an outage still holds. A winner is no longer compared with control."""
+    stage = last_stage_step(flag.history.attempt)
+    has_same_control = stage is None or stage.terms is None or stage.terms.has_same_control(flag.terms)
+    return (has_same_control or flag.history.win is not None) and not _was_worse_before(readout, outage)
+
+
+def explain_resumption(flag: PlannedFlag, outage: OutageRecord) -> str:
+    """Say why the candidate needs no new test, and which time is left out."""
+    cause = f"was rolled back for failures (incident {outage.incident_id[:8]}). Its route is unchanged"
+    if win := flag.history.win:
+        won_at = moment(win.since or win.approved_at)
+        return f"{flag.candidate} got all users on {won_at} UTC, and {cause}, so it needs no new test."
+    return (
+        f"{flag.candidate} {cause}, so the earlier users keep counting. The pause since {moment(outage.since)} UTC is "
+        "left out, and the deadline moves by its length."
+    )
+
+
+def describe_evidence(flag: PlannedFlag, readout: BaseReadout, replaced_units: int = 0) -> str:
+    """Say what a new attempt would discard, as in "5,528 users"; the text is empty if there is nothing."""
+    units = replaced_units or sum(readout.units.values())
+    if isinstance(readout, FullReadout):  # units that came after the rollback are not compared
+        units = sum(period.control_units + period.units for period in readout.periods if period.weight) or units
+    parts = [f"{units:,} {unit_name(flag.file.assignment_unit)}"] if units else []
+    if flag.history.win:
+        parts.append(f"the win of {flag.candidate}")
+    return " and ".join(parts)
+
+
+def _was_worse_before(readout: BaseReadout, outage: OutageRecord) -> bool:
+    """Return whether a metric that is worse showed a loss before the outage, whose failures spoil metrics too."""
+    if not isinstance(readout, FullReadout):
+        return False
+    worse = {reason.metric for reason in readout.reasons if reason.rule == "worse"}
+    goals = {row.name: row.goal for row in readout.metrics}
+    for trend in readout.trend:
+        earlier = [point for point in trend.points if point.at <= outage.since]
+        if trend.name in worse and earlier:
+            has_loss = earlier[-1].high < 0 if goals[trend.name] == "increase" else earlier[-1].low > 0
+            if has_loss:
+                return True
+    return False
+
+
+def _has_caused(signal: Signal, stop: Step) -> bool:
+    """Return whether a signal has ordered a stop, or was open when a person ordered it."""
+    return signal.id == stop.signal_id or (signal.time <= stop.approved_us and signal.is_open(stop.approved_us))

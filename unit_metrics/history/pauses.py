@@ -1,0 +1,87 @@
+"""What a pause, in which the experiment is `offline`, does to a comparison: it may shorten windows, and move units."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+
+from contracts.durations import DAY
+from contracts.flags import Contract
+from sinks.formats.arrays import Integers
+from sinks.sql_text import literal
+from unit_metrics.kernel.arrays import Floats
+from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.tasks.reader import SnapshotReader
+
+_TOLERATED_MOVES: Final = 0.05
+"""The share of returning units that may change their variation across a pause, beyond the share on ordinary days."""
+
+_STANDARD_ERRORS: Final = 3
+
+_RETURNS: Final = """
+    WITH visits AS (
+        -- A row is a unit's day within one stretch between pauses.
+        SELECT unit_id, {stretch} AS stretch, epoch_us(event_time) // {day} AS day,
+            arg_max(variation, event_time) = {control} AS has_control
+        FROM source.records
+        WHERE flag_key = {flag_key} AND kind = 'exposure' AND stretch IS NOT NULL
+        GROUP BY ALL
+    ), returns AS (
+        -- A row is a visit with the unit's previous visit. `pause` is 0 unless a pause lies between them.
+        SELECT has_control, lag(has_control) OVER earlier AS had_control,
+            if(stretch = lag(stretch) OVER earlier, 0, stretch) AS pause
+        FROM visits
+        WINDOW earlier AS (PARTITION BY unit_id ORDER BY stretch, day)
+    )
+    SELECT pause, had_control::INT, count(*), count(*) FILTER (has_control != had_control)
+    FROM returns
+    WHERE had_control IS NOT NULL
+    GROUP BY ALL
+"""
+
+
+def find_reassignment(reader: SnapshotReader, contract: Contract, stretches: Sequence[TimeSpan]) -> int:
+    """Return the end of the last pause after which the flag service has assigned units anew; 0 if there is none.
+
+    `stretches` are the times between the pauses. Units must have moved in both directions: a service that is slow to
+    follow the flag, or a larger share, moves units in only one direction.
+    """
+    if contract.control is None or not stretches[1:]:
+        return 0
+    cases = (
+        f"WHEN epoch_us(event_time) BETWEEN {span.since} AND {span.until - 1} THEN {number}"
+        for number, span in enumerate(stretches)
+    )
+    query = _RETURNS.format(
+        stretch=f"CASE {' '.join(cases)} END",
+        day=DAY,
+        control=literal(contract.control),
+        flag_key=literal(contract.flag_key),
+    )
+    returns, moves = np.zeros((2, len(stretches), 2))  # by pause, and by the variation before
+    for pause, had_control, return_count, move_count in reader.query(query):
+        returns[pause, had_control] += return_count
+        moves[pause, had_control] += move_count
+
+    fewest_returns = returns.min(axis=1)
+    fewest_moves = moves.min(axis=1)
+    usual_share = fewest_moves[0] / max(fewest_returns[0], 1)
+    tolerated = (usual_share + _TOLERATED_MOVES) * fewest_returns
+    reassigned = np.flatnonzero(fewest_moves > tolerated + _STANDARD_ERRORS * np.sqrt(tolerated))
+    return stretches[reassigned[-1]].since if len(reassigned) else 0
+
+
+def paused_shares(
+    entries: Integers, window: int, pauses: Sequence[TimeSpan], traffic: tuple[Integers, Integers]
+) -> Floats:
+    """Return for each entry time the share of its metric window that lies in later pauses.
+
+    Time is measured in the flag's calls, so that a working day counts for more than a night. `traffic` has ascending
+    times, and the number of calls up to each time.
+    """
+    ends = entries + window
+    paused = np.zeros(len(entries))
+    for pause in pauses:
+        calls = np.interp(ends.clip(*pause), *traffic) - np.interp(pause.since, *traffic)
+        paused += calls * (entries < pause.since)
+    return paused / np.maximum(np.interp(ends, *traffic) - np.interp(entries, *traffic), 1)
