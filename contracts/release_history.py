@@ -207,8 +207,7 @@ class ReleaseHistory:
 
         Once a later stage is taken, such a write gives the candidate to nobody new, unless that stage is stopped.
         """
-        resumed_at = max((step.number for step in self.last_attempt if step.resumes), default=0)
-        stages = [step.number for step in self.last_attempt if step.stage and step.number >= resumed_at]
+        stages = [step.number for step in since_resumption(self.last_attempt) if step.stage]
         first = min(stages, default=0) if self.is_stopped else max(stages, default=0) + 1
         confirmed = {step.begun_at for step in self.taken}
         settled = {step.number for step in self.all_steps if step.is_taken or step.status == "dropped"}
@@ -261,6 +260,16 @@ def newest_records(records: Sequence[Step]) -> list[Step]:
 def last_stage_step(steps: Sequence[Step]) -> Step | None:
     """Return the newest of these steps that begins a stage."""
     return next((step for step in reversed(steps) if step.stage), None)
+
+
+def since_resumption(attempt: Sequence[Step]) -> Sequence[Step]:
+    """Return the steps of an attempt from its last resumption on; all its steps if it was never resumed."""
+    resumptions = [
+        position
+        for position, (before, step) in enumerate(pairwise(attempt), 1)
+        if step.resumes or (step.returns_to and before.kind == "stop")
+    ]
+    return attempt[max(resumptions, default=0) :]
 
 
 def _continues(attempt: Sequence[Step], step: Step) -> bool:

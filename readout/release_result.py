@@ -54,7 +54,7 @@ class ProposedStep(Struct, frozen=True):
     resumes: OutageRecord | None = None
     """`returns_to` and `resumes` are as in `Step`."""
     discards: str = ""
-    """For a step that begins a new attempt: the evidence that then no longer counts, such as "5,528 users"."""
+    """The evidence that no longer counts after the step, such as "5,528 users"."""
 
 
 ProblemCode = Literal[

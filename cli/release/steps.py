@@ -17,7 +17,7 @@ from contracts.release_plan import Milestone, read_share
 from contracts.release_steps import Split, Step
 from contracts.text import safe_text
 from readout.decide.release.ending import describe_cleanup
-from readout.decide.release.resumption import describe_evidence
+from readout.decide.release.resumption import describe_evidence, describe_excluded
 from readout.result import BaseReadout
 from readout.show import release_words as words
 from responder.release.approvals import (
@@ -53,7 +53,7 @@ def advance(
     why: WhyOption = None,
     yes: YesOption = False,
 ) -> None:
-    """Take the step that the readout proposes, or restart after a rollback. Going against the readout needs --why."""
+    """Take the step that the readout proposes, or resume after a rollback. Going against the readout needs --why."""
     desk = open_desk(flag)
     planned, readout, progress = read_release(desk)
     if planned.history.pending and (shown := verify_by_traffic(planned.history, progress, session.now())):
@@ -108,6 +108,8 @@ def exclude(
     print_result(
         safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split, planned.candidate)}.")
     )
+    if evidence := describe_excluded(planned, readout, split):
+        print_result(safe_text(words.describe_loss(evidence)))
     _confirm(yes=yes)
     approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=readout.next_step)
     desk.record(planned, approval, readout)

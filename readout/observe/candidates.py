@@ -106,7 +106,7 @@ class CandidateReader:
         if metric.unit:
             sampler = replace(sampler, identified=self._cohort().summarise(_count_identified, metric.unit))
         dilution = measure_dilution(sampler, metric)
-        paused = measure_paused_share(sampler.cohort, metric, self._measure(metric).due.candidate.minutes)
+        paused = measure_paused_share(sampler, metric)
         return replace(sampler, undiluted=dilution.undiluted_quantiles), dilution.contrast * (1 - paused)
 
     def _read_metric(self, metric: Metric | RatioMetric) -> MetricStats:

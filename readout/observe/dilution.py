@@ -4,16 +4,16 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from contracts.aggregates import aggregate_traits
 from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
 from contracts.windows import MetricWindow
 from readout.observe.percentages import PercentageSums
 from readout.observe.samples import MetricSampler, all_units
-from unit_metrics.cohorts.cohort import Cohort, UnitWeights
+from unit_metrics.cohorts.cohort import UnitWeights
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
-from unit_metrics.history.pauses import paused_shares
-from unit_metrics.tasks.summaries import TimeCounts
+from unit_metrics.history.pauses import PausedWindows
 
 _QUANTILE_EPSILON: Final = 1e-6  # a quantile of 0 or 1 has no interval
 
@@ -57,18 +57,26 @@ def measure_dilution(sampler: MetricSampler, metric: Metric | RatioMetric) -> Di
     return Dilution(contrast, _bound_quantiles(sampler, metric.quantile, foreign_shares, low_is_good=low_is_good))
 
 
-def measure_paused_share(cohort: Cohort, metric: Metric | RatioMetric, entries: TimeCounts) -> float:
-    """Return the mean share of these units' metric windows that lies in pauses. It dilutes a difference by as much.
+def measure_paused_share(sampler: MetricSampler, metric: Metric | RatioMetric) -> float:
+    """Return the mean share of the units' metric windows that lies in pauses. It dilutes a difference by as much.
 
     For example, a pause of 3 days hides 3 of 7 days of complaints, or lets control repair a week's retention.
     The values of single calls and visits are not diluted, since those of the pause are left out.
     """
-    history = cohort.history
+    history = sampler.cohort.history
     is_per_visit = metric.quantile or metric.window.counts_later_visits or all(part.per_call for part in metric.parts)
-    if is_per_visit or not history.pauses or not entries.total:
+    if is_per_visit or not history.pauses:
         return 0.0
-    shares = paused_shares(entries.starts, metric.window.minimum, history.pauses, history.traffic.running_total)
-    return float(np.average(shares, weights=entries.counts))
+
+    grows = any(aggregate_traits(part.aggregate).grows for part in metric.parts)
+    windows = PausedWindows(metric.window.minimum, history.pauses, history.traffic.running_total, grows)
+    paused, weight = sampler.cohort.summarise_both(_sum_paused_shares, sampler.values, windows)
+    return round(paused / weight, 6) if weight else 0.0
+
+
+def _sum_paused_shares(group: UnitGroup, read_values: ReadValues, windows: PausedWindows) -> tuple[float, float]:
+    is_due = read_values(group).is_due
+    return windows.sum_shares(group.entered_at[is_due], group["requests"][is_due])
 
 
 def _bound_quantiles(

@@ -9,7 +9,7 @@ from contracts.release_plan import STAGES, StepKind
 from contracts.release_steps import Split, Step, StepStatus
 from contracts.release_summaries import ReleaseSummary
 from readout.decide.explain.release_steps import command, describe_result, describe_traffic
-from readout.format import moment
+from readout.format import join_names, moment
 from readout.release_result import ProposedStep, ReleaseProgress
 
 TITLES: Final[Mapping[StepKind, str]] = {
@@ -129,11 +129,17 @@ def describe_record(step: Step) -> str:
     return f"{subject}: {status}. {result}".strip()
 
 
+def name_action(step: Step | ProposedStep) -> str:
+    """Return a title such as "Start the canary" or "Resume the canary". A winner's canary is a new canary."""
+    is_resumption = step.resumes and not step.returns_to
+    return ACTIONS[step.kind].replace("Start", "Resume") if is_resumption else ACTIONS[step.kind]
+
+
 def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
     """Say what a proposed step does, as in "Start the canary, with the candidate for 5% of users"."""
-    action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
-    if step.resumes and not step.returns_to:
-        action = ACTIONS[step.kind].replace("Start", "Resume")
+    action = name_action(step)
+    if progress.is_stopped and action == ACTIONS[step.kind]:
+        action += " again"
     is_split_obvious = step.kind in {"stop", "finish"} or (step.kind == "expand" and not step.split.excluded)
     text = f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split, progress.candidate)}."
     if step.returns_to and step.kind == "canary":
@@ -142,7 +148,7 @@ def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
 
 
 def describe_loss(evidence: str) -> str:
-    return f"That discards the evidence so far: {evidence}."
+    return f"That discards the evidence of {evidence}."
 
 
 def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
@@ -159,9 +165,12 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
         yield "Observed", f"{describe_traffic(traffic)}. {verdict}"
     if progress.steps and progress.steps[-1].status in {"dropped", "refused"}:
         last = progress.steps[-1]
-        yield last.status.capitalize(), f"{ACTIONS[last.kind]}: {last.detail}"
+        yield last.status.capitalize(), f"{name_action(last)}: {last.detail}"
     for problem in progress.problems:
         yield "Problem", f"{problem.text} {problem.fix}"
+    if progress.outages:
+        pauses = [f"{moment(outage.since)} (incident {outage.incident_id[:8]})" for outage in progress.outages]
+        yield "Paused", f"For failures on {join_names(pauses)}."
     if progress.deadline and progress.stage == "ab":
         yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows with the last values."
     elif progress.deadline:
@@ -179,7 +188,7 @@ def describe_next(progress: ReleaseProgress) -> str:
         waits_for = "A responder applies it within minutes." if progress.has_responder else manual
         if not progress.has_responder and progress.pending_traffic and progress.pending_traffic.status == "shown":
             waits_for = "The traffic shows it. A responder, or the next command, records that."
-        return f"{ACTIONS[pending.kind]}: approved. {pending.detail or waits_for}"
+        return f"{name_action(pending)}: approved. {pending.detail or waits_for}"
     if not progress.is_current:  # the workers use an older version of the flag file
         return "Workers have not applied the last step or edit yet; see evidence status."
 

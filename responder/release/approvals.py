@@ -142,7 +142,7 @@ def step_to_advance(progress: ReleaseProgress, stage: Milestone | None, why: str
     if stage and step.kind != stage:
         raise StepNotPossible(f"the next stage is {step.kind}, not {stage}; see: evidence release status")
 
-    action = words.ACTIONS[step.kind]
+    action = words.name_action(step)
     if step.status == "blocked":
         raise StepNotPossible(f"{action}: not possible now. {step.waits_for}")
     if step.status == "early" and not why:  # the readout does not propose it yet, but a person may overrule that

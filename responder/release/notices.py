@@ -44,7 +44,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     if step is None or step.kind == "stop":  # its rollback reports a stop
         return None
 
-    action = words.ACTIONS[step.kind]
+    action = words.name_action(step)
     name = _name(step.flag_key, step.experiment_key, f"{step.number}-{step.kind}")
     if step.is_taken:
         lines = [

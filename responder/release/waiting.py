@@ -3,6 +3,7 @@
 from typing import Literal, NamedTuple
 
 from contracts.planned_flags import PlannedFlag
+from contracts.release_history import since_resumption
 from contracts.release_plan import STAGES, Milestone
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import describe_approval
@@ -32,7 +33,8 @@ def answer_from_log(flag: PlannedFlag, expected: PlannedFlag | str, goal: Milest
         return WaitAnswer("not_yet", f"The workers do not use this flag file of {key} yet.")
 
     # The attempt has only steps for the present route, so an earlier candidate's result does not count.
-    steps = [step for step in history.attempt if history.covers(step)]
+    # A resumed attempt must reach its stage again.
+    steps = [step for step in since_resumption(history.attempt) if history.covers(step)]
     stop = next((step for step in reversed(history.steps) if step.kind == "stop"), None)
     is_stopped = history.is_stopped or flag.winner == flag.control
     if stop and is_stopped and stop.experiment_key == key and history.covers(stop):

@@ -1,6 +1,7 @@
 """What a pause, in which the experiment is `offline`, does to a comparison: it may shorten windows, and move units."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
@@ -71,17 +72,31 @@ def find_reassignment(reader: SnapshotReader, contract: Contract, stretches: Seq
     return stretches[reassigned[-1]].since if len(reassigned) else 0
 
 
-def paused_shares(
-    entries: Integers, window: int, pauses: Sequence[TimeSpan], traffic: tuple[Integers, Integers]
-) -> Floats:
-    """Return for each entry time the share of its metric window that lies in later pauses.
+@dataclass(frozen=True, slots=True)
+class PausedWindows:
+    """How much of a metric's windows lies in pauses.
 
-    Time is measured in the flag's calls, so that a working day counts for more than a night. `traffic` has ascending
-    times, and the number of calls up to each time.
+    Time is measured in the flag's calls, so that a working day counts for more than a night.
     """
-    ends = entries + window
-    paused = np.zeros(len(entries))
-    for pause in pauses:
-        calls = np.interp(ends.clip(*pause), *traffic) - np.interp(pause.since, *traffic)
-        paused += calls * (entries < pause.since)
-    return paused / np.maximum(np.interp(ends, *traffic) - np.interp(entries, *traffic), 1)
+
+    window: int
+    pauses: Sequence[TimeSpan]
+    traffic: tuple[Integers, Integers]
+    """Ascending times, and the number of calls up to each time."""
+    grows: bool
+    """Whether the metric grows with each request, like a sum. Then a heavy user has more of the difference."""
+
+    def sum_shares(self, entries: Integers, requests: Integers) -> tuple[float, float]:
+        """Return the weighted sum of the paused shares of these units' windows, and the sum of the weights."""
+        ends = entries + self.window
+        paused_calls = np.zeros(len(entries))
+        for pause in self.pauses:
+            paused_calls += self._count_calls(pause.since, ends.clip(*pause)) * (entries < pause.since)
+        shares = paused_calls / np.maximum(self._count_calls(entries, ends), 1)
+
+        # A unit's weight is its requests without the pause, but at most twice the observed requests.
+        weights = requests / np.maximum(1 - shares, 0.5) if self.grows else np.ones(len(entries))
+        return float(shares @ weights), float(weights.sum())
+
+    def _count_calls(self, since: Integers | int, until: Integers) -> Floats:
+        return np.asarray(np.interp(until, *self.traffic) - np.interp(since, *self.traffic))

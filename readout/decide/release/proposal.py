@@ -16,7 +16,7 @@ from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import describe_cleanup, propose_finish, without_orders
 from readout.decide.release.obstacles import Obstacle, find_obstacles
-from readout.decide.release.resumption import describe_evidence, explain_resumption, may_resume
+from readout.decide.release.resumption import describe_evidence, describe_excluded, explain_resumption, may_resume
 from readout.observed import EarlyTraffic
 from readout.release_result import ObservedPlan, ProposedStep, ReleaseProgress
 from readout.result import BaseReadout, FullReadout
@@ -114,7 +114,8 @@ def _propose_stop_or_exclusion(
         return None
 
     reason = explanation.brief(readout) if harmed else "The flag file has a new exclusion."
-    return ProposedStep("exclude", remaining, "ready", because=reason, is_automatic=_is_automatic(flag, "exclude"))
+    step = ProposedStep("exclude", remaining, "ready", because=reason, is_automatic=_is_automatic(flag, "exclude"))
+    return replace(step, discards=describe_excluded(flag, readout, remaining))
 
 
 def _propose_stage(
@@ -165,7 +166,7 @@ def _propose_undoing(
         return None
     is_urgent = any(problem.code == "rollback_failing" for problem in observed.check.problems)
     if restart and reached.kind == restart.kind:
-        may_hurry = is_urgent or reached.kind != flag.plan.stages[0]
+        may_hurry = is_urgent or not (restart.returns_to or reached.kind == flag.plan.stages[0])
         if not (may_hurry and obstacles):
             return None
     step = _stage_step(reached.kind, _split_before_stop(flag, reached), [*obstacles, _UNDOES_ROLLBACK])

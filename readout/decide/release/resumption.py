@@ -1,13 +1,14 @@
-"""Decides whether a candidate that was rolled back may resume its attempt, and so keep its evidence.
+"""Decides whether a candidate that was rolled back may resume its attempt, and says which evidence a step discards.
 
 A provider's failures say nothing about the users before them. Any other harm does, and so does another route.
 """
 
 from collections.abc import Iterable
 
+from contracts.exclusions import AttributeValue
 from contracts.planned_flags import PlannedFlag
 from contracts.release_history import last_stage_step
-from contracts.release_steps import OutageRecord, Step
+from contracts.release_steps import OutageRecord, Split, Step
 from contracts.times import to_datetime
 from readout.format import moment, unit_name
 from readout.result import BaseReadout, FullReadout
@@ -64,6 +65,15 @@ def describe_evidence(flag: PlannedFlag, readout: BaseReadout, replaced_units: i
     if flag.history.win:
         parts.append(f"the win of {flag.candidate}")
     return " and ".join(parts)
+
+
+def describe_excluded(flag: PlannedFlag, readout: BaseReadout, split: Split) -> str:
+    """Say what the new exclusions of a split would discard, as in "812 users with plan pro"."""
+    rows = readout.segments if isinstance(readout, FullReadout) else ()
+    units = {AttributeValue(row.attribute, row.value): row.control_units + row.units for row in rows}
+    segments = [segment for segment in split.excluded if segment in units]
+    unit = unit_name(flag.file.assignment_unit)
+    return " and ".join(f"{units[segment]:,} {unit} with {segment}" for segment in segments)
 
 
 def _was_worse_before(readout: BaseReadout, outage: OutageRecord) -> bool:

@@ -96,8 +96,8 @@ def test_the_tutorial_ends_in_a_verified_rollback(language, tmp_path, monkeypatc
                 until(lambda: re.search(r"<h1>Rolled back [^<]+, verified", get(page).text), 60, "the headline")
                 assert "the responder rolls this flag back" in get(page).text
                 if language == "python":
-                    until(lambda: "Start the canary again" in log.read_text(), 240, "the request for approval")
-                    take("8. Repair and restart", "Step 4, canary: applied")
+                    until(lambda: "Resume the A/B test" in log.read_text(), 240, "the request for approval")
+                    take("8. Repair and resume", "Step 4, ab: applied")
                     go_on_to_the_next_release(terminal, log)
         finally:
             dev.send_signal(signal.SIGINT)
