@@ -60,7 +60,7 @@ class _Look(NamedTuple):
 
 @dataclass(frozen=True)
 class PausedTest:
-    """A test of two weeks, with daily looks and a final analysis. Users come once per day on average, in the daytime."""
+    """A test of two weeks, with daily looks and a final analysis. Users come about once a day, in the daytime."""
 
     metric: MetricKind
     pause: TimeSpan
@@ -105,9 +105,8 @@ class PausedTest:
             users = np.flatnonzero(entry + window <= now)
             ends = np.maximum(entry + window, min(now, deadline) if self.metric == "visits" else 0)
             in_window = (time >= entry[user]) & (time < ends[user])
-            visits, paused = (
-                np.bincount(user[in_window & rows], None, _USERS)[users] for rows in (~is_paused, is_paused)
-            )
+            visits = np.bincount(user[in_window & ~is_paused], minlength=_USERS)[users]
+            paused = np.bincount(user[in_window & is_paused], minlength=_USERS)[users]
             paused_share, weight = windows.sum_shares(entry[users], visits)
             looks.append(_Look(users, visits, paused, 1 if self.metric == "visits" else 1 - paused_share / weight))
         return [*looks, looks[-1]]
@@ -135,7 +134,7 @@ class PausedTest:
         return np.column_stack(limits)
 
     def _values(self, luck: Floats, gain: float) -> Iterator[Floats]:
-        """Yield for each look the users' values, by draw. A visit or a user succeeds if its `luck` is below the gain."""
+        """Yield for each look the users' values, by draw. A `luck` below the gain is a success."""
         if self.metric == "retention":
             for look in self.looks:
                 yield 1.0 * (luck[:, look.users] < gain * look.visits / (look.visits + look.paused_visits))

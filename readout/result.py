@@ -313,6 +313,8 @@ class SegmentRow(EffectRow, frozen=True, kw_only=True):
     attribute: str
     value: str
     treatment_value: float | None
+    total_units: int = 0
+    """The segment's units in both variations."""
 
 
 class HarmRow(Struct, frozen=True, kw_only=True):

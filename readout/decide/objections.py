@@ -52,9 +52,9 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "unreliable": CauseWording(
         "failures",
-        "{candidate} was rolled back for failures {count} times since {since:moment} UTC (incidents {incidents}). The "
+        "{candidate} was rolled back for failures in {count} incidents since {since:moment} UTC: {incidents}. The "
         "figures leave these outages out.",
-        "Give its route a fallback or another provider. One outage is tolerated, and one more for each week.",
+        "Give its route a fallback or another provider. One incident is tolerated, and one more for each week.",
     ),
     "falls_back": CauseWording(
         "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."

@@ -22,6 +22,7 @@ def segment_row(
         attribute=segment.attribute,
         value=segment.value,
         treatment_value=_value(segment.pair.candidate),
+        total_units=sum(sample.units for sample in segment.pair),
     )
 
 

@@ -168,6 +168,15 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
         yield last.status.capitalize(), f"{name_action(last)}: {last.detail}"
     for problem in progress.problems:
         yield "Problem", f"{problem.text} {problem.fix}"
+    yield from _describe_schedule(progress)
+    yield "Next", describe_next(progress)
+    step = progress.ready or (None if progress.pending else progress.finish)
+    if step and step.status == "ready" and not step.is_automatic:
+        yield "Approve", approval_command(flag_key, step)
+
+
+def _describe_schedule(progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
+    """Yield the titles and texts about the pauses of a release, and about the end of its stage."""
     if progress.outages:
         pauses = [f"{moment(outage.since)} (incident {outage.incident_id[:8]})" for outage in progress.outages]
         yield "Paused", f"For failures on {join_names(pauses)}."
@@ -175,10 +184,6 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
         yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows with the last values."
     elif progress.deadline:
         yield "Ends", f"When it has passed. If it has not by {moment(progress.deadline)} UTC, you are asked."
-    yield "Next", describe_next(progress)
-    step = progress.ready or (None if progress.pending else progress.finish)
-    if step and step.status == "ready" and not step.is_automatic:
-        yield "Approve", approval_command(flag_key, step)
 
 
 def describe_next(progress: ReleaseProgress) -> str:

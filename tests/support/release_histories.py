@@ -608,12 +608,23 @@ class History(World):
             return  # a restore has lost the stop. This approval must have no effect, which `on_growth` checks.
         if step.why is None:
             earned = {"canary": 0, "ab": 0.1, "expand": 0.1 if self.may_return(step) else CANARY + 0.1}[step.kind]
-            self.expect(self.approved[route] >= earned, "3: a route has inherited a stage")
+            self.expect(self.approved[route] >= earned or self.may_resume(step), "3: a route has inherited a stage")
         if step.by == "ada":
             self.needs_person.discard(route)
             self.untested_models.clear()
         self.approved[route] = max(self.approved[route], step.split.share)
         self.is_stopped = False
+
+    def may_resume(self, step):
+        """Return whether a person resumes the route's last stage, in which it has caused only failures."""
+        routes = self.model_of_version
+        earlier = [other for other in self.store.steps.read("route") if other.number < step.number and other.since]
+        stage = next((other for other in reversed(earlier) if other.stage), None)
+        if stage is None or step.by != "ada":
+            return False
+        is_same = (stage.kind, stage.experiment_key) == (step.kind, step.experiment_key)
+        is_harmless = self.harmed_at.get(step.candidate, stage.since) <= stage.since
+        return is_same and routes[stage.version] == routes[step.version] and is_harmless
 
     def may_return(self, step):
         """Return whether a step's route has had all users in this release, and has caused only failures since."""

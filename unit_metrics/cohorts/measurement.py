@@ -6,6 +6,7 @@ A value is due if its metric window has ended, was not interrupted, and is cover
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
 from typing import NamedTuple
 
 import numpy as np
@@ -20,7 +21,7 @@ from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues, ReadValues, read_ratio, values_of
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.silences import find_one_sided_silences, find_silences
-from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.summaries import Extent, TimeCounts, align_counts
 
 
@@ -156,8 +157,10 @@ def _find_interrupted(cohort: Cohort, metric: Metric) -> list[TimeSpan]:
     Their values may be incomplete, so these units are left out of both variations. A pause is left out of both
     variations anyway, so it interrupts no unit.
     """
-    stops = np.array([stop.since for stops in cohort.stops for stop in stops], np.int64)
-    stop_times = [cohort.history.span.until, *stops[~is_during(cohort.history.pauses, stops)].tolist()]
+    stop_times = [cohort.history.span.until]
+    for stop in chain(*cohort.stops):
+        if not any(pause.intersection(stop).length for pause in cohort.history.pauses):
+            stop_times.append(stop.since)
     return [
         TimeSpan(time - min(metric.window.minimum, cohort.active_duration), time)
         for time in stop_times

@@ -68,7 +68,8 @@ def find_reassignment(reader: SnapshotReader, contract: Contract, stretches: Seq
     fewest_moves = moves.min(axis=1)
     usual_share = fewest_moves[0] / max(fewest_returns[0], 1)
     tolerated = (usual_share + _TOLERATED_MOVES) * fewest_returns
-    reassigned = np.flatnonzero(fewest_moves > tolerated + _STANDARD_ERRORS * np.sqrt(tolerated))
+    chance = _STANDARD_ERRORS * np.sqrt(tolerated + 1)  # three moves prove nothing, however few are expected
+    reassigned = np.flatnonzero(fewest_moves > tolerated + chance)
     return stretches[reassigned[-1]].since if len(reassigned) else 0
 
 

@@ -85,7 +85,7 @@ def _summarise(assessment: CandidateAssessment) -> str:
         if control.summary:
             text += f", against {amount(_share_or_zero(control), 'proportion')} in {names.control}"
     if incidents := _paused_incidents(assessment):
-        text += f". That leaves out {count_of(len(incidents), 'outage')} of {names.candidate}"
+        text += f". That leaves out {count_of(len(incidents), 'incident')} of {names.candidate}"
     if any(calls.retried):
         control_rate, candidate_rate = (amount(rate, "proportion") for rate in calls.retried)
         text += f". Failed attempts that were retried: {candidate_rate} against {control_rate}"

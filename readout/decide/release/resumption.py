@@ -70,7 +70,7 @@ def describe_evidence(flag: PlannedFlag, readout: BaseReadout, replaced_units: i
 def describe_excluded(flag: PlannedFlag, readout: BaseReadout, split: Split) -> str:
     """Say what the new exclusions of a split would discard, as in "812 users with plan pro"."""
     rows = readout.segments if isinstance(readout, FullReadout) else ()
-    units = {AttributeValue(row.attribute, row.value): row.control_units + row.units for row in rows}
+    units = {AttributeValue(row.attribute, row.value): row.total_units for row in rows}
     segments = [segment for segment in split.excluded if segment in units]
     unit = unit_name(flag.file.assignment_unit)
     return " and ".join(f"{units[segment]:,} {unit} with {segment}" for segment in segments)

@@ -65,7 +65,7 @@ def test_each_outage_moves_the_deadline_and_the_same_users_return(testing):
         deadline += testing.desk.read().history.current.since - since
         assert (testing.flag.served(), testing.desk.read().test_end) == (users, deadline)
     assert states(testing) == ["canary", "ab", "offline", "ab", "offline", "ab"]
-    assert "The A/B test has resumed" in testing.inbox.titles
+    assert sum("Resume the A/B test" in " ".join(notification.lines) for notification in testing.inbox) == 2
 
     testing.says("expand")
     testing.respond()
@@ -128,7 +128,7 @@ def test_adopting_the_stopped_split_resumes(testing, share, is_resumed):
 
 @pytest.fixture
 def real(tmp_path):
-    """A test that has just begun, with a real readout."""
+    """Yield a test that has just begun, with a real readout."""
     with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, "canary: 20%, test: 2d")
         release.process = Process(release, flag.service(), announces_readouts=True)
@@ -193,7 +193,7 @@ def test_a_candidate_that_keeps_failing_is_not_expanded(real):
         real.serve(3, 200)
         next_steps.append(real.readout().next_step)
     assert next_steps == ["expand", "continue"]
-    assert "rolled back for failures 2 times" in real.readout().reasons[0].text
+    assert "rolled back for failures in 2 incidents" in real.readout().reasons[0].text
 
 
 @pytest.mark.parametrize(
@@ -202,6 +202,7 @@ def test_a_candidate_that_keeps_failing_is_not_expanded(real):
 )
 def test_users_who_are_assigned_anew_are_not_pooled(real, moves, counted):
     real.serve(6, 400, equal)
+    real.now += HOUR
     fail(real)
     resume(real)
     assign = real.flag.sdk()
