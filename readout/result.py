@@ -198,10 +198,10 @@ class DayRow(Struct, frozen=True):
 
 
 class TimelineMilestone(Struct, frozen=True):
-    """An edit of the flag file, an edit that corrects the past, or a provider's new model version."""
+    """A release step, an edit of the flag file, an edit that corrects the past, or a provider's new model version."""
 
     at: datetime
-    kind: Literal["edit", "correction", "model"]
+    kind: Literal["step", "edit", "correction", "model"]
     text: str
 
 
@@ -313,6 +313,8 @@ class SegmentRow(EffectRow, frozen=True, kw_only=True):
     attribute: str
     value: str
     treatment_value: float | None
+    total_units: int = 0
+    """The segment's units in both variations."""
 
 
 class HarmRow(Struct, frozen=True, kw_only=True):

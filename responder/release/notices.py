@@ -61,7 +61,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
     if step is None or step.kind == "stop":  # its rollback reports a stop
         return None
 
-    action = words.ACTIONS[step.kind]
+    action = words.name_action(step)
     name = _name(step.flag_key, step.experiment_key, f"{step.number}-{step.kind}")
     if step.is_taken:
         lines = [
@@ -70,7 +70,7 @@ def step_notice(situation: ReleaseSituation) -> ReleaseNotice | None:
         ]
         if step.kind == "finish" and situation.history.finish:
             lines[0] = describe_cleanup(situation.flag, situation.service.audiences)
-        return ReleaseNotice(name, f"{words.RESULTS[step.kind]}: {step.flag_key}", lines)
+        return ReleaseNotice(name, f"{release_steps.describe_outcome(step)}: {step.flag_key}", lines)
     # If the plan's approval is dropped, the plan approves the step again when it is due.
     if step.status == "refused" or (step.status == "dropped" and step.by != BY_PLAN):
         lines = [

@@ -159,7 +159,7 @@ def test_a_rollback_does_not_wait_for_a_lake_that_hangs_and_is_recorded_later(sc
         scene.signal()
         assert scene.after(2) == ["changed", "rolled_back"]
     is_back.set()
-    until(lambda: not scene.after(0.1) and len(storage.list("responses")) == 2)
+    until(lambda: not scene.after(0.1) and len(storage.list("responses")) == 3)  # with the open subject
     scene.start(storage=storage)
     assert (scene.after(2), len(scene.hook.changes)) == ([], 1)
 
