@@ -12,7 +12,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli import deprecated
 from cli.console import enable_encoding_fallback, exit_on_error, print_result
-from cli.startup import collect_rarely, import_command, trim_libraries
+from cli.startup import collect_rarely, import_command, keep_heap_small, trim_libraries
 
 
 class CommandEntry(NamedTuple):
@@ -68,6 +68,8 @@ def command() -> None:
     """Run the command line in a process of its own."""
     trim_libraries()
     collect_rarely()
+    if sys.argv[1:2] == ["worker"]:
+        keep_heap_small()
     main()
 
 

@@ -17,6 +17,15 @@ def trim_libraries() -> None:
     sys.meta_path.insert(0, _WithoutPandas())
 
 
+def keep_heap_small() -> None:
+    """Make Arrow and NumPy return freed memory to one heap, in small pages. Call it before they are imported.
+
+    Parquet's reader would otherwise keep a pool of its own. In a busy worker, that and huge pages take over 100 MB.
+    """
+    os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
+    os.environ.setdefault("NUMPY_MADVISE_HUGEPAGE", "0")
+
+
 def collect_rarely() -> None:
     """Collect garbage after 50,000 new objects, not 700. Most objects belong to lazily imported modules."""
     gc.set_threshold(50_000)
