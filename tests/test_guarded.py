@@ -247,6 +247,20 @@ def test_a_relay_that_is_behind_is_not_reported_as_a_silent_variation(tmp_path, 
     assert deployment.pages == [CAUSES["relay"]]
 
 
+def test_after_a_batch_run_the_status_fails_only_if_a_responder_is_expected(deployment):
+    deployment.requests_per_step = 0
+    deployment.run(MINUTE)
+    deployment.worker.stop_at_end()
+    deployment.time += HOUR
+    assert not deployment.status().fine
+
+    retire_responders(deployment.storage)
+    console = Console(file=io.StringIO(), width=200)
+    console.print(render_status(deployment.status()))
+    assert deployment.status().fine
+    assert "nothing guards the flags" in console.file.getvalue()
+
+
 def test_a_retired_responder_is_no_link(deployment):
     deployment.faults["responder"] = "killed"
     deployment.run(GUARANTEE)

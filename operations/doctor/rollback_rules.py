@@ -52,6 +52,8 @@ _MIN_UNITS_FOR_SEGMENTS: Final = 1_000
 _MAX_PERIOD: Final = 30 * DAY
 """How much traffic a rule is tried on, as in a backtest. The limit also keeps out clocks that are wrong by years."""
 
+_NO_OUTAGE_RULE: Final = ", even if you add a rule for failed requests"
+
 
 def check_rules(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that each rollback rule of a flag can fire with its traffic, and does not already fire for control."""
@@ -73,10 +75,12 @@ def _check_outage_time(flag: FlagSample) -> Iterator[DoctorNote]:
     since = max(flag.topics.now - _MAX_PERIOD, topic.complete_since)
     attempts = [request.last_attempt for request in flag.requests]
     attempts = [attempt for attempt in attempts if since <= attempt.time <= flag.topics.now]
+    rules = flag.contract.rollback_rules.values()
+    remark = "" if any(isinstance(rule, FailureRule | GrossHarmRule) for rule in rules) else _NO_OUTAGE_RULE
     for name in flag.contract.candidates:
         minutes = np.array([attempt.time // MINUTE for attempt in attempts if attempt.variation == name])
         if len(minutes) > 1 and (wait := unnoticed_time(np.bincount(minutes - minutes.min()))):
-            yield DoctorNote(describe_unnoticed(name, wait))
+            yield DoctorNote(describe_unnoticed(name, wait) + remark)
 
 
 def _check_rule(detector: AnyDetector, flag: FlagSample) -> Iterator[str | NotChecked]:

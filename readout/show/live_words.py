@@ -51,7 +51,7 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
         return f"A rollback rule cannot be evaluated: {protection.rule_error}."
     if protection.inactive_rules and not protection.is_evaluated:
         inactive = f"Not active: {shortlist(protection.inactive_rules)}. No running worker has just evaluated them."
-        return " ".join([inactive, *_unmeasured_harms(protection)])
+        return " ".join([inactive, *_blind_spots(protection)])
 
     notes = []
     if protection.learning_rules:
@@ -62,12 +62,9 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
         remedy = f". {' '.join(notes)}" if notes else ": add rollbackWhen."
         return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
 
-    sentences = [f"Active rules: {shortlist(protection.rules)}.", *notes, *_unmeasured_harms(protection)]
+    sentences = [f"Active rules: {shortlist(protection.rules)}.", *notes, *_blind_spots(protection)]
     if not protection.watches_failures:
         sentences.append("No rule watches failed requests.")
-    else:
-        waits = protection.unnoticed_seconds.items()
-        sentences += [f"{describe_unnoticed(name, int(seconds * SECOND))}." for name, seconds in waits]
     if protection.responder:
         sentences.append(_RESPONDERS[protection.responder])
     else:
@@ -76,7 +73,9 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     return " ".join(sentences)
 
 
-def _unmeasured_harms(protection: ProtectionStatus) -> Iterator[str]:
+def _blind_spots(protection: ProtectionStatus) -> Iterator[str]:
+    for name, seconds in protection.unnoticed_seconds.items():
+        yield f"{describe_unnoticed(name, int(seconds * SECOND))}."
     for field, variations in protection.unmeasured.items():
         harm = "slow" if field == LATENCY_FIELD else "expensive"
         yield f"No request of {join_names(variations)} has {field}, so {harm} answers would go unnoticed."

@@ -54,6 +54,8 @@ class ReleaseWitnesses:
         self._traffic_by_flag: dict[str, ReleaseTraffic] = {}
         self._withdrawn: set[str] = set()
         self._refreshed_at = 0
+        self.service_reports: dict[str, ServiceReport] = {}
+        """By flag: the flag service's last answer. It stays during an outage."""
 
     def refresh(self, now: int) -> None:
         """Look for new steps, and read the flag files, signals and withdrawals if those are old.
@@ -70,7 +72,7 @@ class ReleaseWitnesses:
     def read(self, flag: PlannedFlag, rollbacks: Sequence[Rollback], clock: Callable[[], int]) -> ReleaseSituation:
         """Ask the flag service, and take everything else from memory."""
         flag_key = flag.file.flag_key
-        service = ask_service(self.policy.splits, flag)
+        service = self.ask(self.policy.splits, flag) if self.policy.splits else ServiceReport()
         now = clock()
 
         served = service.served
@@ -97,6 +99,13 @@ class ReleaseWitnesses:
             is_still_exposed=flag.history.stop in failed_stops,
             stopped_at=self.signals.stopped_at.get(flag_key, 0),
         )
+
+    def ask(self, service: SplitService, flag: PlannedFlag) -> ServiceReport:
+        """Return what the flag service says about a flag, and keep it in `service_reports`."""
+        report = ask_service(service, flag)
+        if not report.outage or flag.file.flag_key not in self.service_reports:
+            self.service_reports[flag.file.flag_key] = report
+        return report
 
     def confirm(self, situation: ReleaseSituation, now: int) -> ReleaseSituation | None:
         """Read the lake again before an action, so that harm up to the last moment stops a step.

@@ -115,7 +115,7 @@ class ResponderProcess:
         repeat_in_background("copy the stops", self.copy_stops, 1, stop)
         repeat_in_background("follow the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
         repeat_in_background("read the traffic", self.update_traffic, 2, stop)
-        repeat_in_background("read the splits", lambda: self.silences.ask_service(self.clock()), 1, stop)
+        repeat_in_background("read the splits", lambda: self.silences.ask_service(self.clock()), 2, stop)
         repeat_in_background("update the readouts", self.update_readouts, 1, stop)
         repeat_in_background("read the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
         repeat_in_background("judge the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)

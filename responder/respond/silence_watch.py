@@ -11,7 +11,7 @@ from contracts.planned_flags import PlannedFlag
 from contracts.times import to_datetime
 from responder.flag_services.splits import SplitService, Targeting
 from responder.release.situation import ServiceReport
-from responder.release.witnesses import ReleaseWitnesses, ask_service
+from responder.release.witnesses import ReleaseWitnesses
 from responder.rollbacks.state import Rollback
 from responder.traffic.silence import SilenceTest
 from responder.traffic.topics import SeenExposure
@@ -35,7 +35,7 @@ class SilenceWatch:
         self._health = health
         self._witnesses = witnesses
         self._asked_at: dict[str, int] = {}
-        self._reports: dict[str, ServiceReport] = {}
+        self._reports = witnesses.service_reports
         self._tests: dict[tuple[str, str], SilenceTest] = {}
         self.variations: list[WatchedVariation] = []
         """What the last update has found."""
@@ -61,19 +61,15 @@ class SilenceWatch:
         ]
 
     def ask_service(self, now: int) -> None:
-        """Read the targeting of the flag that has waited longest. During an outage, the last answer stays."""
-        service = self._witnesses.policy.service
-        contract = min(self.flags(now), key=lambda flag: self._asked_at.get(flag.flag_key, 0), default=None)
-        if not isinstance(service, SplitService) or contract is None:
+        """Read the targeting of the flag that has waited longest, among those that the conductor does not read."""
+        policy, tracker = self._witnesses.policy, self._witnesses.tracker
+        flags = [flag for flag in self.flags(now) if not (policy.splits and tracker.flag(flag.flag_key))]
+        contract = min(flags, key=lambda flag: self._asked_at.get(flag.flag_key, 0), default=None)
+        if contract is None or not isinstance(policy.service, SplitService):
             return
-        flag_key = contract.flag_key
-        if now - self._asked_at.get(flag_key, 0) < _ASK_INTERVAL:
-            return
-
-        self._asked_at[flag_key] = now
-        report = ask_service(service, self._witnesses.tracker.flag(flag_key) or PlannedFlag(contract))
-        if not report.outage or flag_key not in self._reports:
-            self._reports[flag_key] = report
+        if now - self._asked_at.get(contract.flag_key, 0) >= _ASK_INTERVAL:
+            self._asked_at[contract.flag_key] = now
+            self._witnesses.ask(policy.service, tracker.flag(contract.flag_key) or PlannedFlag(contract))
 
     def update(self, exposures: Sequence[SeenExposure], rollbacks: Sequence[Rollback], now: int) -> None:
         """Take the exposures that were just read, and judge each variation."""

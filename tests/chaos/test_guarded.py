@@ -86,6 +86,16 @@ def test_harm_is_stopped_or_a_person_is_told_whichever_folder_is_denied(scene, f
     assert_stopped_or_told(scene)
 
 
+def test_a_person_is_told_of_a_silent_candidate(scene):
+    scene.is_candidate_silent = True
+    wait(lambda: scene.pages and "have stopped</h1>" in scene.page(FLAG), "a warning and its headline")
+    assert scene.pages == [f"The exposures of candidate in {FLAG} have stopped"]
+    assert scene.deployment.evidence("status").returncode == 1
+
+    scene.is_candidate_silent = False
+    wait(scene.is_guarded, "the recovery")
+
+
 def test_a_scale_down_a_rebalance_a_short_storage_error_and_a_quiet_night_page_nobody(scene):
     def pass_time(seconds):
         end = time.monotonic() + seconds

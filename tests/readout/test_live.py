@@ -169,6 +169,17 @@ def test_a_brief_rollback_is_not_a_sample_ratio_mismatch_but_scattered_losses_ar
     assert {period.is_declared for period in periods} == {is_declared}
 
 
+@pytest.mark.parametrize(("per_minute", "seconds"), [(2, {"candidate": 1_200}), (10, {})])
+def test_the_page_of_a_thin_candidate_says_how_long_an_outage_could_go_unnoticed(tmp_path, per_minute, seconds):
+    play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})
+    for number in range(10 * per_minute):
+        for variation in ("control", "candidate"):
+            play.expose(number * MINUTE / per_minute, f"{variation}{number}", variation)
+    protection = play.read(close=False).protection
+    assert protection.unnoticed_seconds == seconds
+    assert ("could go unnoticed for about 20 minutes" in describe_protection(protection, at(1))) == bool(seconds)
+
+
 def test_a_guard_without_latency_or_cost_says_so(tmp_path):
     play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})
     for variation, values in (("control", {"estimatedCost": 0.01}), ("candidate", {})):

@@ -128,15 +128,21 @@ class SimulatedWorker:
         except StorageUnavailable as error:
             self._error = str(error)
 
+    def stop_at_end(self):
+        self._reporter.publish(self._observe(status="stopped", is_at_end=True))
+
     def _report(self):
+        report = self._observe()
+        if self._reporter.is_due(report):
+            self._reporter.publish(report)
+
+    def _observe(self, **options):
         writer, now = self._writer, self._world.time
         owned = OwnedPartition(
             writer.partition, writer.base, self._fetches, 0, 0, unsaved=self._unsaved, checkpoint_error=self._error
         )
         links = {"rule_progress": self._rules.progress(), "relay": self._relay} if self._reports_rules else {}
-        report = self._reporter.observe(worker_states.worker(owned, now=now, mono=now, **links))
-        if self._reporter.is_due(report):
-            self._reporter.publish(report)
+        return self._reporter.observe(worker_states.worker(owned, now=now, mono=now, **links), **options)
 
 
 class GuardedDeployment:

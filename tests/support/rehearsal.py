@@ -101,7 +101,6 @@ class Process(ResponderProcess):
 
     def conduct(self):
         self.tracker.refresh()
-        self.silences.ask_service(self.clock())
         self.update_traffic()
         self.update_readouts()
         self.conductor.step(self.clock)

@@ -86,6 +86,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
     if modes and contract.rollback_target in contract.candidates:  # control is retired, so a rollback has no route
         modes = ["notifies"]
 
+    watches_failures = any(map(_watches_failures, active.values()))
     has_guard = any(isinstance(rule, GrossHarmRule) for rule in active.values())
     return ProtectionStatus(
         responder=min(modes, key=get_args(ResponderMode).index, default=None),  # the mode that does the most
@@ -93,9 +94,9 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
         rules=[*active],
         inactive_rules=[name for name in contract.rollback_rules if name not in active],
         learning_rules=learning,
-        watches_failures=any(map(_watches_failures, active.values())),
+        watches_failures=watches_failures,
         unmeasured=_find_unmeasured(activity) if has_guard and activity else {},
-        unnoticed_seconds=_find_thin(contract, activity) if activity else {},
+        unnoticed_seconds=_find_thin(contract, activity) if watches_failures and activity else {},
     )
 
 

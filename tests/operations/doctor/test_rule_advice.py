@@ -11,7 +11,7 @@ from contracts.checklist import find_violations
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import ContractBook, load_contract
 from contracts.times import format_time
-from operations.doctor.findings import NotChecked
+from operations.doctor.findings import DoctorNote, NotChecked
 from operations.doctor.sample import SampleLimits, take_sample
 from pipeline.runtime.settings import Settings
 from readout.show import signal_words as words
@@ -145,6 +145,23 @@ def test_no_setting_is_advised_if_none_helps(rule, advice):
     result, _ = ask(rule, [*events_of(visits(200, users=6))])
     assert advice in words.verdict(result)
     assert result["shortage"]["settings"] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rule", [FALLBACKS, SILENCE])
+def test_one_burst_does_not_make_a_rule_fit_thin_traffic(rule):
+    burst = [
+        (HARM_AT + number * 9_000_000, f"b{number}", ("control", "candidate")[number % 2]) for number in range(500)
+    ]
+    result, report = ask(rule, [*events_of(sorted([*visits(250), *burst]))])
+    [problem] = problems(report)
+    assert "apart from bursts" in problem
+    assert result["shortage"] is None, "in the burst, it could have fired"
+
+    followed = contract_of(rule | advised_settings(problem))
+    assert problems(examined(topics_of([*events_of(visits(250))], 1), [followed])) == []
+    [note] = report.texts_of(DoctorNote)
+    assert re.search(r"candidate .* a total outage could go unnoticed for about [678](\.\d)? hours", note)
 
 
 def test_traffic_that_is_shorter_than_the_lookback_cannot_tell():

@@ -47,6 +47,7 @@ class GuardedProcesses(ExitStack):
         super().__init__()
         self.gates, self.home, self._minio = gates, home, minio
         self.requests_per_second, self.candidate_fails = 4, False
+        self.is_candidate_silent = False
         self.processes, self.stores = {}, {}
 
         StarterFlag(FLAG, "old", "new").save(home / "starter", datetime.now(UTC) - timedelta(hours=1))
@@ -167,6 +168,8 @@ class GuardedProcesses(ExitStack):
             for _ in range(self.requests_per_second):
                 user = next(users)
                 variation = "candidate" if user % 2 and not is_rolled_back else "control"
+                if self.is_candidate_silent and variation == "candidate":
+                    continue
                 failed = self.candidate_fails and variation == "candidate"
                 call = {"user": f"user_{user}", "variation": variation, "at": format_time(time.time_ns() // 1000)}
                 call |= {"model": "old" if variation == "control" else "new", "failed": failed, "solved": not failed}
