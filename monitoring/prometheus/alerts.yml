@@ -101,6 +101,7 @@ groups:
       - alert: EvidenceRollbackFailed
         expr: time() - evidence_responder_rollback_failure_timestamp_seconds < 900
         for: 1m
+        keep_firing_for: 2m # a restart of the responder must not resolve the page
         labels: {severity: page}
         annotations:
           summary: The rollback of {{ $labels.flag_key }} has failed.
@@ -109,6 +110,7 @@ groups:
       - alert: EvidenceUnapprovedTraffic
         expr: max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1
         for: 1m
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: More users get the candidate of {{ $labels.flag_key }} than were approved.
@@ -152,6 +154,7 @@ groups:
       - alert: EvidenceUnguarded
         expr: max by (link) (evidence_responder_late_links{link!~"rules|service"} or evidence_late_links{link!="rules"})
         for: 30s
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: No flag is guarded, because of the {{ $labels.link }}.
@@ -160,6 +163,7 @@ groups:
       - alert: EvidenceRulesBehind
         expr: max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"})
         for: 30s
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: The rollback rules of {{ $labels.flag_key }} are not evaluated.
@@ -168,6 +172,7 @@ groups:
       - alert: EvidenceVariationSilent
         expr: max by (flag_key) (evidence_responder_late_links{link="service"})
         for: 15s
+        keep_firing_for: 2m
         labels: {severity: page}
         annotations:
           summary: The exposures of a variation in {{ $labels.flag_key }} have stopped.
@@ -341,24 +346,25 @@ groups:
 
   - name: a release does harm
     rules:
+      # The open signals, with the time at which each was raised. They keep their state for a day while no worker runs.
+      - record: evidence:signals:open
+        expr: >-
+          max by (flag_key, rule, variation, segment, severity) (last_over_time(evidence_rollback_signal_timestamp_seconds[1d]))
+          > max by (flag_key, rule, variation, segment, severity) (last_over_time(evidence_rollback_signal_end_timestamp_seconds[1d]))
+
       # Each alert follows an incident: it fires from a variation's first signal until an hour after its last signal has ended.
-      # They keep their state for a day while no worker runs. A verified rollback resolves the first alert at once.
+      # `bottomk` gives a new alert the `rule` and `segment` of that first signal, and `ALERTS` keeps them: with other labels,
+      # it would be a second alert. A verified rollback resolves the first alert at once.
       - alert: EvidenceRollbackSignal
         expr: >-
           (
-            max by (flag_key, variation) (
-              max by (flag_key, rule, variation, segment) (
-                last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
-              ) > max by (flag_key, rule, variation, segment) (
-                last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d])
-              )
-            ) or (
-              time() - max by (flag_key, variation) (
-                last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d])
-              ) < 3600
-              and on (flag_key, variation) ALERTS{alertname="EvidenceRollbackSignal"}
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceRollbackSignal"})
+            and on (flag_key, variation) (
+              evidence:signals:open{severity="severe"}
+              or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
             )
-          ) unless max by (flag_key, variation) (
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
+          ) unless on (flag_key, variation) max by (flag_key, variation) (
             last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
           ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
         labels: {severity: page}
@@ -367,15 +373,23 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbacksignal'
           dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
 
+      - alert: EvidenceExcludedUsersFailing
+        expr: >-
+          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceExcludedUsersFailing"})
+          and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
+          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
+        keep_firing_for: 1h
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.flag_key }}: requests of {{ $labels.variation }} fail in the excluded segment {{ $labels.segment }}."
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexcludedusersfailing'
+          dashboard_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/signals/'
+
       - alert: EvidenceTelemetryMissing
         expr: >-
-          max by (flag_key, variation) (
-            max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule!~"field:.*|.*:(slow|expensive)"}[1d])
-            ) > max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
-            )
-          )
+          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
+          and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
+          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:
@@ -385,13 +399,9 @@ groups:
 
       - alert: EvidenceModelUnusual
         expr: >-
-          max by (flag_key, variation) (
-            max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="warning", rule=~".*:(slow|expensive)"}[1d])
-            ) > max by (flag_key, rule, variation, segment) (
-              last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="warning"}[1d])
-            )
-          )
+          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceModelUnusual"})
+          and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
+          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:

@@ -9,7 +9,7 @@ from contracts.release_plan import STAGES, StepKind
 from contracts.release_steps import Split, Step, StepStatus
 from contracts.release_summaries import ReleaseSummary
 from readout.decide.explain.release_steps import command, describe_result, describe_traffic
-from readout.format import moment
+from readout.format import join_names, moment
 from readout.release_result import ProposedStep, ReleaseProgress
 
 TITLES: Final[Mapping[StepKind, str]] = {
@@ -29,15 +29,6 @@ ACTIONS: Final[Mapping[StepKind, str]] = {
     "exclude": "Exclude a segment",
     "stop": "Roll back",
     "finish": "Finish the release",
-}
-RESULTS: Final[Mapping[StepKind, str]] = {
-    "internal": "Internal traffic has started",
-    "canary": "The canary has started",
-    "ab": "The A/B test has started",
-    "expand": "Expanded to all users",
-    "exclude": "Segment excluded",
-    "stop": "Rolled back",
-    "finish": "The release is finished",
 }
 STATUSES: Final[Mapping[StepStatus, str]] = {
     "approved": "approved, not applied yet",
@@ -74,7 +65,7 @@ def path(progress: ReleaseProgress) -> Iterator[PathStop]:
         yield PathStop(TITLES["expand"], "past", _describe_share_and_start(win))
         yield PathStop(TITLES["stop"], "past", moment(rollback.since or rollback.approved_at))
 
-    taken_steps = {step.kind: step for step in progress.steps if step.is_taken}
+    taken_steps = {step.kind: step for step in progress.steps if step.is_taken and not step.resumes_stage}
     reached_index = progress.stages.index(progress.stage) if progress.stage in progress.stages else -1
     for index, stage in enumerate(progress.stages):
         # After a restart, the later stages were taken only in an earlier attempt.
@@ -124,7 +115,8 @@ def step_cells(step: Step, position: int) -> list[str]:
         f"Reason: {step.why.rstrip('.')}." if step.why else step.because,
     ]
     time = moment(step.since or step.approved_at)
-    return [f"{position}. {TITLES[step.kind]}", time, str(step.split), step.by, " ".join(filter(None, status))]
+    title = TITLES[step.kind] + (", resumed" if step.resumes_stage else "")
+    return [f"{position}. {title}", time, str(step.split), step.by, " ".join(filter(None, status))]
 
 
 def describe_record(step: Step) -> str:
@@ -137,12 +129,26 @@ def describe_record(step: Step) -> str:
     return f"{subject}: {status}. {result}".strip()
 
 
+def name_action(step: Step | ProposedStep) -> str:
+    """Return a title such as "Start the canary" or "Resume the canary". A winner's canary is a new canary."""
+    is_resumption = step.resumes and not step.returns_to
+    return ACTIONS[step.kind].replace("Start", "Resume") if is_resumption else ACTIONS[step.kind]
+
+
 def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
     """Say what a proposed step does, as in "Start the canary, with the candidate for 5% of users"."""
-    action = ACTIONS[step.kind] + (" again" if progress.is_stopped else "")
+    action = name_action(step)
+    if progress.is_stopped and action == ACTIONS[step.kind]:
+        action += " again"
     is_split_obvious = step.kind in {"stop", "finish"} or (step.kind == "expand" and not step.split.excluded)
     text = f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split, progress.candidate)}."
-    return f"{text} All users follow, without a new test." if step.returns_to and step.kind == "canary" else text
+    if step.returns_to and step.kind == "canary":
+        return f"{text} All users follow, without a new test."
+    return f"{text} {describe_loss(step.discards)}" if step.discards else text
+
+
+def describe_loss(evidence: str) -> str:
+    return f"That discards the evidence of {evidence}."
 
 
 def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
@@ -159,17 +165,25 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
         yield "Observed", f"{describe_traffic(traffic)}. {verdict}"
     if progress.steps and progress.steps[-1].status in {"dropped", "refused"}:
         last = progress.steps[-1]
-        yield last.status.capitalize(), f"{ACTIONS[last.kind]}: {last.detail}"
+        yield last.status.capitalize(), f"{name_action(last)}: {last.detail}"
     for problem in progress.problems:
         yield "Problem", f"{problem.text} {problem.fix}"
-    if progress.deadline and progress.stage == "ab":
-        yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows with the last values."
-    elif progress.deadline:
-        yield "Ends", f"When it has passed. If it has not by {moment(progress.deadline)} UTC, you are asked."
+    yield from _describe_schedule(progress)
     yield "Next", describe_next(progress)
     step = progress.ready or (None if progress.pending else progress.finish)
     if step and step.status == "ready" and not step.is_automatic:
         yield "Approve", approval_command(flag_key, step)
+
+
+def _describe_schedule(progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
+    """Yield the titles and texts about the pauses of a release, and about the end of its stage."""
+    if progress.outages:
+        pauses = [f"{moment(outage.since)} (incident {outage.incident_id[:8]})" for outage in progress.outages]
+        yield "Paused", f"For failures on {join_names(pauses)}."
+    if progress.deadline and progress.stage == "ab":
+        yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows with the last values."
+    elif progress.deadline:
+        yield "Ends", f"When it has passed. If it has not by {moment(progress.deadline)} UTC, you are asked."
 
 
 def describe_next(progress: ReleaseProgress) -> str:
@@ -179,7 +193,7 @@ def describe_next(progress: ReleaseProgress) -> str:
         waits_for = "A responder applies it within minutes." if progress.has_responder else manual
         if not progress.has_responder and progress.pending_traffic and progress.pending_traffic.status == "shown":
             waits_for = "The traffic shows it. A responder, or the next command, records that."
-        return f"{ACTIONS[pending.kind]}: approved. {pending.detail or waits_for}"
+        return f"{name_action(pending)}: approved. {pending.detail or waits_for}"
     if not progress.is_current:  # the workers use an older version of the flag file
         return "Workers have not applied the last step or edit yet; see evidence status."
 

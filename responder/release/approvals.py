@@ -56,7 +56,7 @@ def approve(  # noqa: PLR0913 - the parts of an approval
 ) -> Step:
     """Return the approval of a step that a readout has proposed."""
     step = new_step(flag, proposed.kind, proposed.split, now, by=by, why=why, readout=readout)
-    return replace(step, because=proposed.because, returns_to=proposed.returns_to)
+    return replace(step, because=proposed.because, returns_to=proposed.returns_to, resumes=proposed.resumes)
 
 
 def new_stop(flag: PlannedFlag, now: datetime, *, by: str, why: str | None) -> Step:
@@ -100,6 +100,14 @@ def adoption(flag: PlannedFlag, split: Split, now: datetime, *, by: str, why: st
     return step.settled("applied", now, ADOPTED)
 
 
+def resume_if_proposed(adopted: Step, progress: ReleaseProgress) -> Step:
+    """Return an adoption as the resumption of its attempt, if a person has set the split of that resumption by hand."""
+    proposed = progress.stage_step(adopted.kind)
+    if proposed is None or proposed.resumes is None or proposed.split != adopted.split:
+        return adopted
+    return replace(adopted, because=proposed.because, returns_to=proposed.returns_to, resumes=proposed.resumes)
+
+
 def confirmation(flag: PlannedFlag, now: datetime, *, by: str, why: str) -> Step:
     """Return the record that repeats the last step under the present flag file, and so approves control's route.
 
@@ -134,7 +142,7 @@ def step_to_advance(progress: ReleaseProgress, stage: Milestone | None, why: str
     if stage and step.kind != stage:
         raise StepNotPossible(f"the next stage is {step.kind}, not {stage}; see: evidence release status")
 
-    action = words.ACTIONS[step.kind]
+    action = words.name_action(step)
     if step.status == "blocked":
         raise StepNotPossible(f"{action}: not possible now. {step.waits_for}")
     if step.status == "early" and not why:  # the readout does not propose it yet, but a person may overrule that

@@ -12,7 +12,7 @@ from pydantic import ValidationError
 
 from contracts.durations import HOUR
 from contracts.errors import KafkaError
-from contracts.events import HEARTBEAT_UNIT_PREFIX, Outcome
+from contracts.events import HEARTBEAT_UNIT_PREFIX, UNNAMED, Outcome
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.records import Record
 from contracts.surrogates import replace_half_pairs
@@ -162,7 +162,9 @@ class RecentExposures:
             duration = published_at - began_at  # both are usually from the producer's clock, so its skew cancels out
             is_plausible = 0 < duration < _MAX_REQUEST
             reported_route = ReportedRoute(*(row[name] for name in ROUTE_COLUMNS))
-            route = None if row["fallback_used"] else reported_route
+            was_answered = not (row["failed"] or row["cancelled"])
+            shows_route = was_answered and not row["fallback_used"] and reported_route.model != UNNAMED
+            route = reported_route if shows_route else None
             model = route.model if route else None
             declared = book.flags[row["flag_key"]].variations.get(row["variation"])
             yield SeenExposure(
@@ -170,7 +172,7 @@ class RecentExposures:
                 row["variation"],
                 published_at,
                 duration if is_plausible else 0,
-                was_answered=not (row["failed"] or row["cancelled"]),
+                was_answered=was_answered,
                 route=route,
                 event_time=began_at,
                 unit_id=row["unit_id"],

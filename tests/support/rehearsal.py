@@ -15,7 +15,7 @@ from pipeline.flags.in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release
-from readout.decide.release.way_back import find_outage
+from readout.decide.release.resumption import find_outage
 from readout.observe.lake import observe
 from readout.observe.release_checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
@@ -55,14 +55,23 @@ experiment:
 
 
 class Inbox(list):
-    """A notifier that keeps what it gets."""
+    """A notifier that keeps what a chat would get, and the alerts that a pager would have open."""
+
+    def __init__(self, *notifications):
+        super().__init__(*notifications)
+        self.alerts = {}
 
     @property
     def failed_at(self):
         return {}
 
     def send(self, notification, on_finished=lambda: None):
-        self.append(notification)
+        if notification.effect.startswith("resolve"):
+            self.alerts.pop(notification.subject, None)
+        elif notification.subject:
+            self.alerts.setdefault(notification.subject, notification.title)
+        if notification.effect != "resolve_silently":
+            self.append(notification)
         on_finished()
 
     @property
@@ -277,7 +286,7 @@ class ScriptedRehearsal(Rehearsal):
         plan = ObservedPlan(flag.file.text, flag.records, True, True, None, traffic, pending)  # noqa: FBT003
         outage = find_outage(flag, SignalStore(self.storage).all())
         check = read_check(self.storage, self.flag.key)
-        return with_release(result, msgspec.structs.replace(plan, check=check, outage=outage and outage.id))
+        return with_release(result, msgspec.structs.replace(plan, check=check, stopped_for=outage))
 
     def says(self, next_step):
         """Change the readout, which takes an hour without new records."""

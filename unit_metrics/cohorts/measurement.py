@@ -6,6 +6,7 @@ A value is due if its metric window has ended, was not interrupted, and is cover
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
 from typing import NamedTuple
 
 import numpy as np
@@ -153,9 +154,13 @@ def _combine_ratio(cohort: Cohort, numerator: CohortMeasurement, denominator: Co
 def _find_interrupted(cohort: Cohort, metric: Metric) -> list[TimeSpan]:
     """Return the entry times of the units that may still have been active when a variation's traffic stopped.
 
-    Their values may be incomplete, so these units are left out of both variations.
+    Their values may be incomplete, so these units are left out of both variations. A pause is left out of both
+    variations anyway, so it interrupts no unit.
     """
-    stop_times = [cohort.history.span.until, *(stop.since for stops in cohort.stops for stop in stops)]
+    stop_times = [cohort.history.span.until]
+    for stop in chain(*cohort.stops):
+        if not any(pause.intersection(stop).length for pause in cohort.history.pauses):
+            stop_times.append(stop.since)
     return [
         TimeSpan(time - min(metric.window.minimum, cohort.active_duration), time)
         for time in stop_times
