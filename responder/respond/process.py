@@ -3,7 +3,6 @@
 import logging
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from contracts.durations import MINUTE
@@ -82,8 +81,6 @@ class ResponderProcess:
         self._witnesses = ReleaseWitnesses(storage, release_policy, self.readouts, traffic, self.signals)
         self.tracker = self._witnesses.tracker
         self.silences = SilenceWatch(self._witnesses, self.health)
-        with suppress(EvidenceError):  # the traffic will show a silence again
-            self.silences.recall(self.clock())
 
         reports = RollbackReports(storage, policy, world.notifier, world.show)
         self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags, self.health)

@@ -2,10 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from copy import copy
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE, SECOND
+from contracts.errors import EvidenceError
 from contracts.flags import UNUSED_STATES, Contract
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_datetime
@@ -16,7 +19,7 @@ from responder.rollbacks.state import Rollback
 from responder.traffic.silence import SilenceTest
 from responder.traffic.topics import SeenExposure
 from sinks.health_reader import HealthReader
-from sinks.responder_presence import ShareSource, WatchedVariation, leading_presence, read_presences
+from sinks.responder_presence import ResponderPresence, ShareSource, WatchedVariation, leading_presence, read_presences
 
 _ASK_INTERVAL: Final = 30 * SECOND
 
@@ -37,19 +40,20 @@ class SilenceWatch:
         self._asked_at: dict[str, int] = {}
         self._reports = witnesses.service_reports
         self._tests: dict[tuple[str, str], SilenceTest] = {}
-        self.variations: list[WatchedVariation] = []
-        """What the last update has found."""
+        self._variations: list[WatchedVariation] | None = None
 
-    def recall(self, now: int) -> None:
-        """Continue from the last responder. After a long absence, only a silence that it had noticed goes on."""
-        presence = leading_presence(read_presences(self._witnesses.storage))
-        if presence is None:
-            return
-        for state in presence.variations:
-            if not state.noticed_at and not presence.is_running(to_datetime(now)):
-                state.since = now
-            self._tests[state.flag_key, state.variation] = SilenceTest(copy(state))
-        self.variations = [*presence.variations]
+    @property
+    def variations(self) -> list[WatchedVariation]:
+        """What the last update has found; before the first update, what the last responder had found."""
+        if self._variations is None:
+            return [*self._last_presence.variations] if self._last_presence else []
+        return self._variations
+
+    @cached_property
+    def _last_presence(self) -> ResponderPresence | None:
+        with suppress(EvidenceError):  # the traffic will show a silence again
+            return leading_presence(read_presences(self._witnesses.storage))
+        return None
 
     def flags(self, now: int) -> list[Contract]:
         """Return the flags that have rollback rules or a plan, and whose state expects exposures."""
@@ -75,6 +79,8 @@ class SilenceWatch:
         """Take the exposures that were just read, and judge each variation."""
         if not self._witnesses.tracker.released.book:  # the lake's flag files are not read yet
             return
+        if self._variations is None:
+            self._recall(now)
         by_flag = defaultdict[str | None, list[SeenExposure]](list)
         for exposure in exposures:
             if not exposure.is_excluded:
@@ -90,7 +96,15 @@ class SilenceWatch:
                 self._follow(tests[key], contract, served, by_flag[contract.flag_key], now)
 
         self._tests = tests
-        self.variations = [copy(tests[key].state) for key in sorted(tests)]
+        self._variations = [copy(tests[key].state) for key in sorted(tests)]
+
+    def _recall(self, now: int) -> None:
+        """Continue from the last responder. After a long absence, only a silence that it had noticed goes on."""
+        was_running = self._last_presence and self._last_presence.is_running(to_datetime(now))
+        for state in map(copy, self.variations):
+            if not state.noticed_at and not was_running:
+                state.since = now
+            self._tests[state.flag_key, state.variation] = SilenceTest(state)
 
     def _follow(
         self, test: SilenceTest, contract: Contract, served: ServedShares, exposures: Sequence[SeenExposure], now: int
