@@ -151,7 +151,8 @@ def _read_shares(targeting: Targeting, contract: Contract) -> ServedShares:
     if not all(rule.variation for rule in targeting.rules):  # a rule has a split of its own
         return ServedShares("traffic", dict.fromkeys(compared, 1))
 
-    is_exact = all(rule.segments and {*rule.segments} <= {*contract.excluded_values} for rule in targeting.rules)
+    excluded = {*contract.excluded_values}
+    is_exact = all(rule.segments and excluded.issuperset(rule.segments) for rule in targeting.rules)
     shares = {name: audiences[name].share for name in compared if name in audiences and audiences[name].share}
     return ServedShares("service" if is_exact else "traffic", shares)
 

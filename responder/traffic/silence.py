@@ -121,16 +121,20 @@ class SilenceTest:
     def _is_unusual_stop(self) -> bool:
         """Return whether most users had the variation, and it does not stop often or at this time of day."""
         state = self.state
-        own, total = state.sample
-        has_most_users = own > total / 2 + 2 * math.sqrt(total) if state.source == "traffic" else state.share > 0.5  # noqa: PLR2004
-        if not (has_most_users and self._was_steady):
+        if not (self._has_most_users and self._was_steady):
             return False
 
         stops = [stop for stop in state.stops if state.since - stop < _STOP_MEMORY]
-        ages = (state.since - stop for stop in stops)
-        is_closing_time = any(age > HOUR and (age + HOUR) % DAY < 2 * HOUR for age in ages)
+        is_closing_time = any(_recurs_daily(stop, state.since) for stop in stops)
         comes_in_bursts = len({stop % DAY // HOUR for stop in stops}) >= _BURST_HOURS
         return not is_closing_time and not comes_in_bursts
+
+    @property
+    def _has_most_users(self) -> bool:
+        if self.state.source != "traffic":
+            return 2 * self.state.share > 1
+        own, total = self.state.sample
+        return own > total / 2 + 2 * math.sqrt(total)  # four standard deviations above an even split
 
     @property
     def _was_steady(self) -> bool:
@@ -155,3 +159,9 @@ class SilenceTest:
         self.state.ended_at = now
         self.state.steady_since = 0
         self.state.sample = (0, 0)
+
+
+def _recurs_daily(earlier: int, later: int) -> bool:
+    """Return whether two times are whole days apart, give or take an hour."""
+    days = round((later - earlier) / DAY)
+    return days > 0 and abs(later - earlier - days * DAY) < HOUR
