@@ -3,7 +3,6 @@
 import logging
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from contracts.durations import MINUTE
@@ -82,8 +81,6 @@ class ResponderProcess:
         self._witnesses = ReleaseWitnesses(storage, release_policy, self.readouts, traffic, self.signals)
         self.tracker = self._witnesses.tracker
         self.silences = SilenceWatch(self._witnesses, self.health)
-        with suppress(EvidenceError):  # the traffic will show a silence again
-            self.silences.recall(self.clock())
 
         reports = RollbackReports(storage, policy, world.notifier, world.show)
         self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags, self.health)
@@ -115,7 +112,7 @@ class ResponderProcess:
         repeat_in_background("copy the stops", self.copy_stops, 1, stop)
         repeat_in_background("follow the releases", lambda: self.conductor.step(self.clock), PASS_TIME / 1e6, stop)
         repeat_in_background("read the traffic", self.update_traffic, 2, stop)
-        repeat_in_background("read the splits", lambda: self.silences.ask_service(self.clock()), 1, stop)
+        repeat_in_background("read the splits", lambda: self.silences.ask_service(self.clock()), 2, stop)
         repeat_in_background("update the readouts", self.update_readouts, 1, stop)
         repeat_in_background("read the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
         repeat_in_background("judge the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)

@@ -2,21 +2,24 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from copy import copy
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE, SECOND
+from contracts.errors import EvidenceError
 from contracts.flags import UNUSED_STATES, Contract
 from contracts.planned_flags import PlannedFlag
 from contracts.times import to_datetime
 from responder.flag_services.splits import SplitService, Targeting
 from responder.release.situation import ServiceReport
-from responder.release.witnesses import ReleaseWitnesses, ask_service
+from responder.release.witnesses import ReleaseWitnesses
 from responder.rollbacks.state import Rollback
 from responder.traffic.silence import SilenceTest
 from responder.traffic.topics import SeenExposure
 from sinks.health_reader import HealthReader
-from sinks.responder_presence import ShareSource, WatchedVariation, leading_presence, read_presences
+from sinks.responder_presence import ResponderPresence, ShareSource, WatchedVariation, leading_presence, read_presences
 
 _ASK_INTERVAL: Final = 30 * SECOND
 
@@ -35,21 +38,22 @@ class SilenceWatch:
         self._health = health
         self._witnesses = witnesses
         self._asked_at: dict[str, int] = {}
-        self._reports: dict[str, ServiceReport] = {}
+        self._reports = witnesses.service_reports
         self._tests: dict[tuple[str, str], SilenceTest] = {}
-        self.variations: list[WatchedVariation] = []
-        """What the last update has found."""
+        self._variations: list[WatchedVariation] | None = None
 
-    def recall(self, now: int) -> None:
-        """Continue from the last responder. After a long absence, only a silence that it had noticed goes on."""
-        presence = leading_presence(read_presences(self._witnesses.storage))
-        if presence is None:
-            return
-        for state in presence.variations:
-            if not state.noticed_at and not presence.is_running(to_datetime(now)):
-                state.since = now
-            self._tests[state.flag_key, state.variation] = SilenceTest(copy(state))
-        self.variations = [*presence.variations]
+    @property
+    def variations(self) -> list[WatchedVariation]:
+        """What the last update has found; before the first update, what the last responder had found."""
+        if self._variations is None:
+            return [*self._last_presence.variations] if self._last_presence else []
+        return self._variations
+
+    @cached_property
+    def _last_presence(self) -> ResponderPresence | None:
+        with suppress(EvidenceError):  # the traffic will show a silence again
+            return leading_presence(read_presences(self._witnesses.storage))
+        return None
 
     def flags(self, now: int) -> list[Contract]:
         """Return the flags that have rollback rules or a plan, and whose state expects exposures."""
@@ -61,24 +65,22 @@ class SilenceWatch:
         ]
 
     def ask_service(self, now: int) -> None:
-        """Read the targeting of the flag that has waited longest. During an outage, the last answer stays."""
-        service = self._witnesses.policy.service
-        contract = min(self.flags(now), key=lambda flag: self._asked_at.get(flag.flag_key, 0), default=None)
-        if not isinstance(service, SplitService) or contract is None:
+        """Read the targeting of the flag that has waited longest, among those that the conductor does not read."""
+        policy, tracker = self._witnesses.policy, self._witnesses.tracker
+        flags = [flag for flag in self.flags(now) if not (policy.splits and tracker.flag(flag.flag_key))]
+        contract = min(flags, key=lambda flag: self._asked_at.get(flag.flag_key, 0), default=None)
+        if contract is None or not isinstance(policy.service, SplitService):
             return
-        flag_key = contract.flag_key
-        if now - self._asked_at.get(flag_key, 0) < _ASK_INTERVAL:
-            return
-
-        self._asked_at[flag_key] = now
-        report = ask_service(service, self._witnesses.tracker.flag(flag_key) or PlannedFlag(contract))
-        if not report.outage or flag_key not in self._reports:
-            self._reports[flag_key] = report
+        if now - self._asked_at.get(contract.flag_key, 0) >= _ASK_INTERVAL:
+            self._asked_at[contract.flag_key] = now
+            self._witnesses.ask(policy.service, tracker.flag(contract.flag_key) or PlannedFlag(contract))
 
     def update(self, exposures: Sequence[SeenExposure], rollbacks: Sequence[Rollback], now: int) -> None:
         """Take the exposures that were just read, and judge each variation."""
         if not self._witnesses.tracker.released.book:  # the lake's flag files are not read yet
             return
+        if self._variations is None:
+            self._recall(now)
         by_flag = defaultdict[str | None, list[SeenExposure]](list)
         for exposure in exposures:
             if not exposure.is_excluded:
@@ -94,7 +96,15 @@ class SilenceWatch:
                 self._follow(tests[key], contract, served, by_flag[contract.flag_key], now)
 
         self._tests = tests
-        self.variations = [copy(tests[key].state) for key in sorted(tests)]
+        self._variations = [copy(tests[key].state) for key in sorted(tests)]
+
+    def _recall(self, now: int) -> None:
+        """Continue from the last responder. After a long absence, only a silence that it had noticed goes on."""
+        was_running = self._last_presence and self._last_presence.is_running(to_datetime(now))
+        for state in map(copy, self.variations):
+            if not state.noticed_at and not was_running:
+                state.since = now
+            self._tests[state.flag_key, state.variation] = SilenceTest(state)
 
     def _follow(
         self, test: SilenceTest, contract: Contract, served: ServedShares, exposures: Sequence[SeenExposure], now: int
@@ -141,7 +151,8 @@ def _read_shares(targeting: Targeting, contract: Contract) -> ServedShares:
     if not all(rule.variation for rule in targeting.rules):  # a rule has a split of its own
         return ServedShares("traffic", dict.fromkeys(compared, 1))
 
-    is_exact = all(rule.segments and {*rule.segments} <= {*contract.excluded_values} for rule in targeting.rules)
+    excluded = {*contract.excluded_values}
+    is_exact = all(rule.segments and excluded.issuperset(rule.segments) for rule in targeting.rules)
     shares = {name: audiences[name].share for name in compared if name in audiences and audiences[name].share}
     return ServedShares("service" if is_exact else "traffic", shares)
 
