@@ -193,6 +193,7 @@ def read_table_file(
     metadata = pq.read_metadata(path)
     leaves = {metadata.schema.column(number).path for number in range(metadata.num_columns)}
     source = pq.ParquetFile(path, metadata=metadata, read_dictionary=[*leaves.intersection(coded)])
+    storage.release(path)  # rules read days of tables within minutes, which may be more than the disk holds
     present = [name for name in wanted if name in source.schema_arrow.names]
     for group in range(source.num_row_groups):
         rows = source.read_row_group(group, present, use_threads=False)

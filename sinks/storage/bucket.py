@@ -167,6 +167,9 @@ class BucketStorage:
             check_content(file, sink.size, sink.crc32)
         return self.source(file)
 
+    def release(self, path: str) -> None:
+        self._cache.release(Path(path))
+
     def partial_source(self, file: BlockedFile) -> str | BlockReader:
         """See `Storage.partial_source`. A large file without checksums of its blocks is copied whole."""
         if len(file.block_crcs) < file.size // BLOCK_BYTES:

@@ -61,6 +61,12 @@ class FileCache:
             return path
         return None
 
+    def release(self, path: Path) -> None:
+        """Let a whole file be evicted from now on, as if its last use were `IN_USE_S` ago."""
+        used_at = self._clock() - IN_USE_S
+        with suppress(FileNotFoundError):
+            os.utime(path, (used_at, used_at))
+
     @contextmanager
     def adding(self, name: str) -> Iterator[IO[bytes]]:
         """Open a new file for writing, and keep it under the name unless the block raises.

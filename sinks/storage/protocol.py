@@ -137,6 +137,9 @@ class Storage(Protocol):
         not notice every change.
         """
 
+    def release(self, path: str) -> None:
+        """Note that a path from `source` is open or no longer needed, so that a full cache may evict the copy."""
+
     def partial_source(self, file: BlockedFile) -> "str | BlockReader":
         """Like `source`, but may return an open file that fetches only what is read, and raises its errors then."""
 

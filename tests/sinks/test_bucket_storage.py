@@ -260,6 +260,17 @@ def test_the_cache_deletes_the_least_recently_used_files() -> None:
     assert not paths["a"].exists()
 
 
+def test_a_released_file_is_cached_but_may_be_evicted_at_once() -> None:
+    cache = FileCache(max_bytes=25)
+    paths = []
+    for name in "abcd":
+        with cache.adding(name) as file:
+            file.write(b"0123456789")
+        paths.append(cache.path(name))
+        cache.release(paths[-1])
+    assert [path.exists() for path in paths] == [False, False, True, True]
+
+
 def test_open_events_are_read_from_a_bucket(bucket_lake: str) -> None:
     lab = Lab()
     lab.publish("exposures", exposure("u", 1), exposure("v", 2))

@@ -91,6 +91,9 @@ class MemoryStorage:
             path.write_bytes(data)
         return str(path)
 
+    def release(self, path: str) -> None:
+        pass
+
     def partial_source(self, file: StoredFile) -> str:
         return self.source(file)
 
