@@ -235,8 +235,8 @@ class PlannedFlag:
         experiment.ca.items.pop("release", None)
 
         finish = self.history.finish
-        steps = [step for step in self.history.measured_steps if finish is None or step.number <= finish.number]
-        stages = {step.kind: step for step in reversed(steps)}  # each stage as it began
+        steps = [step for step in self.history.attempt if finish is None or step.number <= finish.number]
+        stages = {step.kind: step for step in reversed(self.history.measured_steps)}  # each stage as it began
         experiment.insert(position, "states", _states([step for step in steps if step.kind in STATE_OF_STAGE]))
         if end := self.test_end:
             if end.time() != time():
@@ -310,10 +310,9 @@ def _states(stages: Sequence[Step]) -> list[CommentedMap]:
 
     starts: list[tuple[State, datetime]] = []
     for step in stages:
-        is_first = step is stages[0]
-        if step.resumes and not is_first and starts[-1][0] != "offline":
+        if step.resumes and starts and starts[-1][0] != "offline":
             starts.append(("offline", step.resumes.since))
-        if is_first or not (step.returns_to and step.kind == "canary"):
+        if step is stages[-1] or not (step.returns_to and step.kind == "canary"):
             starts.append((STATE_OF_STAGE[step.kind], step.since or step.approved_at))
 
     entries = []

@@ -121,8 +121,9 @@ def _count_replaced_units(reader: SnapshotReader, flag: PlannedFlag) -> int:
         return 0
 
     last = last_stage_step(steps) or stage
-    ends = (step for step in steps if step.kind == "expand" or (step.kind == "stop" and step.number > last.number))
-    until = next((step.since_us for step in ends), MAX_TIME)
+    final_stops = (step for step in steps if step.kind == "stop" and step.number > last.number)
+    expansions = (step for step in steps if step.kind == "expand")
+    until = min((step.since_us for step in (*final_stops, *expansions)), default=MAX_TIME)
     query = _UNITS_OF_STAGE.format(
         flag_key=literal(flag.file.flag_key), is_left_out=is_excluded_sql(flag.file), since=stage.since_us, until=until
     )

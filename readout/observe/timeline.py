@@ -71,8 +71,8 @@ def describe_outages(history: ExperimentHistory, entered: TimeSpan, steps: Seque
         until = "on" if outage.until == ALL_TIME.until else f"to {moment(to_datetime(outage.until))} UTC"
         span = f"from {moment(to_datetime(outage.since))} {until}"
         causes = [step.resumes for step in steps if step.resumes and outage.since < step.since_us <= outage.until]
-        incidents = join_names([*dict.fromkeys(cause.incident_id[:8] for cause in causes)]) if causes else ""
-        reason = f"the pause {span}, for incident {incidents}" if incidents else f"offline {span}"
+        incidents = [*dict.fromkeys(cause.incident_id[:8] for cause in causes)]
+        reason = f"the pause {span}, for incident {join_names(incidents)}" if incidents else f"offline {span}"
         yield f"Left out for all variations: {reason}."
 
 
@@ -85,7 +85,7 @@ def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
                 f"{restart}, because the flag service assigned units anew after the pause. Earlier units no longer "
                 "count. If too little time is left, start a new test."
             )
-        elif since > population.history.span.since:
+        elif since > max(population.history.span.since, population.history.returned_at):
             yield f"{restart}, when a route or the assignment unit changed."
         changes = [moment(to_datetime(time)) for time in population.history.shared_changes(candidate) if time > since]
         if changes:

@@ -129,7 +129,13 @@ class ExperimentHistory:
             self._ran_route_replaced_in(self._contracts_of_same_test(candidate)) & is_compared
         ) | is_other_unit
         before = traffic.extent(is_outdated & self._test_span.contains(traffic.last))
-        return max(before.until if before else self.span.since, self.reassigned_at)
+        return max(before.until if before else self.span.since, self.reassigned_at, self.returned_at)
+
+    @property
+    def returned_at(self) -> int:
+        """When a canary began that follows a decision and still runs, as on a winner's way back; 0 if there is none."""
+        states = [state for state, _ in self.contract.states]
+        return self.contract.states[-1][1] if "decision" in states and states[-1] == "canary" else 0
 
     def shared_changes(self, candidate: str) -> list[int]:
         """Return the times at which the routes of control and a candidate changed in the same way."""

@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from contracts.formatting import amount, count_of, share
+from contracts.formatting import amount, noun_for, share
 from contracts.margins import Margin
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, has_margin
@@ -85,7 +85,7 @@ def _summarise(assessment: CandidateAssessment) -> str:
         if control.summary:
             text += f", against {amount(_share_or_zero(control), 'proportion')} in {names.control}"
     if incidents := _paused_incidents(assessment):
-        text += f". That leaves out {count_of(len(incidents), 'incident')} of {names.candidate}"
+        text += f". That leaves out the {noun_for(len(incidents), 'incident')} {shortlist(incidents)}"
     if any(calls.retried):
         control_rate, candidate_rate = (amount(rate, "proportion") for rate in calls.retried)
         text += f". Failed attempts that were retried: {candidate_rate} against {control_rate}"

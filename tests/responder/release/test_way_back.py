@@ -149,6 +149,10 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         result = release.readout()
         assert explanation.headline(result).startswith("Continue the canary")
         assert [stop.title for stop in words.path(result.release)] == ["All users", "Rollback", "Canary", "All users"]
+        assert sum(result.units.values()) == 200
+        assert sum("solved" in day.means for day in result.timeline.days) > 8
+        kept = read_release_readouts(release.storage, release.desk.releases())
+        assert "From the A/B test with 1,000 units" in page(result, kept_readouts=kept)
         assert "has won, and is on its way back" in words.describe_release(release.desk.releases()[0])
 
         for hours, users in ((1, 500), (0.5, 50)):
