@@ -142,7 +142,12 @@ class FeatBit(HttpService):
         """Replace the values at some JSON pointers, unless the flag was edited: that may have moved its rules."""
         patch = [{"op": "test", "path": "/revision", "value": revision}]
         patch += [{"op": "replace", "path": pointer, "value": value} for pointer, value in changes.items()]
-        self._send_change("PATCH", path, patch)
+        try:
+            self._send_change("PATCH", path, patch)
+        except RollbackRefused:
+            if self.api.get(path)["data"]["revision"] != revision:  # perhaps by another responder; that needs no person
+                raise FlagServiceUnavailable("the flag in FeatBit has just been changed") from None
+            raise
 
     def _flag_path(self, key: str) -> str:
         return url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, key)
