@@ -673,7 +673,8 @@ class History(World):
         for last in self.store.steps.read("route")[-1:]:
             deadline = to_microseconds(last.approved_at) + (1 if last.kind in {"stop", "exclude"} else 15) * MINUTE
             is_overdue = self.track("overdue", last.is_pending and self.now > deadline, 1)
-            self.expect(not is_overdue or self.is_alarm_raised, "6: a step waits silently")
+            is_told = is_overdue and (self.is_alarm_raised or (last.stage and "Step overdue" in self.open_alerts))
+            self.expect(not is_overdue or is_told, "6: a step waits silently")
 
     @property
     def has_retired_control(self):
@@ -690,6 +691,11 @@ class History(World):
             return True
         approved = self.approved[self.file.model]
         return self.share > (approved and approved + NOISE) or (self.excludes_enterprise and self.serves_enterprise)
+
+    @property
+    def open_alerts(self):
+        """The titles of the alerts that a pager has open, urgent or not."""
+        return [title.rpartition(": ")[0] for title in self.inbox.alerts.values()]
 
     @property
     def is_alarm_raised(self):
