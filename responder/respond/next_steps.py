@@ -20,7 +20,9 @@ from sinks.storage import Storage
 _RENOTIFY_AFTER: Final = 6 * HOUR
 """If a readout returns to an earlier recommendation, it must stay there this long before people are notified again."""
 
-_URGENT: Final = frozenset({"roll_back", "pause", "exclude_segment", "remove_route"})
+_URGENT: Final = frozenset({"roll_back", "exclude_segment", "remove_route"})
+"""These steps end harm. A pause only holds a rollout; if an outage is its cause, that has its own page."""
+
 _DIRECTORY: Final = f"{Folder.RESPONSES}/next-steps"
 
 
@@ -117,11 +119,11 @@ def _is_reported_as_incident(readout: BaseReadout) -> bool:
 def _is_reported_by_release(readout: BaseReadout) -> bool:
     """Return whether the notices of a release plan already tell people about the next step.
 
-    They do, unless the step is urgent or is `resume`, and the release proposes no exclusion or stop for it.
+    They do, unless the step is urgent, `pause` or `resume`, and the release proposes no exclusion or stop for it.
     """
     progress = readout.release
     if progress is None:
         return False
     has_remedy = progress.is_stopped or (progress.next is not None and progress.next.kind in REDUCTIONS)
     is_handled = has_remedy or not progress.is_current or explanation.unapproved_traffic(readout) is not None
-    return is_handled or readout.next_step not in {*_URGENT, "resume"}
+    return is_handled or readout.next_step not in {*_URGENT, "pause", "resume"}

@@ -114,8 +114,9 @@ class RollbackReports:
             name = self._file_name(incident.signals[-1].id, "over")
             self._outbox.send(name, notification, now, on_sending=partial(self.show, update))
 
-        ongoing = [*self.incidents.signals, *(rollback for rollback in rollbacks if not rollback.state.is_closed)]
-        self._outbox.resolve(self._subjects_directory, {*map(self._subject, ongoing)}, now)
+        flag_keys = {signal.flag_key for signal in self.incidents.signals}
+        flag_keys |= {rollback.flag_key for rollback in rollbacks if not rollback.state.is_closed}
+        self._outbox.resolve(self._subjects_directory, {*map(self._subject, flag_keys)}, now)
 
     def flush(self, now: int) -> None:
         """Send the waiting notifications, and write the waiting files."""
@@ -174,7 +175,8 @@ class RollbackReports:
         if not rollback.signals:
             lines = [f"The release was {_first_order(rollback, now).summary}.", _describe(rollback)]
             link = flag_link(self._policy.pages_url, rollback.flag_key)
-            return Notification(title, lines, link, needs_action, self._subject(rollback) if needs_action else None)
+            subject = self._subject(rollback.flag_key) if needs_action else None
+            return Notification(title, lines, link, needs_action, subject)
 
         lines = [f"Rule {signal.rule}: {signal.summary}." for signal in rollback.signals]
         lines.append(_describe(rollback))
@@ -189,11 +191,11 @@ class RollbackReports:
 
         link = incident_link(self._policy.pages_url, main_signal.incident_id or main_signal.id)
         is_urgent = needs_action and not all(map(_can_wait, rollback.signals))
-        return Notification(title, lines, link, is_urgent, self._subject(rollback))
+        return Notification(title, lines, link, is_urgent, self._subject(rollback.flag_key))
 
-    def _subject(self, about: Signal | Rollback) -> str:
-        """Return the subject of a variation's harm. A variation has one incident at a time, so its ID is not needed."""
-        return f"{self._subjects_directory}/{log_id(about.flag_key)}-{log_id(about.variation or '')}"
+    def _subject(self, flag_key: str) -> str:
+        """Return the subject of a flag's incidents. They share it, since one outage may harm several variations."""
+        return f"{self._subjects_directory}/{log_id(flag_key)}"
 
     def _warn_once(self, error: StorageUnavailable) -> None:
         if not self._has_warned:

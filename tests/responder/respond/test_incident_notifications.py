@@ -170,3 +170,11 @@ def test_a_late_end_of_an_incident_does_not_resolve_the_next_incident(scene):
 def test_a_warning_is_urgent_only_if_users_are_known_to_be_harmed(scene, fields, is_urgent):
     burst(scene, severity="warning", **fields)
     assert [notification.needs_action for notification in scene.inbox] == [is_urgent]
+
+
+def test_an_outage_of_both_variations_is_one_alert_until_both_incidents_are_over(scene):
+    burst(scene, 30, **NO_HEALTHIER)
+    burst(scene, 40, variation="control")
+    assert (scene.inbox.titles[-1], len(scene.inbox.alerts)) == ("Incident over", 1)
+    scene.skip(30)
+    assert not scene.inbox.alerts
