@@ -16,7 +16,7 @@ STATES = "states: [{state: ab, from: 2020-01-01T00:00:00Z}]\n  rollbackWhen: {gr
 
 @pytest.fixture
 def unreadable(tmp_path):
-    """A release whose flag service is a webhook."""
+    """Yield a release whose flag service is a webhook."""
     with FlagdFlag(tmp_path, lambda: 0) as flag, webhook().serving() as url:
         release = ScriptedRehearsal(tmp_path, flag, "canary: 50%, test: 14d")
         release.process = Process(release, flag_service("webhook", url=url, token="", project="", environment=""))
