@@ -11,5 +11,6 @@ pytestmark = pytest.mark.slow
 
 def test_a_long_pause_passes_a_worse_candidate_only_without_the_contrast():
     expansions = PausedTest("count", TimeSpan(DAY, 4 * DAY)).play(1_000)
-    assert expansions.worse_passes < 0.05 < 0.1 < expansions.worse_passes_uncorrected
+    assert expansions.worse_passes < 0.05
+    assert expansions.worse_passes_uncorrected > 0.1
     assert expansions.equal_passes > 0.4
