@@ -99,7 +99,7 @@ def test_the_open_signals_of_an_incident_share_one_sentence(release):
 def test_a_candidate_that_breaks_is_rolled_back_and_restarted_by_one_approval(release):
     reach_the_test(release)
     release.serve(3, 600, lambda variation, _: 0.6 * (variation == "control"))
-    signal = release.raise_signal()
+    signal = release.raise_signal(kind="metric")
     release.respond(1)
     assert release.flag.served(role="employee") == release.flag.served(**CUSTOMER) == set()
     with pytest.raises(StepNotPossible, match="must end first"):
