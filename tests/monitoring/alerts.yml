@@ -61,7 +61,9 @@ tests:
     interval: 1m
     input_series: [{series: 'evidence_responder_late_links{link="service",flag_key="route"}', values: 1x10}]
     promql_expr_test:
-      - expr: 'ALERTS{alertname=~"EvidenceVariationSilent|EvidenceUnguarded",alertstate="firing"}'
+      - {expr: 'ALERTS{alertname="EvidenceUnguarded"}', eval_time: 1m}
+      - {expr: 'ALERTS{alertname="EvidenceVariationSilent",alertstate="firing"}', eval_time: 0m}
+      - expr: 'ALERTS{alertname="EvidenceVariationSilent",alertstate="firing"}'
         eval_time: 1m
         exp_samples: [{labels: 'ALERTS{alertname="EvidenceVariationSilent",alertstate="firing",flag_key="route",severity="page"}', value: 1}]
   - name: EvidenceUnguarded names the link
