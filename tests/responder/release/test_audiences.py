@@ -71,7 +71,7 @@ def test_featbit_takes_no_step_for_a_token_without_the_permission(release):
     release.advance()
     release.respond(2)
     assert release.flag.changes == []
-    assert release.statuses()[-1] == "refused"
+    assert release.steps[-1] == ("internal", "refused")
 
 
 @pytest.mark.parametrize("release", ["flagd"], indirect=True)

@@ -116,7 +116,7 @@ def test_featbit_patches_no_rule_that_has_moved(tmp_path):
         flag.add_variation("off")
         flag.add_rule("candidate")
         flag.before_change = lambda: flag.add_rule("off")
-        with pytest.raises(RollbackRefused, match="rejected the change"):
+        with pytest.raises(FlagServiceUnavailable, match="has just been changed"):
             flag.service().roll_back(request(flag.key))
         flag.service().roll_back(request(flag.key))
         assert [rule["variations"][0]["id"] for rule in flag.flag["rules"]] == ["OFF", "CONTROL"]
