@@ -110,16 +110,19 @@ class SilenceWatch:
         self, test: SilenceTest, contract: Contract, served: ServedShares, exposures: Sequence[SeenExposure], now: int
     ) -> None:
         state = test.state
+        is_candidate = state.variation in contract.candidates
+        # A control without a route, such as `false`, may switch the feature off, and then never has exposures.
+        source = served.source if is_candidate or contract.variations[state.variation].parts else "traffic"
         # Until the flag service has answered, a restarted responder keeps the share that it last knew.
         if state.flag_key in self._reports or not isinstance(self._witnesses.policy.service, SplitService):
-            test.expect(served.shares.get(state.variation, 0), served.source, now)
+            test.expect(served.shares.get(state.variation, 0), source, now)
         if not state.share:
             return
 
         test.add(exposures, served.shares, self._witnesses.traffic.units_of(state.flag_key))
         relay = self._health.records.relay
         if relay is None or relay.through > state.since + MINUTE:  # otherwise its exposures may wait in the relay
-            test.judge(now, is_candidate=state.variation in contract.candidates)
+            test.judge(now, is_candidate=is_candidate)
 
     def _served(self, contract: Contract, rollbacks: Sequence[Rollback], now: int) -> ServedShares:
         """Return what the flag service serves. If that is unknown, the plan stands in, or else the flag's state."""

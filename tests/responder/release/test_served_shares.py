@@ -53,6 +53,19 @@ def test_a_rule_that_takes_unknown_users_makes_the_share_unknown(flag, tmp_path)
     assert silent_after(release, "control") == {"candidate": "traffic"}
 
 
+def test_a_control_without_a_route_need_not_have_exposures(tmp_path):
+    with FlagdFlag(tmp_path, lambda: 0) as flag:
+        release = ScriptedRehearsal(tmp_path, flag, "canary: 50%, test: 14d")
+        release.edit(PLAN, STATES)
+        flag.set_by_hand(0.5)
+        assert silent_after(release, "candidate") == {"control": "service"}
+
+        variations = "string\n  variations: {control: old, candidate: new}"
+        release.edit(variations, "boolean\n  variations: {control: false, candidate: true}")
+        release.process = Process(release, flag.service())
+        assert silent_after(release, "candidate") == {}
+
+
 def test_the_plan_stands_in_until_the_release_is_stopped(unreadable):
     assert silent_after(unreadable, "control") == {}
     unreadable.work()
