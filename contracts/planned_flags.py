@@ -84,7 +84,7 @@ class PlannedFlag:
 
     @property
     def next_stage(self) -> Stage | None:
-        """The stage that comes next: the first one after a stop, unless it is resumed, and None after the last one."""
+        """The stage that comes next: the first one after a stop, and None after the last one."""
         stage = self.history.stage
         if self.history.finish:
             return None
