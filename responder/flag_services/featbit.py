@@ -123,20 +123,30 @@ class FeatBit(HttpService):
             "exptIncludeAllTargets": definition.get("exptIncludeAllTargets", True),
         }
         comment = f"Release step {step.number}: {step.kind}, approved by {step.by}"
-        change = {"revision": current.targeting.revision, "comment": comment, "targeting": targeting}
         path = self._flag_path(flag.file.flag_key)
+        revision = current.targeting.revision
+        if default := new_default(
+            flag, step, current.targeting
+        ):  # first, so that a flag with the new split is complete
+            change = {"revision": revision, "comment": comment, "offVariationId": identifiers[default]}
+            revision = self._put(path, "off-variation", change, {"/disabledVariationId": identifiers[default]})
+
+        change = {"revision": revision, "comment": comment, "targeting": targeting}
+        self._put(path, "targeting", change, {f"/{part}": targeting[part] for part in ("rules", "fallthrough")})
+
+    def _put(self, path: str, part: str, change: Json, as_patch: Json) -> str:
+        """Replace a part of a flag, and return the new revision. Before version 5.3.3, tokens can only PATCH.
+
+        FeatBit checks no permission for a PATCH, so no PATCH may follow a denied permission. Unlike that refusal, the
+        refusal of an old version has no body.
+        """
         try:
-            self._send_change("PUT", f"{path}/targeting", change)
+            return str(self._send_change("PUT", f"{path}/{part}", change))
         except Forbidden as refusal:
-            # FeatBit checks no permission for a PATCH, so no PATCH may follow a denied permission. A refusal without a
-            # body comes from a version before 5.3.3, which allows no access token to PUT.
             if refusal.has_body:
                 raise
-            self._patch(path, change["revision"], {f"/{part}": targeting[part] for part in ("rules", "fallthrough")})
-
-        if default := new_default(flag, step, current.targeting):
-            revision = self.api.get(path)["data"]["revision"]
-            self._patch(path, revision, {"/disabledVariationId": identifiers[default]})
+        self._patch(path, change["revision"], as_patch)
+        return str(self.api.get(path)["data"]["revision"])
 
     def _patch(self, path: str, revision: object, changes: Json) -> None:
         """Replace the values at some JSON pointers, unless the flag was edited: that may have moved its rules."""
@@ -152,11 +162,12 @@ class FeatBit(HttpService):
     def _flag_path(self, key: str) -> str:
         return url_path("/api/v1/envs/{}/feature-flags/{}", self.environment, key)
 
-    def _send_change(self, method: str, path: str, body: object) -> None:
-        """Send a change. Raises RollbackRefused if the body of the response reports a failure."""
+    def _send_change(self, method: str, path: str, body: object) -> object:
+        """Send a change, and return the `data` of the response. Raises RollbackRefused if that reports a failure."""
         answer = json.loads(self.api.send(method, path, body))
         if not answer["success"]:
             raise RollbackRefused(f"FeatBit rejected the change: {answer['errors']}")
+        return answer.get("data")
 
     def _changed_at(self, rollback: RollbackRequest, flag: Json) -> int:
         """Return when the flag itself was last changed, in µs.

@@ -114,15 +114,18 @@ class FeatBitFlag(HostedFlag):
         if method == "PUT" and not self.has_permission:
             return 403, {"success": False, "errors": ["Forbidden"]}
         try:
-            return super().answer(method, path, headers, body)
+            status, answer = super().answer(method, path, headers, body)
         except PatchTestFailed as failure:
             return 200, {"success": False, "errors": [f"The current value at {failure} is not the test value"]}
+        return status, answer | {"data": str(self.revision)} if method == "PUT" else answer
 
-    def change(self, method, _path, body):
+    def change(self, method, path, body):
         if method == "PATCH":
             self.flag = apply_patch(deepcopy(self.flag) | {"revision": str(self.revision)}, body)
         elif body["revision"] == str(self.revision):
-            self.flag |= body["targeting"]
+            self.flag |= (
+                body["targeting"] if path.endswith("targeting") else {"disabledVariationId": body["offVariationId"]}
+            )
         else:
             return 409
         return 200
