@@ -2,7 +2,7 @@
 
 Workers need no coordination for this. Each worker sees the outage in its own units, and all workers check right after a
 rule window ends. So a suspicion costs at most one checkpoint per partition every 20 seconds, until the signal is
-raised.
+raised. Closes make way for these checkpoints.
 """
 
 import logging
@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from contracts.durations import MINUTE
 from pipeline.partitions.reader import PartitionReader
 from signals.evaluation.suspicion import RequestSample
 from signals.evaluation.windows import last_window_end
@@ -23,6 +24,10 @@ _CHECKPOINT_DELAY: Final = 2_000_000
 It gives the rule evaluator time to fetch the topics' end offsets, and gives workers time to read up to these offsets.
 """
 
+_PRIORITY_TIME: Final = 2 * MINUTE
+_PRIORITY_PERIOD: Final = 10 * MINUTE
+"""Closes make way for at most two minutes in ten, so that a suspicion that never becomes a signal holds no facts."""
+
 
 @dataclass(slots=True)
 class OutageWatch:
@@ -32,6 +37,9 @@ class OutageWatch:
     on_suspicion: Callable[[int, Collection[str]], None]
     """Called with the end of the sliding window to evaluate early, and the flags that may have an outage."""
     sample: RequestSample = field(default_factory=RequestSample)
+    has_priority: bool = False
+    """Whether closes must make way for the checkpoints of a suspected outage. Any thread may read it."""
+    _priority_since: int = 0
     _window_end: int = 0
     _checkpoint_at: int | None = None
     _suspects: Collection[SignalScope] = ()
@@ -43,6 +51,7 @@ class OutageWatch:
             for partition in partitions:
                 partition.unsaved.is_urgent |= partition.unsaved.since is not None
 
+        self.has_priority &= self.sample.has_rules
         if last_window_end(now) == self._window_end or not self.sample.has_rules:
             return
         self._window_end = last_window_end(now)
@@ -50,6 +59,9 @@ class OutageWatch:
             partition.decode()
 
         self._update_suspects(now)
+        if self._suspects and now >= self._priority_since + _PRIORITY_PERIOD:
+            self._priority_since = now
+        self.has_priority = bool(self._suspects) and now < self._priority_since + _PRIORITY_TIME
         if self._suspects:
             self._checkpoint_at = now + _CHECKPOINT_DELAY
             self.on_suspicion(self._window_end, {scope.flag_key for scope in self._suspects})

@@ -6,17 +6,17 @@ from contextlib import contextmanager
 
 from contracts.errors import EvidenceError, Fenced
 from pipeline.telemetry.metrics import WorkerMetrics
-from pipeline.write.staging import MaintenanceStep
+from pipeline.write.staging import ClosePostponed, MaintenanceStep
 
 log = logging.getLogger(__name__)
 
 
 @contextmanager
 def tolerate_failure(metrics: WorkerMetrics, step: MaintenanceStep, partition: int) -> Iterator[None]:
-    """Log and count an error of a maintenance step instead of raising it. Fenced is still raised."""
+    """Log and count an error of a maintenance step instead of raising it, unless it ends the checkpoint."""
     try:
         yield
-    except Fenced:
+    except (Fenced, ClosePostponed):
         raise
     except Exception as error:
         metrics.count("evidence_maintenance_failures_total", step)

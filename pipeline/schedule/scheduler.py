@@ -28,7 +28,7 @@ from pipeline.schedule.triggers import BufferLimits, close_interval, close_is_du
 from pipeline.telemetry.metrics import WorkerMetrics
 from pipeline.write.checkpoint import CheckpointWriter, CloseMode
 from pipeline.write.partition_buffer import PartitionBuffer
-from pipeline.write.staging import MaintenanceStep
+from pipeline.write.staging import ClosePostponed, MaintenanceStep
 from sinks.committing.manifest import Manifest
 from sinks.storage import is_bucket
 
@@ -54,7 +54,8 @@ class CheckpointScheduler:
     """Runs the checkpoints and compactions of this worker: one at a time for each partition, and all in one thread.
 
     A close is a checkpoint too. Once it is due, it waits for its permit from the `CopyBarrier`, and then runs in steps.
-    Only one step is queued at a time, so other checkpoints wait for one step at most.
+    Only one step is queued at a time, so other checkpoints wait for one step at most. While an outage is suspected,
+    they wait for none: the step is abandoned, and repeated later.
 
     If the lake is in a bucket, checkpoints that close no windows run in parallel with each other and with reading: they
     take little CPU time there, and mostly wait for requests.
@@ -137,7 +138,7 @@ class CheckpointScheduler:
             return None
 
         self._update_close_target(owned, watermark, mono)
-        if not self._busy_with_close and _may_close(owned):
+        if not self._busy_with_close and _may_close(owned) and not self.checkpointer.must_postpone_close():
             self._busy_with_close = True
             return self._close(owned)
         if self._is_checkpoint_due(owned, mono):
@@ -220,6 +221,8 @@ class CheckpointScheduler:
             if not self.is_batch:
                 step = close_step(owned.base, through, self.settings.allowed_lateness)
             await self._checkpoint(owned, "due", step)
+        except ClosePostponed:
+            return
         finally:
             self._busy_with_close = False
 
@@ -228,12 +231,20 @@ class CheckpointScheduler:
             owned.closed_at = self.clock.mono()
 
     async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode, close_limit: int = MAX_TIME) -> None:
-        """Write a partition's buffer to the lake as a checkpoint, then commit its offsets to Kafka."""
-        started_at = self.clock.mono()
-        unsaved = owned.partition.freeze(started_at)
+        """Write a partition's buffer to the lake as a checkpoint. That is done even if its close is postponed."""
+        unsaved = owned.partition.freeze(self.clock.mono())
         unsaved.close_limit = close_limit
         owned.unsaved = unsaved
+        try:
+            await self._commit(owned, unsaved, closes)
+        except ClosePostponed:
+            log.info("partition %d: the close is postponed, because an outage is suspected", owned.base.partition)
+            await self._commit(owned, unsaved, "nothing")
+            raise
 
+    async def _commit(self, owned: OwnedPartition, unsaved: PartitionBuffer, closes: CloseMode) -> None:
+        """Commit a frozen buffer to the lake, and then its offsets to Kafka."""
+        started_at = self.clock.mono()
         previous = owned.base
         owned.base = await self._write_checkpoint(owned, unsaved, closes)
         duration = self.clock.mono() - started_at

@@ -71,6 +71,8 @@ class CheckpointWriter:
     """Called with the new events and the partition, before they are committed; again if an attempt is repeated."""
     tolerated: FailureHandler = lambda _step, _partition: nullcontext()
     """Decides whether a failed merge or archive fails the checkpoint; by default it does."""
+    must_postpone_close: Callable[[], bool] = lambda: False
+    """Returns whether a running close must make way for other checkpoints."""
 
     def __post_init__(self) -> None:
         """Create the committer, which remembers failed attempts whose manifest may exist."""
@@ -81,7 +83,8 @@ class CheckpointWriter:
 
         Returns the new manifest. After StorageUnavailable, call it again with the same arguments. Raises Fenced if
         another writer has committed first: then nothing of `unsaved` is in the lake, and the partition must continue
-        from the newest manifest. Raises KafkaUnavailable if `flush` gave up; then nothing is committed.
+        from the newest manifest. Raises KafkaUnavailable if `flush` gave up, or ClosePostponed; then nothing is
+        committed.
         """
         already_committed = self._committer.finish_failed_commit(base)
         if already_committed is not None:
@@ -98,7 +101,9 @@ class CheckpointWriter:
         )
         self.on_events(unsaved.events, base.partition)
         self.on_step("stage")
-        staging = StagedCheckpoint(self.storage, self.contracts, base, unsaved, stamp, self.tolerated)
+        staging = StagedCheckpoint(
+            self.storage, self.contracts, base, unsaved, stamp, self.tolerated, self.must_postpone_close
+        )
         watermark = None if closes == "nothing" else unsaved.watermark
         if closes == "due" and watermark is not None:
             watermark = min(watermark, unsaved.close_limit) or None  # 0 if another partition is not read yet

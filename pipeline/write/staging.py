@@ -15,6 +15,7 @@ events by due time. A sorted segment is compressed more, closes read little of i
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from functools import partial
 from itertools import chain, count
 from math import ceil
@@ -23,6 +24,7 @@ from typing import Final, Literal, TypeAlias, TypeVar
 import numpy as np
 import pyarrow as pa
 
+from contracts.errors import EvidenceError
 from pipeline.join.close import CloseResult, close
 from pipeline.join.due_times import DueTimes
 from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
@@ -58,6 +60,7 @@ from sinks.formats.positions import as_ranges
 from sinks.formats.segments import (
     RESIDUE,
     SEGMENT,
+    BatchReader,
     SegmentReader,
     in_memory_segment,
     open_segment,
@@ -97,6 +100,10 @@ One limit is in bytes, and the other is a share of the close's memory.
 """
 
 
+class ClosePostponed(EvidenceError):
+    """A close was abandoned for a more urgent checkpoint. Nothing of it is committed."""
+
+
 class StagedCheckpoint:
     """The files of one checkpoint: what `unsaved` adds to `base`."""
 
@@ -108,8 +115,9 @@ class StagedCheckpoint:
         unsaved: PartitionBuffer,
         stamp: FileOrigin,
         tolerated: FailureHandler,
+        must_postpone: Callable[[], bool],
     ) -> None:
-        """Write nothing yet."""
+        """Write nothing yet. A close raises ClosePostponed as soon as `must_postpone` returns True."""
         self.dead_letters: Iterable[pa.Table] = ()
         """The close's dead letters, as rows of `pipeline.join.close.DEAD_LETTERS`, read lazily."""
         self.facts: list[pa.Table] = []
@@ -119,6 +127,7 @@ class StagedCheckpoint:
         self._base = base
         self._unsaved = unsaved
         self._tolerated = tolerated
+        self._must_postpone = must_postpone
 
         self._segments = [*base.segments]
         self._residue = [*base.residue]
@@ -182,6 +191,7 @@ class StagedCheckpoint:
 
         self._keep_open_events(inputs, closed, [*old, *new], memory)
         self._residue += self._prune_and_merge(base.residue, RESIDUE, "window_end", closed.past_windows, write_residue)
+        self._must_postpone = lambda: False  # its dead letters are read and sent next, and must not be sent twice
 
     def write_records(self) -> None:
         """Write the records that need no close: refused records, and events that name a unit but no flag."""
@@ -349,7 +359,15 @@ class StagedCheckpoint:
         return retained
 
     def _open_sources(self, files: Sequence[BlockedFile]) -> list[SegmentReader]:
-        return [*map(open_segment, files, parallel_map(self._storage.partial_source, files))]
+        sources = map(open_segment, files, parallel_map(self._storage.partial_source, files))
+        return [
+            replace(source, batches=[partial(self._read_batch, read) for read in source.batches]) for source in sources
+        ]
+
+    def _read_batch(self, read: BatchReader, columns: Sequence[str]) -> pa.RecordBatch:
+        if self._must_postpone():
+            raise ClosePostponed("an urgent checkpoint comes first")
+        return read(columns)
 
 
 def _memory_for_events(memory: int) -> int:
