@@ -11,6 +11,7 @@ from benchmarks.canaries.traffic import ZERO, Requests, Service
 from pipeline.guard.outage_watch import OutageWatch
 from pipeline.write.partition_buffer import PartitionBuffer
 from signals.evaluation.suspicion import RequestSample
+from signals.signal import SignalScope
 from sinks.formats.segments import with_unit_hashes
 from tests.support.signals.outages import CONTRACT, ONSET, SECOND, arrived, requests
 from tests.support.signals.rules import signals_of
@@ -45,6 +46,19 @@ def test_healthy_traffic_causes_no_early_checkpoint():
 @pytest.mark.parametrize(("hang", "seconds"), [(0, [25, 45, 65]), (30, [45, 65])])
 def test_an_outage_causes_one_checkpoint_per_window(hang, seconds):
     assert early_checkpoints(requests(1, hang=hang, per_second=4, usual=0)) == seconds
+
+
+def test_closes_make_way_for_a_lasting_suspicion_in_two_minutes_of_ten():
+    suspects = [SignalScope(CONTRACT.flag_key, "rule", "candidate", None)]
+    sample = SimpleNamespace(has_rules=True, find_suspects=lambda *_: suspects)
+    watch = OutageWatch(list, lambda *_: None, sample)
+    minutes = []
+    for minute in range(13):
+        watch.check([], START + minute * 60 * SECOND)
+        minutes += [minute] * watch.has_priority
+        if minute == 10:
+            suspects.clear()
+    assert minutes == [0, 1, 10]
 
 
 def test_an_open_signal_ends_the_early_checkpoints():

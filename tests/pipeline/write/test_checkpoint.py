@@ -2,6 +2,7 @@
 
 import itertools
 from collections.abc import Iterator
+from contextlib import suppress
 from io import BytesIO
 
 import pyarrow.parquet as pq
@@ -9,6 +10,7 @@ import pytest
 
 from contracts.errors import DamagedFile, Fenced, StorageUnavailable
 from pipeline.write.checkpoint import STEPS
+from pipeline.write.staging import ClosePostponed
 from sinks.committing.archives import MAX_INLINE_ENTRIES, archive_long_lists
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import RETIRED_FILE_GRACE, Close
@@ -148,6 +150,30 @@ def test_a_crash_before_any_step_causes_no_loss_or_duplicates(step: str) -> None
     assert len(lab.fates()) == 6
     assert all(len(reasons) == 1 for reasons in lab.fates().values())
     assert sorted(row["unit_id"] for row in lab.rows("facts")) == ["u1", "u2", "u3"]
+
+
+@pytest.mark.slow
+def test_a_close_that_is_postponed_at_any_read_loses_and_doubles_nothing() -> None:
+    for reads in range(1, 100):
+        lab = lab_with_a_day()
+        writer = lab.reader()
+        lab.checkpoint(writer, close=False)
+        lab.publish("outcomes", outcome("u3", 41))
+        lab.read_all(writer)
+        writer.checkpointer.must_postpone_close = itertools.chain(
+            [False] * (reads - 1), itertools.cycle([True])
+        ).__next__
+        unsaved = writer.freeze()
+        with suppress(ClosePostponed):
+            writer.commit(unsaved, "due")
+            break
+
+        assert (lab.rows("facts"), lab.sent) == ([], [])
+        writer.commit(unsaved, "nothing")
+        lab.checkpoint(lab.reader(), close=True, everything=True)
+        assert [len(reasons) for reasons in lab.fates().values()] == [1] * 7
+        assert sorted(row["unit_id"] for row in lab.rows("facts")) == ["u1", "u2", "u3"]
+    assert (reads > 3, len(lab.rows("facts")), len(lab.sent)) == (True, 2, 1)
 
 
 @pytest.mark.slow
