@@ -128,8 +128,8 @@ class FeatBit(HttpService):
         if default := new_default(
             flag, step, current.targeting
         ):  # first, so that a flag with the new split is complete
-            change = {"revision": revision, "comment": comment, "offVariationId": identifiers[default]}
-            revision = self._put(path, "off-variation", change, {"/disabledVariationId": identifiers[default]})
+            off_change = {"revision": revision, "comment": comment, "offVariationId": identifiers[default]}
+            revision = self._put(path, "off-variation", off_change, {"/disabledVariationId": identifiers[default]})
 
         change = {"revision": revision, "comment": comment, "targeting": targeting}
         self._put(path, "targeting", change, {f"/{part}": targeting[part] for part in ("rules", "fallthrough")})
