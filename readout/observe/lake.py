@@ -174,7 +174,10 @@ def _add_present_state(
     is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
     if health and (winner or not is_testing):
         has_control = False
-    protection = protection_of(contract, presences, now, activity=activity, has_control=has_control, health=health)
+    traffic = history.traffic if is_testing and not stopped_at else None
+    protection = protection_of(
+        contract, presences, now, activity=activity, has_control=has_control, health=health, traffic=traffic
+    )
     return replace(
         observed,
         retention_warnings=[*map(str, shortfalls)],

@@ -56,7 +56,7 @@ _UNITS_OF_STAGE: Final = """
     SELECT count(DISTINCT unit_id)
     FROM source.records
     WHERE flag_key = {flag_key} AND kind = 'exposure' AND NOT ({is_left_out})
-        AND epoch_us(event_time) BETWEEN {since} AND {until}
+        AND epoch_us(event_time) BETWEEN {since} AND {until} AND NOT ({is_paused})
 """
 
 
@@ -124,8 +124,13 @@ def _count_replaced_units(reader: SnapshotReader, flag: PlannedFlag) -> int:
     final_stops = (step for step in steps if step.kind == "stop" and step.number > last.number)
     expansions = (step for step in steps if step.kind == "expand")
     until = min((step.since_us for step in (*final_stops, *expansions)), default=MAX_TIME)
+    pauses = [(to_microseconds(step.resumes.since), step.since_us) for step in steps if step.resumes]
     query = _UNITS_OF_STAGE.format(
-        flag_key=literal(flag.file.flag_key), is_left_out=is_excluded_sql(flag.file), since=stage.since_us, until=until
+        flag_key=literal(flag.file.flag_key),
+        is_left_out=is_excluded_sql(flag.file),
+        since=stage.since_us,
+        until=until,
+        is_paused=" OR ".join(f"epoch_us(event_time) BETWEEN {start} AND {end}" for start, end in pauses) or "false",
     )
     return sum(count for (count,) in reader.query(query))
 

@@ -2,7 +2,7 @@
 
 import re
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 import yaml
@@ -11,7 +11,7 @@ from operations.relay.metrics import RELAY_METRICS
 from pipeline.telemetry.metrics import METRICS
 from readout.show.web.manual import manual_page
 from responder.respond.metrics import RESPONDER_METRICS
-from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, promtool, sixty_times_faster
+from tests.support.deployment.prometheus import ALERTS, RULES, PrometheusMissing, promtool, sixty_times_faster
 from tests.support.pages import docs
 from tests.support.requirements import missing
 
@@ -20,12 +20,6 @@ pytestmark = pytest.mark.slow
 CASES: Final = [Path(__file__).with_name(name) for name in ("alerts.yml", "silence.yml")]
 SERVER: Final = '{{ or $externalLabels.evidence_url "http://localhost:8080" }}'
 PAGE: Final = docs("alerts")
-RULES: Final[dict[str, dict[str, Any]]] = {
-    rule["alert"]: rule
-    for group in yaml.safe_load(ALERTS.read_text())["groups"]
-    for rule in group["rules"]
-    if "alert" in rule
-}
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,8 @@ from datetime import UTC, datetime
 import pytest
 import yaml
 
-from tests.monitoring.test_alerts import RULES
 from tests.support.deployment.dashboard import queries
-from tests.support.deployment.prometheus import ALERTS, PrometheusMissing, alertmanager, promtool
+from tests.support.deployment.prometheus import ALERTS, RULES, PrometheusMissing, alertmanager, promtool
 from tests.support.pagers import serving_pager
 from tests.support.requirements import missing
 from tests.support.waiting import until

@@ -180,6 +180,18 @@ def test_the_page_of_a_thin_candidate_says_how_long_an_outage_could_go_unnoticed
     assert ("could go unnoticed for about 20 minutes" in describe_protection(protection, at(1))) == bool(seconds)
 
 
+@pytest.mark.parametrize(("minutes_apart", "is_thin"), [(60, True), (0.05, False)])
+def test_a_candidate_without_a_request_in_the_last_hour_is_judged_by_earlier_ones(
+    tmp_path, minutes_apart, is_thin
+):
+    play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})
+    for number in range(45):
+        play.expose(number * minutes_apart * MINUTE, f"u{number}", "candidate")
+    play.expose(2, "ada", "control")
+    seconds = play.read(close=False).protection.unnoticed_seconds
+    assert seconds == ({"candidate": pytest.approx(39 * 3_600, rel=0.03)} if is_thin else {})
+
+
 def test_a_guard_without_latency_or_cost_says_so(tmp_path):
     play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})
     for variation, values in (("control", {"estimatedCost": 0.01}), ("candidate", {})):

@@ -13,6 +13,8 @@ from tests.support.pipeline.records import a_record
 from tests.support.rehearsal import Inbox
 from tests.support.signals.example import DAY, SIGNAL
 
+NO_HEALTHIER = {"evidence": SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 0}})}
+
 
 class Scene:
     """A responder, its topics, and the webhook that rolls back."""
@@ -69,3 +71,13 @@ class Scene:
         self.process.health.refresh(self.now)
         self.process.signals.read(self.now)
         self.process.rollbacks.step(lambda: self.now)
+
+
+def burst(scene, minutes=10, **fields):
+    """Raise a signal that ends after two minutes, and wait."""
+    about = {"id": f"{scene.now:x}", "time": scene.now, **fields}
+    scene.signal(**about)
+    scene.skip(1)
+    scene.skip(1)
+    scene.signal(**about, ended=scene.now)
+    scene.skip(minutes - 2)

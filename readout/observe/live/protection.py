@@ -3,11 +3,11 @@
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import get_args
+from typing import Final, get_args
 
 import numpy as np
 
-from contracts.durations import SECOND
+from contracts.durations import DAY, MINUTE, SECOND
 from contracts.flag_files import (
     ComparisonRule,
     FailureRule,
@@ -30,6 +30,8 @@ from signals.rule_fit import unnoticed_time
 from signals.unit_values.observing import RANDOMISED_STATES, as_compared
 from sinks.responder_presence import ResponderMode, ResponderPresence, running_responders
 from unit_metrics.history.traffic import TrafficCounts
+
+_THIN_TRAFFIC_TIME: Final = 7 * DAY
 
 
 def rollbacks_in_effect(
@@ -63,10 +65,12 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
     activity: RecentActivity | None = None,
     has_control: bool = True,
     health: ModelHealth | None = None,
+    traffic: TrafficCounts | None = None,
 ) -> ProtectionStatus:
     """Return which rules can fire now if the flag is guarded, and what a responder would do.
 
     `has_control` is whether users are split with control. `health` is that of the variation with nearly all users.
+    `traffic` is that of a test whose candidates are served.
     """
     state = contract.state_at(to_microseconds(now)) if as_compared(contract).states else "ab"
     active = {
@@ -88,6 +92,10 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
 
     watches_failures = any(map(_watches_failures, active.values()))
     has_guard = any(isinstance(rule, GrossHarmRule) for rule in active.values())
+    unnoticed = _find_thin_since_state(contract, traffic, to_microseconds(now)) if traffic else {}
+    if activity:
+        unnoticed = {name: wait for name, wait in unnoticed.items() if name not in activity.whole_hour}
+        unnoticed |= _find_thin(contract, activity)
     return ProtectionStatus(
         responder=min(modes, key=get_args(ResponderMode).index, default=None),  # the mode that does the most
         responder_seen_at=max((presence.seen_at for presence in presences), default=None),
@@ -96,7 +104,7 @@ def protection_of(  # noqa: PLR0913 - all that rules depend on
         learning_rules=learning,
         watches_failures=watches_failures,
         unmeasured=_find_unmeasured(activity) if has_guard and activity else {},
-        unnoticed_seconds=_find_thin(contract, activity) if watches_failures and activity else {},
+        unnoticed_seconds=unnoticed if watches_failures else {},
     )
 
 
@@ -111,6 +119,18 @@ def _find_thin(contract: Contract, activity: RecentActivity) -> dict[str, float]
         requests = [step.variations[name].requests if name in step.variations else 0 for step in steps]
         whole_minutes = np.bincount(minutes, requests).astype(int)[:-2]  # the lake may lack the last two
         if wait := unnoticed_time(whole_minutes):
+            seconds[name] = wait / SECOND
+    return seconds
+
+
+def _find_thin_since_state(contract: Contract, traffic: TrafficCounts, now: int) -> dict[str, float]:
+    """Like `_find_thin`, from the traffic of the present state. The last hour may have no request of a thin canary."""
+    since = max([now - _THIN_TRAFFIC_TIME, *(start for _, start in contract.states if start <= now)])
+    seconds = {}
+    for name in contract.candidates:
+        rows = traffic.is_variation(name) & (traffic.first >= since) & ~traffic.is_evaluation
+        minutes = traffic.first[rows] // MINUTE
+        if len(minutes) > 1 and (wait := unnoticed_time(np.bincount(minutes - minutes.min(), traffic.calls[rows]))):
             seconds[name] = wait / SECOND
     return seconds
 

@@ -184,6 +184,18 @@ def test_harm_from_before_the_outage_needs_a_new_test(real):
     assert real.readout().release.next.discards == "600 users"
 
 
+def test_a_new_route_discards_the_compared_users_and_not_those_of_a_pause(real):
+    real.serve(12, 300, equal)
+    fail(real)
+    real.serve(8, 500, equal)
+    resume(real)
+    real.serve(12, 300, equal)
+    fail(real)
+    real.edit("candidate: new", "candidate: newer")
+    real.work()
+    assert int(real.readout().release.next.discards.split()[0]) == pytest.approx(600, abs=20)
+
+
 def test_a_candidate_that_keeps_failing_is_not_expanded(real):
     next_steps = []
     for _ in range(2):

@@ -6,19 +6,7 @@ from contracts.durations import MINUTE
 from contracts.times import to_datetime
 from responder.respond.metrics import ResponderHealth
 from sinks.pipeline_health import FlagGuard, PipelineHealth
-from tests.support.signals.example import SIGNAL
-
-NO_HEALTHIER = {"evidence": SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 0}})}
-
-
-def burst(scene, minutes=10, **fields):
-    """Raise a signal that ends after two minutes, and wait."""
-    about = {"id": f"{scene.now:x}", "time": scene.now, **fields}
-    scene.signal(**about)
-    scene.skip(1)
-    scene.skip(1)
-    scene.signal(**about, ended=scene.now)
-    scene.skip(minutes - 2)
+from tests.support.responder_scene import NO_HEALTHIER, burst
 
 
 def test_repeats_are_silent_across_rules_and_restarts(scene):

@@ -6,8 +6,8 @@ import pytest
 
 from responder.notifications import notifier
 from responder.notifications.notifier import Notification, Notifier
-from tests.responder.respond.test_incident_notifications import NO_HEALTHIER, burst
 from tests.support.pagers import serving_pager
+from tests.support.responder_scene import NO_HEALTHIER, burst
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")]  # Apprise imports it

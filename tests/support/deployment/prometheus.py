@@ -19,6 +19,12 @@ from tests.support import ROOT
 from tests.support.waiting import until
 
 ALERTS: Final = ROOT / "monitoring" / "prometheus" / "alerts.yml"
+RULES = {
+    rule["alert"]: rule
+    for group in yaml.safe_load(ALERTS.read_text())["groups"]
+    for rule in group["rules"]
+    if "alert" in rule
+}
 SPANS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 START_S: Final = 60.0
 
