@@ -6,6 +6,7 @@ from typing import Final
 
 from contracts.durations import MINUTE, SECOND
 from contracts.formatting import count_of
+from readout.format import join_names
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox
 from sinks.committing.step_store import log_id
@@ -76,8 +77,9 @@ class PipelineWatch:
         first = problems[0]
         log.warning("%s. %s", first.title, first.fix)
         lines = [first.impact, "Automatic release steps wait.", first.fix]
-        if other_flags := {problem.flag_key for problem in problems} - {first.flag_key}:
-            lines.append(f"The same applies to {count_of(len(other_flags), 'other flag')}.")
+        if other_flags := {str(problem.flag_key) for problem in problems} - {str(first.flag_key)}:
+            named = f"{count_of(len(other_flags), 'other flag')}: {join_names(sorted(other_flags))}"
+            lines.append(f"The same applies to {named}. This alert ends when all have recovered.")
 
         subject = _outage_name(first)
         self._outbox.send(

@@ -132,7 +132,7 @@ class ResponderProcess:
         book = self.tracker.released.book or self.rollbacks.book
         exposures = self._witnesses.traffic.update(book, flags, self.rollbacks.followed, now)
         if exposures is not None:
-            self.silences.update(exposures, self.rollbacks.followed, now)
+            self.silences.update(exposures, self.rollbacks.withdrawn, now)
 
     def update_readouts(self) -> None:
         """Compute the readout that is needed most, and tell people if its next step is new."""

@@ -73,6 +73,8 @@ class RollbackLoop:
         self.stepped_at = 0
         self.failed_at: dict[str, int] = {}
         """By flag: when a rollback last failed."""
+        self.withdrawn: set[tuple[str, str | None]] = set()
+        """The flags and variations that were rolled back, or that a person was asked to roll back."""
         self.stopped_through: dict[tuple[str, str], int] = {}
         """By flag and variation: signals up to this time are covered by a verified rollback."""
 
@@ -92,6 +94,8 @@ class RollbackLoop:
                 self.stopped_through[rollback.flag_key, rollback.variation or ""] = newest
         self._reports.report_ends(partial(self._is_over, now=clock()), self.followed, clock())
         self._reports.flush(clock())
+        written = {(rollback.flag_key, rollback.variation) for rollback in self.followed if rollback.state.is_written}
+        self.withdrawn = written | self._reports.incidents.left_to_people
         for index, rollback in enumerate(self.followed):
             with suppress(EvidenceError):  # the next step tries again
                 self.followed[index] = self._update_log(rollback)

@@ -1,11 +1,11 @@
 """Compares what each flag serves with the exposures that arrive: the first link of the guard chain. Times are µs."""
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import cached_property
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import EvidenceError
@@ -15,13 +15,15 @@ from contracts.times import to_datetime
 from responder.flag_services.splits import SplitService, Targeting
 from responder.release.situation import ServiceReport
 from responder.release.witnesses import ReleaseWitnesses
-from responder.rollbacks.state import Rollback
 from responder.traffic.silence import SilenceTest
 from responder.traffic.topics import SeenExposure
 from sinks.health_reader import HealthReader
 from sinks.responder_presence import ResponderPresence, ShareSource, WatchedVariation, leading_presence, read_presences
 
 _ASK_INTERVAL: Final = 30 * SECOND
+
+_Variations: TypeAlias = Collection[tuple[str, str | None]]
+"""Pairs of flag and variation. None stands for all candidates."""
 
 
 class ServedShares(NamedTuple):
@@ -75,8 +77,8 @@ class SilenceWatch:
             self._asked_at[contract.flag_key] = now
             self._witnesses.ask(policy.service, tracker.flag(contract.flag_key) or PlannedFlag(contract))
 
-    def update(self, exposures: Sequence[SeenExposure], rollbacks: Sequence[Rollback], now: int) -> None:
-        """Take the exposures that were just read, and judge each variation."""
+    def update(self, exposures: Sequence[SeenExposure], withdrawn: _Variations, now: int) -> None:
+        """Take the exposures that were just read, and judge each variation. See `RollbackLoop.withdrawn`."""
         if not self._witnesses.tracker.released.book:  # the lake's flag files are not read yet
             return
         if self._variations is None:
@@ -88,7 +90,7 @@ class SilenceWatch:
 
         tests = {}
         for contract in self.flags(now):
-            served = self._served(contract, rollbacks, now)
+            served = self._served(contract, withdrawn, now)
             for name in contract.variations.keys() - {*contract.flag.retired}:
                 key = contract.flag_key, name
                 initial = WatchedVariation(*key, served.shares.get(name, 0), served.source, since=now)
@@ -124,7 +126,7 @@ class SilenceWatch:
         if relay is None or relay.through > state.since + MINUTE:  # otherwise its exposures may wait in the relay
             test.judge(now, is_candidate=is_candidate)
 
-    def _served(self, contract: Contract, rollbacks: Sequence[Rollback], now: int) -> ServedShares:
+    def _served(self, contract: Contract, withdrawn: _Variations, now: int) -> ServedShares:
         """Return what the flag service serves. If that is unknown, the plan stands in, or else the flag's state."""
         report = self._reports.get(contract.flag_key, ServiceReport())
         if report.is_disabled or (report.targeting and not report.targeting.is_on):
@@ -137,9 +139,9 @@ class SilenceWatch:
         names = {*contract.candidates}
         if contract.control and contract.state_at(now) in {None, "canary", "ab"}:
             names.add(contract.control)
-        for rollback in rollbacks:
-            if rollback.flag_key == contract.flag_key and rollback.state.is_written:
-                names -= {rollback.variation} if rollback.variation else {*contract.candidates}
+        for flag_key, variation in withdrawn:
+            if flag_key == contract.flag_key:
+                names -= {variation} if variation else {*contract.candidates}
         return ServedShares("traffic", dict.fromkeys(names, 1))
 
 

@@ -51,6 +51,16 @@ class IncidentWatch:
     def signals(self) -> Iterable[Signal]:
         return self._signals.values()
 
+    @property
+    def left_to_people(self) -> set[tuple[str, str | None]]:
+        """The flags and variations with severe harm that the responder has not rolled back. A silence is no harm."""
+        return {
+            (signal.flag_key, signal.variation)
+            for signal in self._signals.values()
+            if signal.severity == "severe" and signal.kind != "telemetry_missing"
+            if signal.segment is None and not self.thread_of(signal).is_rolled_back
+        }
+
     def follow(self, signal: Signal) -> NotificationThread:
         """Add a new signal to its thread, and return that."""
         concern = _Concern(signal.flag_key, signal.variation, signal.severity, signal.segment, is_about_values(signal))

@@ -6,6 +6,7 @@ from statistics import median_low
 from typing import Final
 
 from contracts.durations import DAY, HOUR, MINUTE
+from contracts.times import MAX_TIME
 from readout.decide.release.excess import UnitExposure
 from responder.traffic.topics import SeenExposure
 from sinks.responder_presence import ShareSource, WatchedVariation
@@ -16,9 +17,18 @@ MIN_SILENCE: Final = 3 * MINUTE
 _MAX_CHANCE: Final = 1 / 5_000_000
 _MAX_WITNESSES: Final = 20_000  # enough for a share of 0.1%
 
+_SAMPLE_SIZES: Final = (60, 250, 1_000)
+"""The share in past traffic is that of this many latest units, whichever proves most: the share may just have grown."""
+
+_MOVED_UNITS: Final = 3
+"""If this many of a variation's last users come back with another variation, somebody has changed the split."""
+
 _STEADY_UNITS: Final = 25
 _STEADY_TIME: Final = 4 * MINUTE
 """Traffic is steady if its last 25 units came within four minutes. Traffic that fades in the evening is not."""
+
+_MISSED_WITNESSES: Final = 7
+"""If this many units of other variations should have come and none has, all traffic has ended."""
 
 _STOP_MEMORY: Final = 15 * DAY
 _BURST_HOURS: Final = 3
@@ -30,6 +40,7 @@ class SilenceTest:
 
     Units of the other variations are *witnesses* that users still come. At a share of 5%, the chance that 300 units
     in a row get another variation is one in five million. A unit counts once, however many requests it makes.
+    Witnesses who were there just before prove more: if 100 of 117 other users come back, so should some of its 13.
 
     A candidate with most users has too few witnesses. It is silent if its traffic was steady, and has stopped at once.
     That is also how a batch job ends, so such stops are remembered, and raise no alarm once they are usual.
@@ -39,6 +50,7 @@ class SilenceTest:
         self.state = state
         self._latest: dict[str | None, SeenExposure] = {}  # by unit, the newest last
         self._witnesses: dict[str, int] = {}  # by unit, when its first request in the silence began
+        self._recent: dict[str, SeenExposure] = {}  # by unit, of all variations; see `_note_recent`
 
     def expect(self, share: float, source: ShareSource, now: int) -> None:
         """Note the variation's share. Earlier witnesses say nothing about a larger share."""
@@ -49,6 +61,7 @@ class SilenceTest:
             self._restart(now)
         if share < state.share:
             state.sample = (0, 0)
+            self._recent.clear()
         state.share = share
         state.source = source
 
@@ -64,7 +77,8 @@ class SilenceTest:
         ]:
             self._add_own(accepted, units)
 
-        others = (exposure for exposure in exposures if exposure.variation in served and not exposure.is_rejected)
+        others = [exposure for exposure in exposures if exposure.variation in served and not exposure.is_rejected]
+        self._note_recent(others)
         for exposure in (*others, *own):
             if exposure.began_at <= state.since:
                 continue
@@ -80,8 +94,12 @@ class SilenceTest:
         if due_through - state.since < MIN_SILENCE:
             return
 
+        if state.source == "traffic" and not state.is_rejected and self._count_moved() >= _MOVED_UNITS:
+            self._forget(now)
+            return
+
         state.has_witnesses = state.has_witnesses or self._is_witnessed(due_through)
-        if state.has_witnesses or (is_candidate and self._is_unusual_stop()):
+        if state.has_witnesses or (is_candidate and self._is_unusual_stop(due_through)):
             state.noticed_at = state.noticed_at or now
 
         is_certain = state.has_witnesses and state.source != "traffic"
@@ -105,29 +123,58 @@ class SilenceTest:
             state.steady_since = next(iter(self._latest.values())).arrived_at
 
         variations = [unit.variation for unit in units if not unit.is_excluded]
-        state.sample = (variations.count(state.variation), len(variations))
+        samples = [variations[-size:] for size in _SAMPLE_SIZES]
+        counts = [(sample.count(state.variation), len(sample)) for sample in samples]
+        state.sample = min(counts, key=lambda count: _chance_to_miss(*count, later=_SAMPLE_SIZES[1]))
+
+    def _note_recent(self, exposures: Sequence[SeenExposure]) -> None:
+        """Keep the units of the three minutes before the variation's last exposure."""
+        since = self.state.since
+        if earlier := {each.unit_id: each for each in exposures if each.unit_id and each.arrived_at <= since}:
+            recent = [item for item in (self._recent | earlier).items() if item[1].arrived_at > since - MIN_SILENCE]
+            self._recent = dict(recent[-_SAMPLE_SIZES[-1] :])
+
+    def _count_moved(self) -> int:
+        """Count the variation's last units that have come back with another variation."""
+        return len(self._latest.keys() & self._witnesses.keys())
 
     def _is_witnessed(self, due_through: int) -> bool:
         times = [time for time in self._witnesses.values() if time <= due_through]
         if not times or due_through - min(times) < MIN_SILENCE:
             return False
+        if self._chance_that_none_returns(due_through) < _MAX_CHANCE:
+            return True
         if self.state.source != "traffic":
             return (1 - min(self.state.share, 0.99)) ** len(times) < _MAX_CHANCE
+        return _chance_to_miss(*self.state.sample, later=len(times)) < _MAX_CHANCE
 
-        # The chance that all of the variation's units are among the earlier units, if the share has not changed.
-        own, total = self.state.sample
-        return math.comb(total, own) / math.comb(total + len(times), own) < _MAX_CHANCE
+    def _chance_that_none_returns(self, due_through: int) -> float:
+        """Return the chance that none of the recent units that came back is the variation's own."""
+        own = {unit for unit, exposure in self._recent.items() if exposure.variation == self.state.variation}
+        returned = {unit for unit in self._recent if self._witnesses.get(unit, MAX_TIME) <= due_through}
+        if self.state.is_rejected:
+            returned -= own
+        elif own & returned:
+            return 1
+        return _chance_to_miss(len(own), len(self._recent) - len(returned), later=len(returned))
 
-    def _is_unusual_stop(self) -> bool:
+    def _is_unusual_stop(self, due_through: int) -> bool:
         """Return whether most users had the variation, and it does not stop often or at this time of day."""
         state = self.state
         if not (self._has_most_users and self._was_steady):
+            return False
+        if not self._witnesses and self._expected_witnesses(due_through) >= _MISSED_WITNESSES and not state.noticed_at:
             return False
 
         stops = [stop for stop in state.stops if state.since - stop < _STOP_MEMORY]
         is_closing_time = any(_recurs_daily(stop, state.since) for stop in stops)
         comes_in_bursts = len({stop % DAY // HOUR for stop in stops}) >= _BURST_HOURS
         return not is_closing_time and not comes_in_bursts
+
+    def _expected_witnesses(self, due_through: int) -> float:
+        """Return how many units of other variations should have come in the silence, at the rate before it."""
+        others = sum(exposure.variation != self.state.variation for exposure in self._recent.values())
+        return others * (due_through - self.state.since) / MIN_SILENCE
 
     @property
     def _has_most_users(self) -> bool:
@@ -156,9 +203,15 @@ class SilenceTest:
     def _forget(self, now: int) -> None:
         self._restart(now)
         self._latest.clear()
+        self._recent.clear()
         self.state.ended_at = now
         self.state.steady_since = 0
         self.state.sample = (0, 0)
+
+
+def _chance_to_miss(own: int, total: int, *, later: int) -> float:
+    """Return the chance that a variation has `own` of `total` units, and none of `later` further units like them."""
+    return math.comb(total, own) / math.comb(total + later, own)
 
 
 def _recurs_daily(earlier: int, later: int) -> bool:

@@ -181,9 +181,7 @@ def test_the_page_of_a_thin_candidate_says_how_long_an_outage_could_go_unnoticed
 
 
 @pytest.mark.parametrize(("minutes_apart", "is_thin"), [(60, True), (0.05, False)])
-def test_a_candidate_without_a_request_in_the_last_hour_is_judged_by_earlier_ones(
-    tmp_path, minutes_apart, is_thin
-):
+def test_a_candidate_without_a_request_in_the_last_hour_is_judged_by_earlier_ones(tmp_path, minutes_apart, is_thin):
     play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})
     for number in range(45):
         play.expose(number * minutes_apart * MINUTE, f"u{number}", "candidate")

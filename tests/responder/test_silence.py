@@ -98,6 +98,45 @@ def test_a_candidate_with_all_users_is_silent_unless_its_traffic_has_faded(per_m
     assert traffic.run(600) == is_silent
 
 
+class Regulars(Traffic):
+    """The same 130 users each make a request per minute. The candidate has 13 of them."""
+
+    def run(self, minutes, serves="candidate"):
+        for _ in range(minutes):
+            self.now += MINUTE
+            names = {f"u{user}": "control" if user % 10 else serves for user in range(130)}
+            times = {"event_time": self.now, "arrived_at": self.now}
+            exposures = [SeenExposure("route", name, 0, unit_id=unit, **times) for unit, name in names.items() if name]
+            units = [UnitExposure(self.now, name or "candidate", (), is_excluded=False) for name in names.values()]
+            self.test.add(exposures, {"control", "candidate"}, units)
+            self.test.judge(self.now, is_candidate=True)
+        return bool(self.test.state.noticed_at)
+
+
+@pytest.mark.parametrize(("share", "source"), [(0.1, "service"), (1, "traffic")])
+@pytest.mark.parametrize(("serves", "is_silent"), [(None, True), ("control", False)])
+def test_a_few_regular_users_are_missed_unless_they_get_control(share, source, serves, is_silent):
+    traffic = Regulars(share, source)
+    assert not traffic.run(10)
+    assert traffic.run(4, serves) == is_silent
+    assert traffic.run(60, serves) == is_silent
+
+
+def test_without_a_known_share_a_silence_right_after_a_ramp_is_noticed():
+    traffic = Traffic(1, "traffic")
+    traffic.run(30, control=49, candidate=1)
+    traffic.run(1, control=25, candidate=25)
+    assert traffic.run(4, control=25)
+
+
+@pytest.mark.parametrize(("controls", "is_silent"), [(0, False), (1, True)])
+def test_the_end_of_all_traffic_is_no_silence_of_a_candidate_with_most_users(controls, is_silent):
+    traffic = Traffic(0.7)
+    traffic.run(10, control=6, candidate=14)
+    assert traffic.run(3, control=controls) == is_silent
+    assert traffic.run(60, control=controls) == is_silent
+
+
 def test_a_daily_closing_time_alarms_once_and_hides_no_outage_at_another_time():
     traffic = Traffic(1)
     pauses = [DAY + 20 * MINUTE, DAY - 10 * MINUTE, 18 * HOUR, 10 * MINUTE, HOUR]

@@ -251,6 +251,7 @@ def test_a_pause_within_long_windows_dilutes_but_drops_no_user(real):
     real.now += HOUR // 2
     fail(real)
     come_back(3, "control")
+    real.now += HOUR // 10  # traffic is counted in slots of five minutes
     resume(real)
     come_back(8)
     real.readout()

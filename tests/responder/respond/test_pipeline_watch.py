@@ -53,7 +53,7 @@ def test_the_rules_of_many_flags_cause_one_notification():
         watch.step(now)
 
     [notification] = inbox
-    assert notification.lines[-1] == "The same applies to 2 other flags."
+    assert notification.lines[-1].startswith("The same applies to 2 other flags: b and c.")
 
 
 def test_the_page_about_many_flags_stays_open_until_the_last_has_recovered():

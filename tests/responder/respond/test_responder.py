@@ -125,6 +125,16 @@ def test_a_refusal_is_reported_at_once_and_retried_for_hours(scene, status):
     assert scene.after(0.6, "candidate") == ["changed"]
 
 
+def test_a_variation_that_a_person_must_roll_back_is_not_expected_to_have_users(scene):
+    scene.start(apply=False)
+    scene.signal(id="warning", severity="warning")
+    scene.after(1, "candidate")
+    assert scene.process.rollbacks.withdrawn == set()
+    scene.signal()
+    scene.after(5, "candidate")
+    assert scene.process.rollbacks.withdrawn == {("route", "candidate")}
+
+
 def test_a_refused_rollback_is_not_retried_after_its_signal_has_ended(scene):
     scene.hook.status = 401
     scene.signal()
