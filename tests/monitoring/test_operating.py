@@ -80,6 +80,9 @@ def test_commands_print_what_the_page_shows(own_apache: ApacheKafka, tmp_path: P
     wrong = {"flagKey": events[0]["flagKey"], "unitId": None}
     publish(terminal, [("outcomes", wrong)] * REFUSED, key=events[0]["unitId"])
     terminal.type("evidence worker --stop-at-end")
+    # The page shows a live deployment, which a worker that was just stopped still is.
+    is_healthy = "evidence status | grep --quiet 'partitions are healthy'"
+    terminal.type(f"EVIDENCE_WEB_PORT=0 evidence worker & until {is_healthy}; do sleep 1; done; kill $!; wait")
     status, *_ = exchanges("", docs("operating"))
     rehearse(terminal, [status, *exchanges("", docs("doctor", "dead-letters"))])
 
