@@ -381,7 +381,7 @@ FIXES = {
     ),
     "slow steps": Fix(
         "reused_request_id",
-        with_earlier_step(600, userRequestId=request_of),
+        with_earlier_step(600, userRequestId=lambda sent: f"{request_of(sent)}-1"),
         r"steps of one request, give them the same (\w+)",
         name_requests,
     ),
