@@ -125,9 +125,8 @@ class FeatBit(HttpService):
         comment = f"Release step {step.number}: {step.kind}, approved by {step.by}"
         path = self._flag_path(flag.file.flag_key)
         revision = current.targeting.revision
-        if default := new_default(
-            flag, step, current.targeting
-        ):  # first, so that a flag with the new split is complete
+        # The default is set first, so that a flag with the new split is complete.
+        if default := new_default(flag, step, current.targeting):
             off_change = {"revision": revision, "comment": comment, "offVariationId": identifiers[default]}
             revision = self._put(path, "off-variation", off_change, {"/disabledVariationId": identifiers[default]})
 

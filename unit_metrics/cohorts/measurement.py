@@ -157,9 +157,12 @@ def _find_interrupted(cohort: Cohort, metric: Metric) -> list[TimeSpan]:
     Their values may be incomplete, so these units are left out of both variations. A pause is left out of both
     variations anyway, so it interrupts no unit.
     """
-    pauses = cohort.history.pauses
-    stops = (stop for stop in chain(*cohort.stops) if not any(pause.intersection(stop).length for pause in pauses))
-    stop_times = [cohort.history.span.until, *(stop.since for stop in stops)]
+    stop_times = [cohort.history.span.until]
+    for stop in chain(*cohort.stops):
+        overlaps_pause = any(pause.intersection(stop).length for pause in cohort.history.pauses)
+        if not overlaps_pause:
+            stop_times.append(stop.since)
+
     return [
         TimeSpan(time - min(metric.window.minimum, cohort.active_duration), time)
         for time in stop_times

@@ -134,8 +134,11 @@ class ExperimentHistory:
     @property
     def returned_at(self) -> int:
         """When a canary began that follows a decision and still runs, as on a winner's way back; 0 if there is none."""
-        states = [state for state, _ in self.contract.states]
-        return self.contract.states[-1][1] if "decision" in states and states[-1] == "canary" else 0
+        was_decided = any(state == "decision" for state, _ in self.contract.states)
+        if not was_decided:
+            return 0
+        last_state, since = self.contract.states[-1]
+        return since if last_state == "canary" else 0
 
     def shared_changes(self, candidate: str) -> list[int]:
         """Return the times at which the routes of control and a candidate changed in the same way."""
