@@ -107,7 +107,7 @@ def test_the_service_gives_facts_without_marks_and_a_value_for_every_metric(
     with embedded_broker() as bootstrap, model_server({}) as model_url:
         topics = Topics(settings_for(bootstrap, **names))
         for variation in flag.variations:
-            setup = f"from openai import OpenAI\nopenai = OpenAI(base_url={model_url!r}, api_key='none')"
+            setup = f"import os\nos.environ.update(OPENAI_BASE_URL={model_url!r}, OPENAI_API_KEY='none')"
             request = f"messages, unit_id, variation = [], 'user_of_{variation}', '{variation}'"
             service = SERVICE.text.replace("127.0.0.1:19092", bootstrap)
             report = "print(evidence.close(60), evidence.counts().acknowledged)"

@@ -39,28 +39,32 @@ _COMMENTS: Final = {
 _SNIPPETS: Final[dict[Language, str]] = {
     "python": """\
 from evidence_client import Assignment, Evidence, KafkaPublisher
+from openai import OpenAI
 
 evidence = Evidence(KafkaPublisher({"bootstrap.servers": $broker}))
+openai = OpenAI(timeout=30, max_retries=0)  # each retry would wait another 30 s
 models = {$control_name: $control, $candidate_name: $candidate}
 
 # For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 with evidence.run(Assignment($flag, unit_id, variation, assignment_unit=$unit)) as run:
-    run.answered(openai.chat.completions.create(model=models[variation], messages=messages, timeout=30))
+    run.answered(openai.chat.completions.create(model=models[variation], messages=messages))
 run.outcome("task_done", {"solved": True})
 """,
     "typescript": """\
 import { Evidence, kafkaPublisher } from "evidence-client";
 import kafkajs from "kafkajs";
+import OpenAI from "openai";
 
 const kafka = new kafkajs.Kafka({ brokers: [$broker] });
 const producer = kafka.producer({ createPartitioner: kafkajs.Partitioners.DefaultPartitioner });
 const evidence = new Evidence(kafkaPublisher(producer));
+const openai = new OpenAI({ timeout: 30_000, maxRetries: 0 }); // each retry would wait another 30 s
 const models = { $control_name: $control, $candidate_name: $candidate };
 
 // For each request. Your feature flag gives the variation: $control_name or $candidate_name.
 const assignment = { flagKey: $flag, unitId, variation, assignmentUnit: $unit };
 await evidence.run(assignment, (run) =>
-  run.answered(openai.chat.completions.create({ model: models[variation], messages }, { timeout: 30_000 })),
+  run.answered(openai.chat.completions.create({ model: models[variation], messages })),
 );
 evidence.outcome(assignment, "task_done", { solved: true });
 """,

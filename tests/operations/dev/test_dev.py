@@ -2,6 +2,7 @@
 
 import json
 import socket
+import sys
 import threading
 from datetime import timedelta
 from types import SimpleNamespace
@@ -66,7 +67,11 @@ def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     usage = {"prompt_tokens": 9, "completion_tokens": 9, "cost": 0.042}
     response = {"object": "chat.completion", "model": "gpt-5", "usage": usage, "choices": [{"finish_reason": "stop"}]}
     openai = SimpleNamespace(chat=SimpleNamespace(completions=SimpleNamespace(create=lambda **_: response)))
-    exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": [], "openai": openai})  # noqa: S102
+    options = {}
+    sdk = SimpleNamespace(OpenAI=lambda **given: options.update(given) or openai)
+    monkeypatch.setitem(sys.modules, "openai", sdk)
+    exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": []})  # noqa: S102
+    assert options == {"timeout": 30, "max_retries": 0}  # with retries, the call would take 92 s
     assert describe(contract, "outcome", *(json.dumps(event).encode() for event in published.outcomes)) == [
         "route: outcome ai_model_call, read by latency, cost and total_cost.",
         "route: outcome task_done, read by solved and solved_at_first.",
