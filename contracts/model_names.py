@@ -1,7 +1,10 @@
 """Decides whether the model that answered is one that a flag file names.
 
 Providers answer a request for `gpt-4.1` as `gpt-4.1-2025-04-14`, and gateways as `openai/gpt-4.1`. These are the same
-model, while `gpt-4.1-nano` is another one. The patterns work in Python and in DuckDB's `regexp_full_match`.
+model, while `gpt-4.1-nano` is another one. A server that a team hosts names the model's file or folder, so
+`/models/smol-Q8_0.gguf` is `smol-Q8_0`, but not `smol-Q4_0`.
+
+The patterns work in Python and in DuckDB's `regexp_full_match`.
 """
 
 import re
@@ -12,7 +15,8 @@ _VENDOR: Final = (
     "(?:ai21|amazon|anthropic|azure|azure_openai|bedrock|cohere|deepseek|google|google-gla|google-vertex|google_genai"
     "|groq|meta|mistral|ollama|openai|openrouter|qwen|xai)"
 )
-_GATEWAYS: Final = f"(?:[^/]+/)*(?:{_VENDOR}:)?"
+_FOLDERS: Final = r"(?:[^/\\]*[/\\])*"
+_GATEWAYS: Final = f"{_FOLDERS}(?:{_VENDOR}:)?"
 """Matches a gateway prefix: any path, or a known vendor and a colon. Other colons belong to the name: `llama3:8b`."""
 
 _REGION: Final = r"(?:[a-z]+(?:-gov)?\.)?"
@@ -39,6 +43,12 @@ _REVISION: Final = f"-v[0-9]+:[0-9]+{_CAPACITY}"
 _BEDROCK_REVISION: Final = f"-(?:v[0-9]+|[0-9]+:[0-9]+){_CAPACITY}"
 """`-v1` is a revision only after Bedrock's prefix, because `deepseek-v3` and `deepseek-v4` are different models."""
 
+_ROOT: Final = r"(?:[.~]*|[A-Za-z]:)[/\\]"
+"""Matches the start of a path on disk, such as `/`, `./` or `C:/`. No provider's name starts like that."""
+_EXTENSION: Final = r"(?:-[0-9]{5}-of-[0-9]{5})?\.(?:gguf|llamafile|safetensors|onnx|bin)"
+_PATH_END: Final = rf"{_EXTENSION}|[/\\]"
+_PATH: Final = re.compile(f"(.+?)({_PATH_END})?", re.DOTALL)
+
 _MODEL: Final = f"(.+?)(?:[-@]({_SNAPSHOT})|{_LATEST})?"
 _BEDROCK_NAME: Final = re.compile(f"({_GATEWAYS}{_BEDROCK})(?=[a-z]){_MODEL}({_BEDROCK_REVISION})?", re.DOTALL)
 _NAME: Final = re.compile(f"({_GATEWAYS}){_MODEL}({_REVISION})?", re.DOTALL)
@@ -52,14 +62,26 @@ class ModelName(NamedTuple):
     snapshot: str
     """The dated version."""
     revision: str
+    path_end: str
+    """The extension of a file, or the slash after a folder."""
 
 
 def parse_model(name: str) -> ModelName:
-    """Split a model name into its parts."""
-    match = _BEDROCK_NAME.fullmatch(name) or _NAME.fullmatch(name)
-    if match is None:
-        return ModelName("", name, "", "")
-    return ModelName(*match.groups(default=""))
+    """Split a model name into its parts. The folders of a path count as its provider."""
+    path = _PATH.fullmatch(name)
+    match = path and (_BEDROCK_NAME.fullmatch(path[1]) or _NAME.fullmatch(path[1]))
+    if not path or not match:
+        return ModelName("", name, "", "", "")
+    provider, model, snapshot, revision = match.groups(default="")
+    return ModelName(provider, model, snapshot, revision, path[2] or "")
+
+
+def model_name_fix(reported: str = "NAME") -> str:
+    """Say what to do if exposures name a model that their variation does not accept. All messages give this advice."""
+    return (
+        f"If the planned model only has another name, add `models: [{reported}]` to its variation; the experiment "
+        "continues. If another model answers, correct the service or its gateway."
+    )
 
 
 def is_snapshot_of(name: str, alias: str) -> bool:
@@ -83,7 +105,7 @@ def model_name_pattern(planned: str) -> str:
     """Return a regular expression for all names of a model that a flag file names.
 
     A date in the flag file pins that version. A provider in the flag file rules out other providers, but also matches
-    a name without a provider, as most responses have.
+    a name without a provider, as most responses have. A path in the flag file rules out other folders in the same way.
     """
     name = parse_model(planned)
 
@@ -96,10 +118,18 @@ def model_name_pattern(planned: str) -> str:
     if name.provider.endswith(".") and not name.revision:
         revision = _BEDROCK_REVISION
 
-    if name.provider:
-        return f"{_pinned_provider(name.provider)}{model}{snapshot}(?:{revision})?"
-    on_bedrock = f"{_BEDROCK}{model}{snapshot}(?:{revision if name.revision else _BEDROCK_REVISION})?"
-    return f"{_GATEWAYS}(?:{model}{snapshot}(?:{revision})?|{on_bedrock})"
+    path_end = _escape(name.path_end) or _PATH_END
+    base_name = f"{model}{snapshot}(?:{revision})?(?:{path_end})?"
+    repository = _escape(planned.replace("/", "--"))
+    in_hugging_face_cache = f"{_FOLDERS}models--(?:[^/]+--)?{repository}/snapshots/[0-9a-f]+/?"
+    if not name.provider:
+        on_bedrock = f"{_BEDROCK}{model}{snapshot}(?:{revision if name.revision else _BEDROCK_REVISION})?"
+        return f"{_GATEWAYS}(?:{base_name}|{on_bedrock})|{in_hugging_face_cache}"
+
+    provider = _pinned_provider(name.provider)
+    if name.path_end or re.match(_ROOT, planned):
+        return f"{provider}{base_name}"
+    return f"(?:{provider}|{_ROOT}{_FOLDERS}){base_name}|{in_hugging_face_cache}"
 
 
 def _pinned_provider(provider: str) -> str:
@@ -108,10 +138,10 @@ def _pinned_provider(provider: str) -> str:
     For example, `openrouter/openai/` also matches `proxy/openrouter/openai/`, `openai/` and no prefix. Leading parts
     can be missing because each gateway strips its own name.
     """
-    pattern = "(?:[^/]+/)*"
+    pattern = _FOLDERS
     if re.fullmatch(r"[^/.]+\.", provider):  # a vendor on Bedrock, in any region
         pattern += _REGION
-    for step in re.findall("[^/.]*[/.]|[^/.]+", provider):
+    for step in re.findall(r"[^/.\\]*[/.\\]|[^/.\\]+", re.sub("^[.~]*/", "", provider)):
         pattern = f"(?:{pattern}{_escape(step)})?"
     return pattern
 

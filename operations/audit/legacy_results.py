@@ -21,9 +21,9 @@ from operations.audit.rows import ROUNDING, TableRow, aggregate, fact_key, fact_
 def allow_drift(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
-    """Add the mark `route_drift` to each expected fact whose stored fact got it from a release before 0.2.0.
+    """Add the mark `route_drift` to each expected fact whose stored fact got it from an earlier release.
 
-    Those releases also set the mark if a call reported another spelling of the planned model.
+    Releases before 0.2.0 also set the mark for any other spelling of the planned model, and up to 0.9.0 for its file.
     """
     stored_with_drift = {fact_key(row) for row in stored if "route_drift" in row["flags"]}
     for fact in facts:

@@ -8,6 +8,7 @@ from contracts.columns import Kind
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import ContractBook, Metric
 from contracts.formatting import count_of
+from contracts.model_names import model_name_fix
 from contracts.records import Record
 from contracts.times import to_microseconds
 from pipeline.decode.decoder import BatchDecoder
@@ -68,7 +69,7 @@ class EventLog:
         if event["fallback_used"]:
             return f"{subject}, answered by a fallback."
         if model and not route.accepts_model(model):
-            return f"{subject}, answered by {model}. The flag file expects {route.model_route}."
+            return f"{subject}, answered by {model}. The flag file expects {route.model_route}. {model_name_fix(model)}"
         return f"{subject}, answered by {model or 'an unnamed model'}."
 
     def _describe_metric_event(self, kind: Kind, event: Mapping[str, Any]) -> str:

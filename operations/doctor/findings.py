@@ -5,11 +5,13 @@ import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.resources import files
+from string import Template
 from typing import Any, Final, Literal, NamedTuple
 
 from rich.text import Text
 
 from contracts.formatting import count_of
+from contracts.model_names import model_name_fix
 from contracts.text import safe_text
 from contracts.times import format_time
 from operations.doctor.sample import TopicsSample
@@ -29,7 +31,8 @@ class FindingExplanation(NamedTuple):
     fix: str
 
 
-_TEXTS: Final = (files(__package__) / "findings.toml").read_text(encoding="utf-8")
+_TEMPLATE: Final = Template((files(__package__) / "findings.toml").read_text(encoding="utf-8"))
+_TEXTS: Final = _TEMPLATE.substitute(model_name_fix=model_name_fix())
 EXPLANATIONS: Final = {name: FindingExplanation(**texts) for name, texts in tomllib.loads(_TEXTS).items()}
 """The explanation of each finding, by its ID."""
 

@@ -6,6 +6,7 @@ from string import Formatter
 from typing import Any, Final, NamedTuple
 
 from contracts.formatting import amount, share
+from contracts.model_names import model_name_fix
 from readout.format import change, day, moment, plain, shortlist
 from readout.result import ReasonCode
 
@@ -19,6 +20,7 @@ class CauseWording(NamedTuple):
 
 
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
+_OTHER_ROUTE_FIX: Final = f"See what ran with evidence doctor. {model_name_fix()}"
 
 CAUSES: Final[Mapping[str, CauseWording]] = {
     # Traffic split
@@ -85,7 +87,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "other_route": CauseWording(
         "route",
         "{share:share} of {variation}'s units ran another route than the flag file names.",
-        "If only the names differ, correct them in the flag file; see evidence doctor.",
+        _OTHER_ROUTE_FIX,
     ),
     "never_ran": CauseWording(
         "route",
@@ -95,7 +97,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "other_route_lately": CauseWording(
         "route",
         "In the last day, only {own:share} of {candidate}'s calls ran its route.",
-        "Look for fallbacks; if the route was replaced, name the new route in the flag file.",
+        _OTHER_ROUTE_FIX,
     ),
     "diluted_by_calls": CauseWording(
         "dilution",

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from contracts.durations import MINUTE
+from contracts.model_names import model_name_fix
 from contracts.planned_flags import describe_route
 from contracts.release_history import last_stage_step
 from contracts.release_plan import REDUCTIONS
@@ -118,11 +119,9 @@ def _replaced_models(situation: ReleaseSituation) -> Iterator[ReleaseProblem]:
     flag = situation.flag
     if not flag.history.taken:
         return
-    adopt = command("adopt --why REASON", flag.file.flag_key)
     for name, model in sorted(situation.traffic.replacements.items()):
         text = f"The exposures of {describe_route(flag.file, name)} show the model {model}, which no step has approved."
-        fix = f"Check the variation's value and your code. To keep the model, name it in the flag file and run: {adopt}"
-        yield ReleaseProblem("unapproved", text, fix, name)
+        yield ReleaseProblem("unapproved", text, model_name_fix(model), name)
 
 
 def _describe_audience(audience: Split) -> str:

@@ -44,6 +44,22 @@ def accepts(route, model):
         ("kimi-k3", "us.moonshotai.kimi-k3", "us.moonshotai.kimi-k3.1"),
         ("deepseek-v3", "deepseek/deepseek-v3", "deepseek-v4 deepseek deepseek-v3.1"),
         ("llama3:8b", "ollama/llama3:8b", "llama3:70b qwen:8b 8b"),
+        (
+            "smol-Q8_0",
+            r"smol-Q8_0.gguf /models/smol-Q8_0.gguf C:\m\smol-Q8_0.gguf smol-Q8_0-00001-of-00003.gguf",
+            "smol-Q4_0.gguf smol.gguf /smol-Q8_0/smol-Q4_0.gguf",
+        ),
+        ("smol", "../smol.gguf hosted_vllm//models/smol/", "smol-Q4_0.gguf smol.Q4_0.gguf smol.q4_0.gguf"),
+        ("smol.gguf", "smol models/smol.gguf", "gguf phi.gguf smol.onnx"),
+        ("/m/q4/model.gguf", "/m/q4/model.gguf /mnt/m/q4/model.gguf model.gguf", "/m/q8/model.gguf"),
+        ("q4/model.gguf", "./q4/model.gguf", "./q8/model.gguf"),
+        ("./awq/qwen", "/srv/awq/qwen/ qwen", "/srv/fp8/qwen"),
+        (
+            "Qwen/Qwen3-8B",
+            "/models/Qwen3-8B/ Qwen3-8B.gguf /hub/models--Qwen--Qwen3-8B/snapshots/b968",
+            "unsloth/Qwen3-8B /models/Qwen3-8B-AWQ /hub/models--unsloth--Qwen3-8B/snapshots/b968",
+        ),
+        ("Qwen3-8B", "/hub/models--Qwen--Qwen3-8B/snapshots/b968/", "/hub/models--Qwen--Qwen3-8B-FP8/snapshots/b968"),
     ],
 )
 def test_model_names_match_with_any_date_or_provider_unless_the_flag_file_names_one(planned, same, other):

@@ -11,6 +11,7 @@ import pytest
 
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook, load_contract
+from contracts.model_names import model_name_fix
 from contracts.times import to_datetime
 from evidence_client import MemoryPublisher
 from operations.dev.event_log import EventLog
@@ -85,7 +86,7 @@ def test_a_wrong_event_field_or_model_is_named_once(contract):
         "route: outcome task_done, read by no metric. It lacks the field solved.",
     ]
     assert describe(contract, "exposure", exposure("u", 0)) == [
-        "route: exposures of control, answered by a. The flag file expects gpt-4.1."
+        f"route: exposures of control, answered by a. The flag file expects gpt-4.1. {model_name_fix('a')}"
     ]
 
 
