@@ -1,4 +1,4 @@
-/** Measures what the openai package returns: chat completions and responses, whole or streamed. */
+/** Measures what the openai package returns: chat completions, completions and responses, whole or streamed. */
 
 import { readFees } from "./fees.ts";
 import type { Reply, Role } from "./reply.ts";
@@ -11,6 +11,8 @@ type Json = any;
 const OWN_TOOL = /^((function|custom_tool|computer|local_shell|shell|apply_patch)_call|mcp_approval_request)$/;
 /** Tools whose fees are not in the reported usage. */
 const BILLED_TOOL = /^(code_interpreter|file_search|image_generation)_call$/;
+/** How the `system_fingerprint` of Ollama, vLLM and llama.cpp begins. No vendor bills their calls. */
+const OWN_SERVER = /^(fp_ollama|vllm-|b\d+-)/;
 /** What the model and its provider do on the way to an answer. */
 const PREPARATION =
   /^(reasoning|thinking|compaction|mcp_list_tools|(mcp|web_search|file_search|code_interpreter)_call)$/;
@@ -106,11 +108,11 @@ class ChunkReader {
     this.release = request.hold(isBusy);
   }
 
-  read(chunk: unknown): void {
+  read(chunk: Json): void {
     if (!this.reply || beginsCall(chunk, this.reply)) this.reply = this.#request.add(this.#role);
     read(chunk, this.reply);
     if (isAnthropicMessage(chunk)) this.reply.finishUnread();
-    else if (!this.reply.isRecognised) this.reply.noteOutput();
+    else if (!this.reply.isRecognised || chunk?.choices?.[0]?.text) this.reply.noteOutput();
     this.#request.noteActivity();
   }
 
@@ -139,9 +141,9 @@ function beginsCall(item: Json, reply: Reply): boolean {
   if (isAnthropicMessage(item)) return true;
   if (!reply.isComplete) return false;
   if (item?.type === "response.created" || item?.object === "response") return true;
-  const { message, delta } = item?.choices?.[0] ?? {};
+  const { message, delta, text } = item?.choices?.[0] ?? {};
   if (message && !delta) return true;
-  const hasOutput = delta?.content || delta?.tool_calls?.length;
+  const hasOutput = text || delta?.content || delta?.tool_calls?.length;
   return Boolean(hasOutput) && (item.id !== reply.id || (reply.callsTool && reply.usage.outputTokens !== undefined));
 }
 
@@ -259,6 +261,7 @@ function read(item: Json, reply: Reply): void {
     reply.id = body.id || reply.id;
     reply.usage.model = body.model || reply.usage.model;
     reply.usage.serviceTier = body.service_tier ?? reply.usage.serviceTier;
+    if (OWN_SERVER.test(body.system_fingerprint)) reply.unlistedFee = "your own server";
     reply.failed ||= Boolean(body.error);
     if (item.delta) reply.noteOutput();
     if (body.choices || body.object === "chat.completion") reply.noteContent(false);

@@ -12,6 +12,19 @@ export type Prices = (usage: KnownUsage) => number | undefined;
 
 const STANDARD_TIER = /^(auto|default|standard|on_demand)$/;
 
+/**
+ * Names that have no list price. The price list matches the start of a name, so it would bill `deepseek-r1:1.5b` on a
+ * laptop as DeepSeek's API.
+ */
+const OWN_MODELS = [
+  /^([.~]*|[A-Za-z]:)[/\\]|\/\/|\.(gguf|llamafile|safetensors|onnx|bin)$/, // a path or a file
+  /^(ollama|ollama_chat|hosted_vllm|vllm|lm_studio|llamafile)\//, // LiteLLM's prefixes of such servers
+  /:(latest|e?[\d.x]+[bm])\b/, // Ollama's tags
+  /^(openai\/)?gpt-oss|^(mistralai|moonshotai)\/[A-Z]/, // a vendor's repository on Hugging Face
+];
+/** A repository, a size or a quantisation. Anybody may host these, so only a prefix such as `groq/` gives a price. */
+const OPEN_WEIGHTS = [/\/[^/]*[A-Z][^/]*$|\dB\b/, /deepseek.*\db\b|gguf|awq|gptq|fp8|q\d_/i];
+
 export class Pricing {
   readonly #ownPrices?: Prices;
   readonly #library = loadListPrices();
@@ -68,13 +81,18 @@ export class Pricing {
     if (minute !== this.#minute) this.#rates.clear();
     this.#minute = minute;
 
-    if (!this.#rates.has(model)) {
-      const [name = "", providerId] = model.split("/").reverse(); // gateways write openai/gpt-4.1
-      const calculate: Calculate = (counts) =>
-        this.#library?.calcPrice(counts, name, { providerId }) ?? this.#library?.calcPrice(counts, name);
-      this.#rates.set(model, Rates.of(calculate));
-    }
+    if (!this.#rates.has(model)) this.#rates.set(model, this.#findRates(model));
     return this.#rates.get(model);
+  }
+
+  #findRates(model: string): Rates | undefined {
+    if (OWN_MODELS.some((pattern) => pattern.test(model))) return undefined;
+    const [name = "", providerId] = model.split("/").reverse(); // gateways write openai/gpt-4.1
+    const needsProvider = OPEN_WEIGHTS.some((pattern) => pattern.test(model));
+    return Rates.of((counts) => {
+      const ofProvider = providerId ? this.#library?.calcPrice(counts, name, { providerId }) : undefined;
+      return ofProvider ?? (needsProvider ? undefined : this.#library?.calcPrice(counts, name));
+    });
   }
 }
 

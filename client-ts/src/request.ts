@@ -237,7 +237,7 @@ export class Request {
 
   /** Returns an unassigned model that answered an earlier step, if the assigned model gave the final answer. */
   #strayModel(models: string[]): string | undefined {
-    const bare = (model = "") => model.replace(/^.*\//, "");
+    const bare = (model = "") => model.replace(/(\.gguf|\/)$/, "").replace(/^.*\//, "");
     const assigned = bare(this.#promised.modelRoute);
     const isAssigned = (model?: string) =>
       [bare(model), bare(model).replace(/[-@][0-9][0-9-]{2,}$/, "")].includes(assigned);

@@ -261,6 +261,6 @@ def _models(replies: list[ModelReply]) -> list[str]:
 
 
 def _is_same_model(model: str, assigned: str | None) -> bool:
-    """Return whether a response names the assigned model, perhaps with a provider or a date."""
+    """Return whether a response names the assigned model, perhaps with a provider or a date, or as its file."""
     name = re.escape((assigned or "").rpartition("/")[2])
-    return re.fullmatch(rf"(.*/)?{name}([-@][0-9-]{{3,}})?", model) is not None
+    return re.fullmatch(rf"(.*/)?{name}([-@][0-9-]{{3,}})?(\.gguf|/)?", model) is not None

@@ -24,6 +24,19 @@ _EXTRACTORS: Final[dict[Api, tuple[str, str]]] = {
 """The provider and API flavor under which genai-prices reads each API's usage."""
 _BEDROCK_ID: Final = re.compile(r"(?:[a-z-]+\.)+[a-z]|.+-v[0-9]+:[0-9]")
 
+# The price list matches the start of a name, so it would bill `deepseek-r1:1.5b` on a laptop as DeepSeek's API.
+_OWN_MODELS: Final = (
+    r"^(?:[.~]*|[A-Za-z]:)[/\\]|//|\.(?:gguf|llamafile|safetensors|onnx|bin)$",  # a path or a file
+    r"^(?:ollama|ollama_chat|hosted_vllm|vllm|lm_studio|llamafile)/",  # LiteLLM's prefixes of such servers
+    r":(?:latest|e?[0-9.x]+[bm])\b",  # Ollama's tags
+    r"^(?:openai/)?gpt-oss|^(?:mistralai|moonshotai)/[A-Z]",  # a vendor's repository on Hugging Face
+)
+_OWN_MODEL: Final = re.compile("|".join(_OWN_MODELS))
+"""Names that have no list price."""
+
+_OPEN_WEIGHTS: Final = re.compile(r"/[^/]*[A-Z][^/]*$|[0-9]B\b|(?i:deepseek.*[0-9]b\b|gguf|awq|gptq|fp8|q[0-9]_)")
+"""A repository, a size or a quantisation. Anybody may host these, so only a prefix such as `groq/` gives a price."""
+
 
 def cost_of(reply: ModelReply, model: str | None, own_prices: Prices | None) -> float | None:
     """Return the cost from the first source that knows it: `own_prices`, the response, the price list."""
@@ -107,6 +120,8 @@ def _find_model(name: str, *, is_bedrock: bool) -> tuple[str, Any, Any] | None:
 
 def _spellings(name: str, *, is_bedrock: bool) -> Iterator[tuple[str | None, str]]:
     """Yield the provider and model that a name may stand for, the most specific first."""
+    if _OWN_MODEL.search(name):
+        return
     base_name = name.rpartition("/")[2]
     if is_bedrock or _BEDROCK_ID.match(base_name):
         yield "aws", base_name
@@ -114,4 +129,5 @@ def _spellings(name: str, *, is_bedrock: bool) -> Iterator[tuple[str | None, str
     provider, slash, model = name.partition("/")
     if slash:
         yield provider, model
-    yield None, base_name.removesuffix("@default")
+    if not _OPEN_WEIGHTS.search(name):
+        yield None, base_name.removesuffix("@default")

@@ -102,7 +102,8 @@ class ReplyReader:
         previous, self._last_item = self._last_item, chunk
         if self.protocol is None and self.framework is None and not isinstance(chunk, (str, bytes)):
             self.protocol, part = recognise(chunk)
-            self._has_whole_items = part == "response" or _is_inner_stream(chunk)
+            is_whole = part == "response" and not chat.is_text_completion(chunk)
+            self._has_whole_items = is_whole or _is_inner_stream(chunk)
             self.framework = None if self.protocol else frameworks.recognise_event(chunk)
 
         if self.framework is not None:

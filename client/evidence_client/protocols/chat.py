@@ -1,15 +1,18 @@
-"""OpenAI's Chat Completions and embeddings, and the many gateways and servers that imitate them."""
+"""OpenAI's Chat Completions, Completions and embeddings, and the many gateways and servers that imitate them."""
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
 from evidence_client.content import read_content
-from evidence_client.fields import Json, as_json, count, first, get, has
+from evidence_client.fields import Json, as_json, count, first, get, has, text
 from evidence_client.responses import ModelReply, PayloadKind
 
 _MEDIA: Final = ("audio", "images")
 _OUTPUT: Final = ("content", "tool_calls", "function_call", "refusal", "reasoning_content", "reasoning", *_MEDIA)
 _TICKS_PER_DOLLAR: Final = 1e10
+_OWN_SERVER: Final = re.compile("fp_ollama|vllm-|b[0-9]+-")
+"""How the `system_fingerprint` of Ollama, vLLM and llama.cpp begins. No vendor bills their calls."""
 
 
 def classify(payload: object) -> PayloadKind | None:
@@ -20,7 +23,10 @@ def classify(payload: object) -> PayloadKind | None:
         return "response"
 
     choices = get(payload, "choices")
-    if _is_choice(first(choices)) or kind == "text_completion":
+    if is_text_completion(payload):
+        has_ended = get(first(choices), "finish_reason") or count(get(payload, "usage"), "completion_tokens")
+        return "response" if has_ended else "chunk"
+    if _is_choice(first(choices)):
         return "chunk" if _is_delta(first(choices)) else "response"
     if count(get(payload, "usage"), "prompt_tokens") is not None:  # an embedding, or the end of a stream
         return "response"
@@ -28,6 +34,11 @@ def classify(payload: object) -> PayloadKind | None:
         return "chunk"
     is_helper_event = get(payload, "type") == "chunk" and classify(get(payload, "chunk"))
     return "chunk" if is_helper_event else None
+
+
+def is_text_completion(payload: object) -> bool:
+    """Return whether a payload is from `/v1/completions`, whose chunks can look exactly like whole responses."""
+    return bool(get(payload, "object") == "text_completion")
 
 
 def read_response(response: object, reply: ModelReply) -> None:
@@ -134,6 +145,8 @@ def _read_head(body: object, reply: ModelReply) -> None:
     reply.id = get(body, "id") or reply.id
     reply.failed |= bool(get(body, "error"))
     reply.bill.set_option("service_tier", get(body, "service_tier"))
+    if _OWN_SERVER.match(text(get(body, "system_fingerprint")) or ""):
+        reply.bill.is_complete = False
     if (usage := get(body, "usage")) is not None:
         read_usage(usage, reply)
 
