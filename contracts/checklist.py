@@ -102,6 +102,11 @@ _MIN_RULE_WINDOW: Final = MINUTE
 _TELEMETRY_LOOKBACK_FACTOR: Final = 4
 """A rule for missing telemetry looks back this many times its `for`: the silence, and the usual traffic before it."""
 
+_SILENCE_WITH_ANY_WINDOW: Final = 20 * MINUTE
+"""Of the 80 minutes that this `for` needs, the lake has at least 60. A worker has the rest in memory, so the rule is
+only blind for up to 20 minutes after a restart.
+"""
+
 _LATENCY: Final = re.compile(r"(?i:latenc|duration|elapsed|response_?time|seconds|ttft)|(?:Ms|_ms)$")
 _COST: Final = re.compile(r"(?i:cost|price|spend|tokens|usd)")
 
@@ -362,7 +367,8 @@ def _check_lookback(contract: Contract, rule: RollbackRule) -> Iterator[str]:
 
 def max_rule_length(contract: Contract, rule: RollbackRule) -> int:
     """Return the longest `window` or `for` whose events workers keep, in µs."""
-    return (contract.window_us + HOUR) // _lookback_factor(rule) // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
+    kept = (contract.window_us + HOUR) // _lookback_factor(rule) // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
+    return max(kept, _SILENCE_WITH_ANY_WINDOW)
 
 
 def _lookback_factor(rule: RollbackRule) -> int:

@@ -89,6 +89,21 @@ def test_the_flag_file_of_a_short_trial_is_valid_and_takes_minutes() -> None:
     assert [*contract.variations] == [*yaml.safe_load(flag_file())["flag"]["variations"]]
 
 
+def test_the_edits_for_a_short_trial_leave_the_file_of_init_valid(tmp_path) -> None:
+    edits = dict(re.findall(r"`(\w+): (\w+%?)`", docs("short-trial").partition("| what takes time")[2]))
+    file = yaml.safe_load(flag_file())
+    del file["experiment"]["factWindow"]
+    window = edits.pop("window")
+    for metric in file["experiment"]["metrics"].values():
+        metric["window"] = window
+        metric.pop("minimumWindow", None)
+    file["experiment"]["metrics"]["solved"]["margin"] = 0.2
+    file["experiment"]["release"] |= edits
+    (tmp_path / "answer.yaml").write_text(yaml.safe_dump(file))
+
+    assert "0 errors" in Terminal(tmp_path).type("evidence contracts check answer.yaml")
+
+
 def test_the_intervals_of_a_short_trial_are_settings_with_these_defaults() -> None:
     rows = re.findall(r"\| `EVIDENCE_(\w+)` \| `(\w+)` \| `(\w+)` \|", docs("short-trial"))
     assert len(rows) == 4
