@@ -532,6 +532,13 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     """The first metric and every other deciding metric in each segment, in the order of `metrics`."""
 
 
+def looks_better(row: EffectRow) -> bool:
+    """Return whether the whole interval of an effect is better than 0, whatever its verdict."""
+    if row.low is None or row.high is None:
+        return False
+    return row.low > 0 if row.goal == "increase" else row.high < 0
+
+
 def shown_difference(row: EffectRow, goal: str) -> Literal["better", "worse"] | None:
     """Return on which side of 0 the whole interval of an effect is. A verdict also depends on the margin."""
     if row.low is None or row.high is None or row.low <= 0 <= row.high or row.verdict in {"too_few", "unfit"}:

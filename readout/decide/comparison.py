@@ -309,12 +309,12 @@ def _combine_ends(lenient: CandidateEffect, strict: CandidateEffect, goal: str) 
 
 
 def _clip_to_possible_range(effect: CandidateEffect, pair: SamplePair, metric: Metric | RatioMetric) -> CandidateEffect:
-    """Cut the limits where the candidate's value would be below 0, or a proportion above 1."""
+    """Cut the limits where the candidate's value would be below 0, or a share above 1."""
     control = _summary(pair.control).value
-    is_proportion = metric.kind == "proportion"
-    is_non_negative = is_proportion or not any(sample.may_be_negative for sample in pair)
+    is_share = metric.kind == "proportion" or (isinstance(metric, Metric) and metric.has_share_values)
+    is_non_negative = is_share or not any(sample.may_be_negative for sample in pair)
     lowest = -control if is_non_negative else -math.inf
-    highest = 1 - control if is_proportion else math.inf
+    highest = 1 - control if is_share else math.inf
 
     def cut(interval: ConfidenceInterval, scale: float) -> ConfidenceInterval:
         return ConfidenceInterval(

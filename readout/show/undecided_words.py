@@ -170,4 +170,6 @@ def _format_worsened_value(row: MetricRow, loss: float | None) -> str:
     value = row.control_value + absolute_loss if row.goal == "decrease" else row.control_value - absolute_loss
     if is_percentage(row):
         value = min(max(value, 0), 1)
+    elif row.low is not None and row.control_value + row.low >= 0:  # the interval ends at 0 if no value is negative
+        value = max(value, 0)
     return format_value(value, row)

@@ -5,11 +5,12 @@ import pytest
 from scipy import stats
 
 from benchmarks.gate import COST, QUALITY, SITUATIONS, pass_rate
-from readout.decide.explain import explanation
+from readout.decide.explain import explanation, gate_words
 from readout.decide.gate.intervals import confidence_limit
 from readout.decide.gate.results import judge
 from readout.decide.gate.scores import PairedScore
 from readout.observe.gate_results import record_result
+from readout.result import GateResult
 from readout.show.web.page import page
 from tests.support.readout.releases import Play, at, said
 
@@ -59,6 +60,13 @@ def test_repeats_do_not_count_as_additional_cases():
 def test_missing_results_prevent_a_pass_but_show_no_harm(lacking):
     assert row([1] * 200, lacking).verdict == "open"
     assert row([1] * 200, [1] * 180 + [0] * 20).verdict == "worse"
+
+
+def test_a_score_that_only_missing_results_keep_open_is_said_to_be_ahead():
+    score = row([1, 1, 0] * 60, [1] * 90 + [None] * 90)
+    result = GateResult("route", "candidate", "control", "open", at(0), {}, [score])
+    assert (score.verdict, score.low > 0) == ("open", True)
+    assert gate_words.summary(result).startswith("It is ahead on score, but missing results could explain that.")
 
 
 def test_cases_that_control_lacks_do_not_favour_the_candidate():

@@ -227,7 +227,10 @@ def _format_possible_loss(row: MetricRow) -> str:
     """Format how much worse a metric could be: in percent for a relative margin, else in points or in its unit."""
     if row.allowed.is_relative and row.relative is not None:
         return amount(row.could_lose, "relative")
-    return amount(row.could_lose, "points") if is_percentage(row) else format_value(row.could_lose, row)
+    if not is_percentage(row) or row.could_lose is None or row.control_value is None:
+        return format_value(row.could_lose, row)
+    largest_loss = row.control_value if row.goal == "increase" else 1 - row.control_value
+    return amount(min(row.could_lose, largest_loss), "points")
 
 
 def _describe_step_without_comparison(readout: BaseReadout) -> str:

@@ -6,7 +6,7 @@ from typing import Final
 
 from contracts.formatting import count_of
 from readout.format import change, join_names, plain
-from readout.result import GateResult, GateStatus
+from readout.result import GateResult, GateStatus, looks_better
 
 _HEADLINES: Final[Mapping[GateStatus, str]] = {
     "passed": "{} has passed the offline gate",
@@ -55,7 +55,10 @@ def describe_inputs(result: GateResult) -> Iterator[str]:
 def _explain_open_scores(result: GateResult) -> Iterator[str]:
     """Name the undecided scores, the margins with which they would pass, and how many cases they need."""
     open_rows = [row for row in result.scores if row.verdict == "open"]
-    yield f"It could still be worse than allowed on {join_names(plain(row.name) for row in open_rows)}."
+    if at_risk := [plain(row.name) for row in open_rows if not looks_better(row)]:
+        yield f"It could still be worse than allowed on {join_names(at_risk)}."
+    if ahead := [plain(row.name) for row in open_rows if looks_better(row)]:
+        yield f"It is ahead on {join_names(ahead)}, but missing results could explain that."
 
     passing_margins = [f"{row.margin_shown} for {plain(row.name)}" for row in open_rows if row.margin_shown]
     if passing_margins:

@@ -3,7 +3,15 @@
 from collections.abc import Iterable, Iterator, Sequence
 
 from readout.format import capitalize_first, change, plain, shortlist
-from readout.result import GOOD_VERDICTS, ExclusionAdvice, FullReadout, MetricRow, NextStep, shown_difference
+from readout.result import (
+    GOOD_VERDICTS,
+    ExclusionAdvice,
+    FullReadout,
+    MetricRow,
+    NextStep,
+    looks_better,
+    shown_difference,
+)
 
 
 def reasons(readout: FullReadout) -> list[str]:
@@ -79,7 +87,7 @@ def _describe_metrics(rows: Sequence[MetricRow], step: NextStep | None = None) -
     worse = [row for row in rows if row.role != "other" and row.verdict == "worse"]
     guardrails = [row for row in rows if row.role == "guardrail"]
     open_guardrails = [row for row in guardrails if row.verdict in {"open", "too_few"} and not row.problem]
-    risk = f"{shortlist([plain(row.name) for row in open_guardrails])} could still be worse than is allowed."
+    risk = _describe_open_guardrails(open_guardrails)
 
     if worse and primary in better:
         yield f"Better on {_names_with_changes(better[:1])}, but worse on {_names_with_changes(worse)}."
@@ -104,6 +112,16 @@ def _describe_metrics(rows: Sequence[MetricRow], step: NextStep | None = None) -
             f"One variation's units leave sooner, which may explain the result on {metrics}: "
             "it does not hold when each unit has the same weight."
         )
+
+
+def _describe_open_guardrails(rows: Sequence[MetricRow]) -> str:
+    """Say which guardrails could still be worse, and which lack a verdict although their whole interval is better."""
+    clauses = []
+    if at_risk := [plain(row.name) for row in rows if not looks_better(row)]:
+        clauses.append(f"{shortlist(at_risk)} could still be worse than is allowed")
+    if ahead := [*filter(looks_better, rows)]:
+        clauses.append(f"there is too little evidence for a verdict on {_names_with_changes(ahead)}")
+    return ", and ".join(clauses) + "."
 
 
 def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: NextStep | None) -> Iterator[str]:
