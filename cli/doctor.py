@@ -14,6 +14,7 @@ WIDTH: Final = 110  # characters in a line, fewer on a narrow terminal
 
 
 def doctor(
+    flag: Annotated[str | None, typer.Argument(help="The key of the flag. Default: all flags.")] = None,
     records: Annotated[
         int | None,
         typer.Option(min=1, help=f"Number of newest records to read per partition (default: {DEFAULT_RECORDS})."),
@@ -25,7 +26,7 @@ def doctor(
     as_json: JsonOption = False,
 ) -> None:
     """Diagnose problems in the producers from a sample of the topics. Exits 1 if it finds any."""
-    report = diagnose(load(), records, since, time_limit)
+    report = diagnose(load(), records, since, time_limit, flag)
     if as_json:
         print_result(json.dumps(report.as_json()))
     else:

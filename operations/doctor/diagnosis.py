@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError
+from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnknownFlag
 from operations.dead_letters.reading import parse_time_or_age
 from operations.doctor.clocks import check_clocks
 from operations.doctor.dependence import check_independence
@@ -69,11 +69,13 @@ _FLAG_CHECKS: Final[Sequence[Callable[[FlagSample], Iterator[CheckResult]]]] = (
 )
 
 
-def diagnose(settings: Settings, records: int | None, since: str | None, seconds: float) -> DoctorReport:
+def diagnose(
+    settings: Settings, records: int | None, since: str | None, seconds: float, flag_key: str | None = None
+) -> DoctorReport:
     """Read the newest `records` of each partition, or all since a time, and check them.
 
-    Raises SettingsError for options that do not go together, ContractError if no flag file is valid, KafkaUnavailable
-    if no broker answers.
+    Raises SettingsError for options that do not go together, ContractError if no flag file is valid, UnknownFlag if
+    none has `flag_key`, KafkaUnavailable if no broker answers.
     """
     now = Clock().now()
     if records is not None and since is not None:
@@ -83,6 +85,10 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
     files = known_flags(settings.flags, storage)
     if not files.contracts:
         raise files.errors[0]
+    if flag_key is not None and flag_key not in files.contracts.flags:
+        known = ", ".join(sorted(files.contracts.flags))
+        invalid = f"; not used: {files.errors[0]}" if files.errors else ""
+        raise UnknownFlag(f"the flag files have no flag {flag_key}; they have: {known}{invalid}")
     reader = KafkaReader(settings)
     with gc_disabled():
         starts = {} if start is None else offsets_since(settings, settings.topics, start)
@@ -91,13 +97,16 @@ def diagnose(settings: Settings, records: int | None, since: str | None, seconds
         with suppress(KafkaError):  # the sample has the topics that cannot be read
             sample = replace(sample, lossy_settings=lossy_settings(settings, files.contracts))
         sample = replace(sample, short_retention=_short_retention(settings, storage, now))
-        return run_checks(sample, files.errors)
+        return run_checks(sample, files.errors, flag_key)
 
 
-def run_checks(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) -> DoctorReport:
-    """Run the checks of the topics, then those of each flag. `wrong_files` has the errors of invalid flag files.
+def run_checks(
+    sample: TopicsSample, wrong_files: Sequence[ContractError] = (), flag_key: str | None = None
+) -> DoctorReport:
+    """Run the checks of the topics, then those of each flag, or only of `flag_key`.
 
-    A flag's results begin with its key. What one check has passed for a flag is joined into one line.
+    `wrong_files` has the errors of invalid flag files. A flag's results begin with its key. What one check has passed
+    for a flag is joined into one line.
     """
     results: list[CheckResult] = []
     if wrong_files:
@@ -106,8 +115,9 @@ def run_checks(sample: TopicsSample, wrong_files: Sequence[ContractError] = ()) 
         results.append(DoctorFinding("invalid_flag_files", seen, details))
     for check in _CHECKS:
         results += check(sample)
+    flags = [flag for flag in sample.flags if flag_key in {None, flag.contract.flag_key}]
     for check_flag in _FLAG_CHECKS:
-        for flag in sample.flags:
+        for flag in flags:
             key = flag.contract.flag_key
             flag_results = [*check_flag(flag)]
             results += [

@@ -8,13 +8,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.errors import ContractError, SettingsError
+from contracts.errors import ContractError, SettingsError, UnknownFlag
+from contracts.flags import load_contract
 from contracts.records import Record
 from contracts.text import safe_text
 from operations.doctor.diagnosis import diagnose, run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding, DoctorReport, SampleShare
 from pipeline.runtime.settings import Settings
-from tests.support.doctor_traffic import examined, healthy, topics_of
+from tests.support.doctor_traffic import CONTRACT, examined, healthy, topics_of
 from tests.support.kafka.memory_reader import MemoryReader
 
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20)
@@ -54,6 +55,23 @@ def test_refused_records_are_not_reported_as_accepted() -> None:
     report = examined(topics_of(sent))
     assert [finding.id for finding in report.findings] == ["refused_records"]
     assert not [line for line in text(report) if "are accepted" in line]
+
+
+def test_with_a_flag_the_other_flags_are_left_out() -> None:
+    other = load_contract(CONTRACT.text.replace(CONTRACT.flag_key, "other"), "other.yaml")
+    sent = [one.with_body(promptVersion="wrong") if one.kind == "exposure" else one for one in healthy(units=50)]
+    sample = examined(topics_of(sent), [CONTRACT, other]).sample
+
+    def finds_drift(flag_key: str | None) -> bool:
+        return "route_drift" in [finding.id for finding in run_checks(sample, flag_key=flag_key).findings]
+
+    assert [*map(finds_drift, [None, CONTRACT.flag_key, "other"])] == [True, True, False]
+
+
+def test_an_unknown_flag_is_refused_with_the_known_flags(tmp_path: Path) -> None:
+    (tmp_path / "route.yaml").write_text(CONTRACT.text)
+    with pytest.raises(UnknownFlag, match=f"no flag typo; they have: {CONTRACT.flag_key}$"):
+        diagnose(Settings(flags=tmp_path, lake=tmp_path), None, None, 1.0, "typo")
 
 
 def test_a_finding_is_shown_with_its_reason_and_its_fix() -> None:
