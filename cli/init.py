@@ -9,8 +9,9 @@ import typer
 
 from cli.console import print_result
 from contracts.errors import ContractError, SettingsError
+from contracts.model_names import looks_self_hosted
 from contracts.release_plan import ReleaseGoal
-from operations.dev.starter import TEST_LENGTH, Language, StarterFlag
+from operations.dev.starter import TEST_LENGTH, Language, SpendingGuardrail, StarterFlag
 
 
 def init(  # noqa: PLR0913 - the options of the command
@@ -24,6 +25,10 @@ def init(  # noqa: PLR0913 - the options of the command
     goal: Annotated[
         ReleaseGoal, typer.Option(help="With as_good, the candidate passes if it is at most 3 points worse.")
     ] = "better",
+    guardrail: Annotated[
+        SpendingGuardrail | None,
+        typer.Option(help="Use tokens if a model has no price. Default: cost, unless a name looks self-hosted."),
+    ] = None,
     names: Annotated[
         str, typer.Option(metavar="A,B", help="The names of the two variations, such as v1,v2.")
     ] = "control,candidate",
@@ -41,7 +46,11 @@ def init(  # noqa: PLR0913 - the options of the command
     control_name, _, candidate_name = map(str.strip, names.partition(","))
     if not control_name or candidate_name in {"", control_name} or "," in candidate_name:
         raise SettingsError("--names needs two different names, such as v1,v2")
-    starter = StarterFlag(flag, control, candidate, unit, plan, goal=goal, names=(control_name, candidate_name))
+    self_hosted = [] if guardrail else [*filter(looks_self_hosted, (control, candidate))]
+    guardrail = guardrail or ("tokens" if self_hosted else "cost")
+    starter = StarterFlag(
+        flag, control, candidate, unit, plan, goal=goal, names=(control_name, candidate_name), guardrail=guardrail
+    )
     try:
         contract = starter.save(flags, datetime.now(UTC))
     except ContractError as error:
@@ -50,6 +59,8 @@ def init(  # noqa: PLR0913 - the options of the command
         raise
     language = language or ("typescript" if Path("package.json").exists() else "python")
 
+    if self_hosted:
+        print_result(f"{self_hosted[0]} probably has no list price, so the guardrail is tokens instead of cost.")
     print_result(f"Wrote {contract.file}. Publish its events from your service:\n")
     print_result(starter.snippet(language))
     print_result("Then watch them arrive: evidence dev")

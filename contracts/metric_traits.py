@@ -1,8 +1,23 @@
 """What the definition of a metric implies about the events that it expects."""
 
+from typing import Final
+
 from contracts.aggregates import aggregate_traits
 from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric
+from contracts.request_fields import COST_FIELD
+from contracts.spellings import call_field
+
+PRICE_FIX: Final = (
+    "Give the client your own prices (`prices=` in Python); past calls get none, so a test may need a restart. Or "
+    "make tokens the guardrail: in the flag file, change the field of the cost metrics to outputTokens."
+)
+"""The two ways out for calls without a price. The readout and the doctor give the same advice."""
+
+
+def needs_prices(metric: Metric, call_event: str) -> bool:
+    """Return whether a metric reads the cost of model calls, which is absent if a model has no price."""
+    return metric.event == call_event and call_field(metric.field) == COST_FIELD
 
 
 def is_expense(metric: Metric) -> bool:

@@ -53,6 +53,14 @@ _MODEL: Final = f"(.+?)(?:[-@]({_SNAPSHOT})|{_LATEST})?"
 _BEDROCK_NAME: Final = re.compile(f"({_GATEWAYS}{_BEDROCK})(?=[a-z]){_MODEL}({_BEDROCK_REVISION})?", re.DOTALL)
 _NAME: Final = re.compile(f"({_GATEWAYS}){_MODEL}({_REVISION})?", re.DOTALL)
 
+_OPEN_FAMILIES: Final = "llama|qwen|gemma|smol|olmo|granite|gpt-oss|distill|phi-?[0-9]"
+_QUANTISATIONS: Final = "q[0-9]_|gguf|awq|gptq|fp8"
+_OLLAMA_TAG: Final = r":(?:latest|e?[0-9.x]+[bm])\b"
+_REPOSITORY: Final = "/[^/]*[A-Z]"
+_SELF_HOSTED: Final = re.compile(
+    f"^{_ROOT}|^ollama|{_EXTENSION}$|{_OLLAMA_TAG}|{_REPOSITORY}|(?i:{_OPEN_FAMILIES}|{_QUANTISATIONS})"
+)
+
 
 class ModelName(NamedTuple):
     """The parts of a name such as `us.anthropic.claude-sonnet-4-20250514-v1:0`; absent parts are empty."""
@@ -74,6 +82,12 @@ def parse_model(name: str) -> ModelName:
         return ModelName("", name, "", "", "")
     provider, model, snapshot, revision = match.groups(default="")
     return ModelName(provider, model, snapshot, revision, path[2] or "")
+
+
+def looks_self_hosted(name: str) -> bool:
+    """Return whether a name suggests a model without a list price, such as `qwen3:8b`. This only sets a default."""
+    is_on_bedrock = parse_model(name).revision
+    return bool(_SELF_HOSTED.search(name)) and not is_on_bedrock
 
 
 def model_name_fix(reported: str = "NAME") -> str:

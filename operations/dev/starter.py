@@ -21,11 +21,14 @@ from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_r
 from pipeline.flags.directory import read_flag_files
 
 Language = Literal["python", "typescript"]
+SpendingGuardrail = Literal["cost", "tokens"]
 
 BROKER_PORT: Final = 19_092
 """The default port of `evidence dev`. It differs from Kafka's, so that test events cannot reach a real local broker."""
 
 TEST_LENGTH: Final = timedelta(weeks=4)
+
+_SPENDING_FIELDS: Final[Mapping[SpendingGuardrail, str]] = {"cost": "estimatedCost", "tokens": "outputTokens"}
 
 _COMMENTS: Final = {
     "  release:": "`evidence release advance` takes each step, unless you add automatic: [canary, ab, expand, finish].",
@@ -33,6 +36,7 @@ _COMMENTS: Final = {
     "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
     "    solved_at_first:": "The same without later visits, so that a rollback rule need not wait for them.",
     "    latency:": "The clients publish ai_model_call for each request. The margin is the allowed increase.",
+    "    tokens:": "Stands in for the cost. If your calls have prices, use the field estimatedCost.",
     "  rollbackWhen:": "If a rule fires, `evidence respond` rolls the flag back. Missing telemetry only warns.",
 }
 
@@ -85,6 +89,7 @@ class StarterFlag:
     """When a user begins to count. The primary metric also counts later visits."""
     goal: ReleaseGoal = "better"
     names: tuple[str, str] = ("control", "candidate")
+    guardrail: SpendingGuardrail = "cost"
 
     def save(self, directory: Path, now: datetime) -> Contract:
         """Write the flag file. Raises SettingsError if the flag already has a file."""
@@ -122,6 +127,8 @@ class StarterFlag:
             "states": [{"state": "ab", "from": f"{now:%Y-%m-%dT%H:%M}:00Z"}],
         }
         metric = partial(_metric, window=self.window)
+        spending_field = _SPENDING_FIELDS[self.guardrail]
+        total = f"total_{self.guardrail}"
         experiment = {
             "key": f"{self.key}_test",
             "owner": "your_team",
@@ -133,12 +140,12 @@ class StarterFlag:
                 "solved": metric("task_done", "solved", goal="increase", **later_visits, **margin),
                 "solved_at_first": metric("task_done", "solved", goal="increase"),
                 "latency": metric("ai_model_call", "latencyMs", kind="quantile", quantile=0.95, margin="20%"),
-                "cost": metric("ai_model_call", "estimatedCost", margin="20%"),
-                "total_cost": metric("ai_model_call", "estimatedCost", aggregate="sum"),
+                self.guardrail: metric("ai_model_call", spending_field, margin="20%"),
+                total: metric("ai_model_call", spending_field, aggregate="sum"),
             },
             "factWindow": self.window,
             "primaryMetric": "solved",
-            "guardrailMetrics": ["latency", "cost"],
+            "guardrailMetrics": ["latency", self.guardrail],
             "rollbackWhen": {
                 "gross_harm": YAML().load(GROSS_HARM_RULE),
                 "unanswered_requests": YAML().load(UNANSWERED_RULE),
@@ -147,7 +154,7 @@ class StarterFlag:
                 "missing_telemetry": {"for": "20m"},
                 **quality_rule("solved_at_first"),
                 # The mean cost per request misses a candidate that makes users send more requests.
-                "spending": {"metric": "total_cost", "worseBy": "50%"},
+                "spending": {"metric": total, "worseBy": "50%"},
             },
             "rollbackAction": {
                 "immediate": "Serve the previous route to everyone in your flag service",

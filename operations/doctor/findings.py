@@ -11,6 +11,7 @@ from typing import Any, Final, Literal, NamedTuple
 from rich.text import Text
 
 from contracts.formatting import count_of
+from contracts.metric_traits import PRICE_FIX
 from contracts.model_names import model_name_fix
 from contracts.text import safe_text
 from contracts.times import format_time
@@ -32,7 +33,7 @@ class FindingExplanation(NamedTuple):
 
 
 _TEMPLATE: Final = Template((files(__package__) / "findings.toml").read_text(encoding="utf-8"))
-_TEXTS: Final = _TEMPLATE.substitute(model_name_fix=model_name_fix())
+_TEXTS: Final = _TEMPLATE.substitute(model_name_fix=model_name_fix(), price_fix=PRICE_FIX)
 EXPLANATIONS: Final = {name: FindingExplanation(**texts) for name, texts in tomllib.loads(_TEXTS).items()}
 """The explanation of each finding, by its ID."""
 

@@ -13,7 +13,15 @@ from contracts.durations import HOUR
 from contracts.flags import Metric
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
-from contracts.metric_traits import filter_fix, filtered_as_false, may_ignore_zeros, omissible_field, omission_fix
+from contracts.metric_traits import (
+    filter_fix,
+    filtered_as_false,
+    may_ignore_zeros,
+    needs_prices,
+    omissible_field,
+    omission_fix,
+)
+from contracts.request_fields import COST_FIELD
 from contracts.spellings import find_number, is_same_field
 from contracts.times import format_time
 from operations.doctor.findings import (
@@ -46,14 +54,37 @@ def check_metrics(flag: FlagSample) -> Iterator[CheckResult]:
             yield _outside_sample("its metrics", flag)
         return
     delays = _outcome_delays(flag)
-    results = [_check_metric(metric, flag, delays) for metric in flag.contract.plain_metrics if not metric.table]
+    metrics = [metric for metric in flag.contract.plain_metrics if not metric.table]
+    cost_metrics = [metric for metric in metrics if needs_prices(metric, flag.contract.call_event)]
+    unpriced = [*_unpriced_variations(cost_metrics[0], flag)] if cost_metrics else []
+    if unpriced:
+        names = ", ".join(metric.name for metric in cost_metrics)
+        yield DoctorFinding("calls_without_price", f"calls have no price, so {names} cannot be compared.", unpriced)
+        metrics = [metric for metric in metrics if metric not in cost_metrics]
+
+    results = [_check_metric(metric, flag, delays) for metric in metrics]
     details = [result for result in results if isinstance(result, FindingDetail)]
     unchecked = [result for result in results if isinstance(result, NotChecked)]
     if details:
         yield DoctorFinding("metrics_without_values", "metrics lack values.", details)
     yield from unchecked
-    if not details and not unchecked:
+    if not details and not unchecked and not unpriced:
         yield PassedCheck("outcomes have the values of all metrics, in all variations alike")
+
+
+def _unpriced_variations(metric: Metric, flag: FlagSample) -> Iterator[FindingDetail]:
+    """Yield each variation whose answers have no cost at all: not even an unreadable one, or under a similar name."""
+    for variation in flag.contract.variations:
+        outcomes = [event for event in flag.outcomes if event.name == metric.event and event.variation == variation]
+        requests = [request for request in flag.requests if request.last_attempt.variation == variation]
+        unanswered = sum(not request.is_answered for request in requests)
+        if min(len(outcomes), len(requests)) <= unanswered:
+            continue
+
+        fields = {name for event in outcomes for name in (*event.values, *(odd.name for odd in event.odd_fields))}
+        has_cost = any(is_same_field(name, COST_FIELD) for name in fields) or closest_name(COST_FIELD, fields)
+        if not has_cost:
+            yield FindingDetail(f"{variation}: none of {len(outcomes):,} {metric.event} has {metric.field}")
 
 
 def _check_metric(metric: Metric, flag: FlagSample, delays: Mapping[str, int]) -> FindingDetail | NotChecked | None:

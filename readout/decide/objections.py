@@ -6,6 +6,7 @@ from string import Formatter
 from typing import Any, Final, NamedTuple
 
 from contracts.formatting import amount, share
+from contracts.metric_traits import PRICE_FIX
 from contracts.model_names import model_name_fix
 from readout.format import change, day, moment, plain, shortlist
 from readout.result import ReasonCode
@@ -162,6 +163,9 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "no_values": CauseWording(
         "unfit", "No outcome has a value for {metrics}: is the event or the field misspelt?", "See evidence doctor."
     ),
+    "no_price": CauseWording(
+        "unfit", "No call of {variations} has a price, so {metrics} cannot be compared.", PRICE_FIX
+    ),
     "unusable_margin": CauseWording("unfit", "For {metrics}, {value}.", "Correct the flag file."),
     "only_yes": CauseWording(
         "unfit",
@@ -216,6 +220,12 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "unfit",
         "{lacks:share} of {variation}'s events for {metrics} lack the field, against {other_lacks:share} of {other}'s.",
         "Publish the field in every variation; for a cost, check that the price list has the model.",
+    ),
+    "lacks_prices": CauseWording(
+        "unfit",
+        "{lacks:share} of {variation}'s values for {metrics} are missing, against {other_lacks:share} of {other}'s: "
+        "does a model have no price?",
+        PRICE_FIX,
     ),
     "lacks_calls": CauseWording(
         "unfit",

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from contracts.changes import epoch_key
 from contracts.flags import Route, load_contract
+from contracts.model_names import looks_self_hosted
 from tests.support.pipeline.records import EXAMPLE
 
 
@@ -80,3 +81,9 @@ def test_adding_a_models_list_to_a_route_keeps_the_epoch():
     route = listed.variations["candidate"]
     assert [accepts(route, name) for name in ("support_model_b", "o3-2025-04-16", "o3-mini")] == [True, True, False]
     assert epoch_key(listed) == epoch_key(load_contract(EXAMPLE, "flag.yaml"))
+
+
+def test_the_names_of_open_models_look_self_hosted():
+    own = ["smol-Q8_0", "ours.gguf", "/models/ours", "deepseek-r1:1.5b", "llama3.2", "deepseek-ai/DeepSeek-R1"]
+    others = ["gpt-4.1", "openai/gpt-5", "gemini-1.5-flash-8b", "us.meta.llama3-3-70b-instruct-v1:0", "model-v1"]
+    assert [*filter(looks_self_hosted, own + others)] == own

@@ -23,11 +23,8 @@ def classify(payload: object) -> PayloadKind | None:
         return "response"
 
     choices = get(payload, "choices")
-    if is_text_completion(payload):
-        has_ended = get(first(choices), "finish_reason") or count(get(payload, "usage"), "completion_tokens")
-        return "response" if has_ended else "chunk"
-    if _is_choice(first(choices)):
-        return "chunk" if _is_delta(first(choices)) else "response"
+    if _is_choice(first(choices)) or is_text_completion(payload):
+        return "chunk" if _is_partial(payload, first(choices)) else "response"
     if count(get(payload, "usage"), "prompt_tokens") is not None:  # an embedding, or the end of a stream
         return "response"
     if choices == [] and has(payload, "prompt_filter_results", "object"):  # as Azure begins a stream
@@ -158,5 +155,7 @@ def _is_choice(choice: object) -> bool:
     return has(message, "role", *_OUTPUT)
 
 
-def _is_delta(choice: object) -> bool:
+def _is_partial(payload: object, choice: object) -> bool:
+    if is_text_completion(payload):
+        return not (get(choice, "finish_reason") or count(get(payload, "usage"), "completion_tokens"))
     return get(choice, "delta") is not None and get(choice, "message") is None

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.formatting import amount, share
-from contracts.metric_traits import omission_fix
+from contracts.metric_traits import needs_prices, omission_fix
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData
 from readout.decide.objections import ReleaseObjection
@@ -16,7 +16,7 @@ from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objection
 from readout.decide.proofs.proof import Proof
 from readout.decide.rows import effect_row
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
-from readout.observed import InfluentialUnit, metrics_by_role
+from readout.observed import InfluentialUnit, MetricStats, metrics_by_role
 from readout.thresholds import MAX_LOST_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE, MAX_UNRELAYED_SHARE
 from signals.lost_values import WatchedField
 
@@ -132,8 +132,9 @@ def _metric_objections(
     by_sentence: dict[str, ReleaseObjection] = {}
     for metric in metrics:
         inferred = _verdict_objection(assessment, metric) or _coverage_objection(assessment, metric)
-        # A signal about the metric's field names the real cause, so it replaces what was inferred from the statistics.
-        objection = _field_objection(assessment, metric, inferred) or inferred
+        # An unreadable field or a missing price is the real cause, so it replaces what the statistics suggest.
+        cause = _field_objection(assessment, metric, inferred) or _price_objection(assessment, metric, inferred)
+        objection = cause or inferred
         if objection:
             sentence = str(objection)
             shared = by_sentence.get(sentence, objection)
@@ -247,7 +248,12 @@ def _field_objection(
     """
     flag_key = assessment.contract.flag_key
     rules = {WatchedField(flag_key, part.event, part.field or "").scope.rule for part in metric.parts}
-    lacks_values = inferred is not None and inferred.cause in {"lost_field", "no_values", "lacks_values"}
+    lacks_values = inferred is not None and inferred.cause in {
+        "lost_field",
+        "no_values",
+        "lacks_values",
+        "lacks_prices",
+    }
     for signal in assessment.observed.signals:
         if signal.rule in rules and (signal.holds or lacks_values):
             stops_rollout = signal.holds or (inferred is not None and inferred.stops_rollout)
@@ -255,6 +261,44 @@ def _field_objection(
                 "unreadable_field", text=capitalize_first(signal.summary), stops_rollout=stops_rollout
             )
     return None
+
+
+def _price_objection(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, inferred: ReleaseObjection | None
+) -> ReleaseObjection | None:
+    """Return an objection if a metric reads a cost that none of a variation's answers has. It awaits no window."""
+    contract = assessment.contract
+    observed = assessment.observed
+    cost_part = _find_cost_part(assessment, metric)
+    if cost_part is None:
+        return None
+
+    stats = assessment.stats.metrics[metric.name]
+    call_metrics = [other for other in metrics_by_role(contract) if other.parts[0].event == contract.call_event]
+    reported = [_has_rows(assessment.stats.metrics[other.name]) for other in call_metrics]
+
+    unpriced = []
+    for side, name in enumerate(assessment.names):
+        has_outcomes = stats.coverage.lacks_field or any(has_rows[side] for has_rows in reported)
+        unanswered = sum(observed.marks.get(mark, {}).get(name, 0) for mark in ("failed", "cancelled"))
+        if has_outcomes and observed.units[name] > unanswered and not _has_rows(stats, cost_part)[side]:
+            unpriced.append(name)
+    if not unpriced:
+        return None
+    stops_rollout = inferred is not None and inferred.stops_rollout
+    return assessment.objection("no_price", variations=join_names(unpriced, "or"), stops_rollout=stops_rollout)
+
+
+def _find_cost_part(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> int | None:
+    """Return the index of the part of a metric that reads the cost of calls, if any."""
+    call_event = assessment.contract.call_event
+    return next((index for index, part in enumerate(metric.parts) if needs_prices(part, call_event)), None)
+
+
+def _has_rows(stats: MetricStats, part: int = 0) -> list[bool]:
+    """Return for control and the candidate whether any event has given a value to a metric, or to a ratio's part."""
+    samples = (sample.parts[part] if sample.parts else sample for sample in stats.provisional or stats.overall)
+    return [sample.units_with_rows > 0 for sample in samples]
 
 
 def _missing_data_objection(
@@ -275,6 +319,8 @@ def _missing_data_objection(
         cause = "lacks_answers"
     elif missing.kind == "values" and refused_share > missing_share / 2:
         cause = "lacks_records"
+    elif missing.kind in {"values", "fields"} and _find_cost_part(assessment, metric) is not None:
+        cause = "lacks_prices"
     return assessment.objection(
         cause,
         variation=variation,

@@ -136,3 +136,19 @@ def test_init_takes_names_and_a_goal(tmp_path):
     written = load_contract((tmp_path / "answer.yaml").read_text(), "answer.yaml")
     assert (written.control, written.plan.goal, str(written.metric("solved").margin)) == ("v1", "as_good", "0.03")
     assert "0 errors, 0 warnings" in run({}, "contracts", "check", str(tmp_path)).stdout
+
+
+@pytest.mark.parametrize(
+    ("options", "guardrail", "field"),
+    [
+        (["--candidate", "deepseek-r1:1.5b"], "tokens", "outputTokens"),
+        (["--candidate", "ours", "--guardrail", "tokens"], "tokens", "outputTokens"),
+        (["--candidate", "qwen3:8b", "--guardrail", "cost"], "cost", "estimatedCost"),
+        (["--candidate", "gpt-5"], "cost", "estimatedCost"),
+    ],
+)
+def test_init_guards_tokens_if_a_model_has_no_price(tmp_path, options, guardrail, field):
+    run({}, "init", "answer", "--control", "gpt-4.1", "--flags", str(tmp_path), *options)
+    written = load_contract((tmp_path / "answer.yaml").read_text(), "answer.yaml", is_new=True)
+    assert written.metric(guardrail).role == "guardrail"
+    assert {metric.field for metric in written.plain_metrics} == {"solved", "latencyMs", field}

@@ -245,6 +245,12 @@ SLOW_OUTCOMES = to(
 )
 STALLED = HEALTHY.sending(to("", lost, "candidate"))
 
+SELF_HOSTED = (
+    HEALTHY.edited("  type: json\n", "  type: json\n  callEvent: support_conversation_outcome\n")
+    .sending(to("outcome", lambda sent: sent.with_body(outputTokens=200)))
+    .sending(to("outcome", lambda sent: sent.with_body(estimatedCost=...), "candidate"))
+)
+
 FIXES = {
     "a typo in a flag file": Fix(
         "invalid_flag_files",
@@ -455,6 +461,18 @@ FIXES = {
         HEALTHY.sending(to("exposure", lambda sent: sent.with_body(modelRoute="gpt-4.1"), "candidate")),
         r"modelRoute (\S+) in place of (\w+).*`(\w+): \[",
         lambda site, alias, planned, name: site.edited(planned, f"{planned}\n      {name}: [{alias}]"),
+    ),
+    "tokens in place of a price": Fix(
+        "calls_without_price",
+        SELF_HOSTED,
+        r"candidate: none of .* has (\w+).*`prices=`.* cost metrics to (\w+)",
+        Site.edited,
+    ),
+    "own prices": Fix(
+        "calls_without_price",
+        SELF_HOSTED,
+        "your own prices",
+        lambda site: site.sending(to("outcome", lambda sent: sent.with_body(estimatedCost=0.014), "candidate")),
     ),
     "another prompt": Fix(
         "route_drift",

@@ -14,6 +14,9 @@ MODELS = {"control": "gpt-4.1", "candidate": "gpt-5"}
 class StarterRehearsal(Rehearsal):
     """Its `plan` is the block `release`, as a dictionary."""
 
+    unpriced = ()
+    """The variations whose calls have no cost."""
+
     def write_file(self, directory, plan):
         starter = StarterFlag(self.flag.key, *MODELS.values(), plan=plan)
         return Path(starter.save(directory, to_datetime(self.now)).file)
@@ -34,7 +37,8 @@ class StarterRehearsal(Rehearsal):
             self._send("exposures", event="answer", attributes=attributes, **event, **route)
             if variation not in failing:
                 latency, cost = self.random.lognormal(0, 0.35, 2) * (800, 0.003)
-                self._send("outcomes", event="ai_model_call", latencyMs=latency, estimatedCost=cost, **event)
+                price = {} if variation in self.unpriced else {"estimatedCost": cost}
+                self._send("outcomes", event="ai_model_call", latencyMs=latency, outputTokens=200, **price, **event)
                 solved = self.random.random() < solves(variation, attributes)
                 self._send("outcomes", event="task_done", solved=solved, **event)
         self.work()
