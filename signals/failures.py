@@ -33,7 +33,8 @@ class Failures:
         try:
             yield
         except Exception as error:  # noqa: BLE001 - logged by `_add`
-            self._add(task, error)
+            if not _is_from_exit(error):
+                self._add(task, error)
         else:
             if self._failures.pop(task, None):
                 log.info("can %s again", task)
@@ -56,3 +57,8 @@ class Failures:
         self._failures[task] = _Failure(problem, attempts + 1, type(error))
         if attempts % _LOG_EVERY == 0:
             log.log(logging.ERROR if is_bug else logging.WARNING, "%s", problem, exc_info=error if is_bug else None)
+
+
+def _is_from_exit(error: Exception) -> bool:
+    """Return whether Python has refused a background task new threads, because the process is exiting."""
+    return isinstance(error, RuntimeError) and "interpreter shutdown" in str(error)
