@@ -17,7 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock compare release
-.PHONY: test-unleash smoke bench-small dist try-dist
+.PHONY: real-models test-unleash smoke bench-small dist try-dist
 
 help: ## list these recipes
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -26,6 +26,10 @@ venv: .venv/has-dev ## build .venv from the locks, with the project and all that
 
 demo: .venv/has-demo ## run a sample A/B test on an embedded broker, and check the result
 	$(BIN)/evidence demo
+
+real-models: .venv/has-demo ## release a real model on this machine, and check the readout; HANG=1 hangs its server; needs llama.cpp
+	$(BIN)/uv run --quiet --system-certs --no-project --python $(BIN)/python --with-requirements examples/real_models/requirements.txt \
+		python examples/real_models $(if $(HANG),--hang)
 
 test: venv ## lint and the quick tests; needs only Python, and takes four to six minutes on two cores
 	@$(MAKE) --no-print-directory --jobs 2 lint quick

@@ -117,12 +117,13 @@ class RollbackDefault(_Block):
     default_variation: VariationName = Field(description="Variation that replaces a harmful variation in a rollback.")
 
 
-def _variations_tag(variations: object) -> str:
-    """Return whether the variations of a flag are routes or plain values."""
-    if isinstance(variations, dict) and any(isinstance(value, dict) for value in variations.values()):
-        return "[routes]"
-    return "[values]"
+def _variation_tag(variation: object) -> str:
+    return "[route]" if isinstance(variation, dict) else "[value]"
 
+
+Variation = Annotated[
+    Annotated[VariationRoute, Tag("[route]")] | Annotated[PlainValue, Tag("[value]")], Discriminator(_variation_tag)
+]
 
 DEFAULT_CALL_EVENT: Final = "ai_model_call"
 
@@ -136,14 +137,11 @@ class Flag(_Block):
     )
     owner: Text | None = Field(None, description="Team that owns the flag.")
     description: Text | None = Field(None, description="What the flag is for.")
-    variations: Annotated[
-        Annotated[dict[Name, VariationRoute], Field(min_length=1), Tag("[routes]")]
-        | Annotated[dict[Name, PlainValue], Field(min_length=1), Tag("[values]")],
-        Discriminator(_variations_tag),
-    ] = Field(
+    variations: dict[Name, Variation] = Field(
+        min_length=1,
         description="The variations, named as in events. Each variation has the route that it runs, or the value "
         "that the flag returns. A `string` names its model; `boolean` and `number` name no route, so the pipeline "
-        "cannot tell whether the right model ran."
+        "cannot tell whether the right model ran.",
     )
     assignment: Assignment | None = Field(None, description="Who gets a variation.")
     rollback: RollbackDefault | None = Field(None, description="The target of a rollback.")

@@ -124,21 +124,21 @@ def _metrics(contracts: Iterable[Contract], number: Schema) -> Schema:
 
 
 def _typed_variations(flag: Schema) -> Schema:
-    """Return the rule that the variations are either all routes, or all values of the flag's type."""
-    routes, values = flag["properties"]["variations"]["oneOf"]
+    """Return the rule that each variation is a route, or a value of the flag's type."""
+    variations = dict(flag["properties"]["variations"])
+    route, _ = variations.pop("additionalProperties")["oneOf"]
     kinds = {
         "json": False,
         "string": {"type": "string", "minLength": 1},
         "boolean": {"type": "boolean"},
         "number": {"type": "number"},
     }
-    variations = {name: rule for name, rule in values.items() if name != "additionalProperties"}
     return {
         "properties": flag["properties"] | {"variations": variations},
         "allOf": [
             {
                 "if": {"properties": {"type": {"const": kind}}, "required": ["type"]},
-                "then": {"properties": {"variations": {"anyOf": [routes, {"additionalProperties": value}]}}},
+                "then": {"properties": {"variations": {"additionalProperties": {"anyOf": [route, value]}}}},
             }
             for kind, value in kinds.items()
         ],

@@ -217,7 +217,8 @@ worker.log.info("started")
 @pytest.mark.slow
 def test_the_imports_of_all_examples_work(python):
     examples = ROOT / "examples"
-    trees = [ast.parse(file.read_text()) for file in examples.rglob("*.py")]
+    with_own_packages = examples / "real_models"  # `make real-models` installs them
+    trees = [ast.parse(file.read_text()) for file in examples.rglob("*.py") if file.parent != with_own_packages]
     imports = [node for tree in trees for node in tree.body if ast.unparse(node).startswith(IMPORT_STARTS)]
     path = [str(ROOT / "client"), str(examples / "rollback_loop")]
     script = [f"import sys; sys.path += {path}", *map(ast.unparse, imports), "print(embedded_broker.__module__)"]

@@ -129,7 +129,7 @@ def _add_variation(flag_block: CommentedMap, name: str, winner: str, changes: Ma
         if flag_block["type"] != "string":
             raise SettingsError("this flag's variations are numbers; give the new number with --candidate alone")
         for other, model in variations.items():  # a string names only the model
-            variations[other] = inline({"modelRoute": model})
+            variations[other] = model if isinstance(model, dict) else inline({"modelRoute": model})
 
     base = variations[winner]
     route: Any
