@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import webbrowser
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -133,8 +134,8 @@ def survives_hang(settings: dict[str, str], server: subprocess.Popen) -> bool:
 
 def readout_agrees(settings: dict[str, str], visits: list[Visit]) -> bool:
     """Print the A/B test's users and results, by the readout and by the service, and return whether they are equal."""
-    readout = json.loads(subprocess.check_output([*EVIDENCE, "readout", "answer", "--json"], env=settings))  # noqa: S603
-    solved = next(row for row in readout["metrics"] if row["name"] == "solved")
+    readout = _complete_readout(settings)
+    solved = readout["metrics"][0]
     reported = {
         CONTROL: (solved["control_units"], solved["control_value"]),
         CANDIDATE: (solved["units"], solved["value"]),
@@ -150,6 +151,17 @@ def readout_agrees(settings: dict[str, str], visits: list[Visit]) -> bool:
         agreements.append(users == len(results) and math.isclose(share, own_share))
     print("The figures are equal." if all(agreements) else "The figures differ; please report this.")
     return all(agreements)
+
+
+def _complete_readout(settings: dict[str, str]) -> dict[str, Any]:
+    """Return the readout once the last users of the test count, which takes over a minute, or else give up."""
+    for _ in range(12):
+        readout = json.loads(subprocess.check_output([*EVIDENCE, "readout", "answer", "--json"], env=settings))  # noqa: S603
+        solved = readout["metrics"][0]
+        if solved["control_units"] + solved["units"] == sum(readout["units"].values()):
+            break
+        time.sleep(10)
+    return readout
 
 
 def _time_of(kind: str, readout: dict[str, Any]) -> datetime:

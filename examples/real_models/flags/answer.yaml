@@ -12,7 +12,7 @@ experiment:
   control: q4
   offlineGate:
     correct: {goal: increase, margin: 0.05}
-  release: {canary: 30%, canaryTime: 30s, test: 20m, finishAfter: 1m, automatic: [canary, ab, expand, finish]}
+  release: {canary: 30%, canaryTime: 30s, test: 20m, finishAfter: 90s, automatic: [canary, ab, expand, finish]}
   allocation: {q4: 0.5, q8: 0.5}
   metrics:
     solved: {event: task_done, field: solved, kind: mean, aggregate: mean, goal: increase, window: 20s, margin: 0.05}
