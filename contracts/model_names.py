@@ -77,11 +77,12 @@ class ModelName(NamedTuple):
 def parse_model(name: str) -> ModelName:
     """Split a model name into its parts. The folders of a path count as its provider."""
     path = _PATH.fullmatch(name)
-    match = path and (_BEDROCK_NAME.fullmatch(path[1]) or _NAME.fullmatch(path[1]))
-    if not path or not match:
+    stem, path_end = path.groups(default="") if path else ("", "")
+    match = _BEDROCK_NAME.fullmatch(stem) or _NAME.fullmatch(stem)
+    if match is None:
         return ModelName("", name, "", "", "")
     provider, model, snapshot, revision = match.groups(default="")
-    return ModelName(provider, model, snapshot, revision, path[2] or "")
+    return ModelName(provider, model, snapshot, revision, path_end)
 
 
 def looks_self_hosted(name: str) -> bool:

@@ -81,7 +81,8 @@ def _unpriced_variations(metric: Metric, flag: FlagSample) -> Iterator[FindingDe
         if min(len(outcomes), len(requests)) <= unanswered:
             continue
 
-        fields = {name for event in outcomes for name in (*event.values, *(odd.name for odd in event.odd_fields))}
+        fields = {name for event in outcomes for name in event.values}
+        fields |= {odd.name for event in outcomes for odd in event.odd_fields}
         has_cost = any(is_same_field(name, COST_FIELD) for name in fields) or closest_name(COST_FIELD, fields)
         if not has_cost:
             yield FindingDetail(f"{variation}: none of {len(outcomes):,} {metric.event} has {metric.field}")

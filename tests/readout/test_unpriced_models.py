@@ -5,6 +5,7 @@ import json
 import pytest
 
 from contracts.metric_traits import PRICE_FIX
+from contracts.times import format_time
 from readout.decide.explain.explanation import summary
 from tests.support.flag_services.splits import FLAGS
 from tests.support.readout.starter_release import StarterRehearsal
@@ -52,9 +53,12 @@ def test_a_candidate_with_prices_for_some_calls_gets_the_same_advice(release):
 
 
 def test_a_candidate_that_only_fails_does_not_lack_a_price(release):
+    release.serve(1, 14, failing=["candidate"])
     release.expose([0], "candidate", modelRoute="gpt-5", failed=True)
     call = {"event": "ai_model_call", "flagKey": release.flag.key, "unitId": "user 0", "variation": "candidate"}
-    release.publish("outcomes", json.dumps(call | {"latencyMs": 30_000}).encode())
-    release.serve(1, 14, failing=["candidate"])
+    release.publish(
+        "outcomes", json.dumps(call | {"latencyMs": 30_000, "timestamp": format_time(release.now)}).encode()
+    )
+    release.work()
     assert "candidate" in release.readout().provisional[1].variations  # it has a latency
     assert "price" not in summary(release.readout())

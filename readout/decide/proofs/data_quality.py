@@ -297,7 +297,8 @@ def _find_cost_part(assessment: CandidateAssessment, metric: Metric | RatioMetri
 
 def _has_rows(stats: MetricStats, part: int = 0) -> list[bool]:
     """Return for control and the candidate whether any event has given a value to a metric, or to a ratio's part."""
-    samples = (sample.parts[part] if sample.parts else sample for sample in stats.provisional or stats.overall)
+    pair = stats.provisional or stats.overall
+    samples = (sample.parts[part] if sample.parts else sample for sample in pair)
     return [sample.units_with_rows > 0 for sample in samples]
 
 
