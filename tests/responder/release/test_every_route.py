@@ -6,6 +6,7 @@ import pytest
 
 from contracts.durations import DAY, MINUTE
 from contracts.exclusions import AttributeValue
+from contracts.model_names import model_name_fix
 from readout.decide.explain.release_steps import UNAPPROVED
 from readout.show.release_words import summary
 from responder.release.next_file import NextRelease, next_flag_file
@@ -319,6 +320,7 @@ def test_a_model_that_replaces_the_winner_under_its_name_is_reported(release, mo
         release.expose(range(20), "candidate", modelRoute=model, **fields)
     release.respond(1)
     assert release.inbox.alarms == alarms
+    assert not alarms or model_name_fix(models[0]) in release.inbox[-1].lines
 
     release.expose([0], "candidate")
     release.respond(1)
