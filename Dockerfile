@@ -7,7 +7,10 @@ RUN python -m venv /opt/build \
     && /opt/build/bin/pip install --no-cache-dir --no-deps --require-hashes --requirement requirements-build.txt \
     && python -m venv /opt/evidence \
     && /opt/evidence/bin/pip install --no-cache-dir --no-deps --require-hashes --requirement requirements.txt
-COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md CHANGELOG.md LICENSE ./
+COPY benchmarks/error-rates.md benchmarks/speed.md benchmarks/
+COPY client/README.md client/
+COPY client-ts/README.md client-ts/
 COPY evidence_pipeline evidence_pipeline
 COPY cli cli
 COPY contracts contracts

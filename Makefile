@@ -17,7 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock compare release
-.PHONY: test-unleash smoke bench-small dist try-dist
+.PHONY: site test-unleash smoke bench-small dist try-dist
 
 help: ## list these recipes
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -71,6 +71,10 @@ lint: venv ## ruff, mypy, import-linter
 docs: venv ## regenerate docs/commands.md from the help texts
 	$(BIN)/python -m tests.support.commands_page
 
+site: build/site/venv/has-site ## build the manual's site in build/site/html; a broken link or anchor is an error
+	build/site/venv/bin/python .ci/site_sources.py
+	build/site/venv/bin/zensical build --clean --strict
+
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.third_day
 	$(BIN)/python -m benchmarks.closes
@@ -108,6 +112,7 @@ lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --upgrade --all-extras pyproject.toml client/pyproject.toml --output-file requirements-dev.txt
 	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra dask --extra delta --extra msk --extra notify --extra readout --extra registry pyproject.toml --output-file requirements.txt
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
+	echo zensical | $(COMPILE) --upgrade - --output-file requirements-site.txt
 
 compare: venv ## make compare COMMIT=v1.2.2: give that commit and the checkout the same inputs, and list the results that differ
 	$(if $(COMMIT),,$(error no commit is named; run: make compare COMMIT=v1.2.2))
@@ -139,4 +144,10 @@ try-dist: dist ## build the packages, then install and use them outside of the c
 
 .venv/has-dev: .venv/has-demo
 	$(INSTALL) --no-deps --require-hashes --requirement requirements-dev.txt
+	@touch $@
+
+# The site has an environment of its own, so its generator constrains no dependency of the product.
+build/site/venv/has-site: requirements-site.txt
+	$(PYTHON) -m venv --clear build/site/venv
+	build/site/venv/bin/python -m pip install --quiet --no-compile --no-deps --require-hashes --requirement requirements-site.txt
 	@touch $@

@@ -33,6 +33,16 @@ PACKAGES: Final = (
     "unit_metrics",
 )
 
+FURTHER_PAGES: Final = (
+    "README.md",
+    "CHANGELOG.md",
+    "benchmarks/error-rates.md",
+    "benchmarks/speed.md",
+    "client/README.md",
+    "client-ts/README.md",
+)
+"""The pages of the manual that are outside of `docs`."""
+
 RELEASED_MODULES: Final = ("contracts.events", "sinks.views")
 """Users' programs import these names. Their folders get no `__init__.py`, so a user's package of the same name wins."""
 
@@ -63,6 +73,9 @@ def write_wheel_files(repository: Path, target: Path) -> None:
     shutil.copytree(repository / PARENT, target / PARENT, ignore=ignored_in_parent)
     for folder in (*PACKAGES, "docs"):  # `evidence serve` shows the manual
         shutil.copytree(repository / folder, target / PARENT / folder, ignore=ignored)
+    for page in FURTHER_PAGES:
+        (target / PARENT / page).parent.mkdir(exist_ok=True)
+        shutil.copy(repository / page, target / PARENT / page)
 
     files = [path.relative_to(target / PARENT) for path in (target / PARENT).rglob("*.py")]
     modules = {".".join(file.with_suffix("").parts).removesuffix(".__init__") for file in files}

@@ -98,7 +98,7 @@ def test_the_parts_together_do_what_the_whole_run_does(commands_of):
 @pytest.mark.parametrize(
     ("part", "commands"),
     [
-        (Part.QUICK, {"make test", "make newest"}),
+        (Part.QUICK, {"make test", "make newest", "make site"}),
         (Part.COMPUTE, {"make test-slow PART=compute"}),
         (Part.BROKERS, {FETCH_KAFKA, "make test-slow PART=brokers"}),
     ],

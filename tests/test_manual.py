@@ -1,6 +1,7 @@
 """The manual has a learning path on one flag, current commands, pictures, and the pages that releases link to."""
 
 import re
+import tomllib
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
@@ -14,10 +15,11 @@ from pipeline.runtime.settings import Settings
 from readout.show.release_words import TITLES
 from readout.show.web.manual import manual_page, manual_pages
 from tests.support.commands_page import commands_page
-from tests.support.pages import README, ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
+from tests.support.pages import ROOT, Terminal, anchors, blocks, docs, exchanges, rehearse
 from tests.support.readout.answer_lake import flag_file, write_lake
 
 PATHS: Final = [re.findall(r"\(([\w-]+)\.md\)", steps) for steps in re.findall(r"(?:\n\d\. .+)+", docs("README"))]
+MARKDOWN: Final = {name: file.read_text() for name, file in manual_pages().items()}
 PICTURE: Final = re.compile(r'[("/]([\w-]+\.(?:svg|png))[)"]')
 
 
@@ -121,14 +123,29 @@ def test_the_page_of_commands_is_current() -> None:
 
 def test_every_picture_is_shown() -> None:
     files = {file.name for file in (ROOT / "docs").iterdir() if file.suffix != ".md"}
-    assert {*PICTURE.findall(README + docs(*manual_pages()))} == files
+    assert {*PICTURE.findall("".join(MARKDOWN.values()))} == files
 
 
-@pytest.mark.parametrize("page", [page for page in sorted(manual_pages()) if PICTURE.search(docs(page))])
+@pytest.mark.parametrize("page", [page for page in sorted(MARKDOWN) if PICTURE.search(MARKDOWN[page])])
 def test_served_pages_contain_their_pictures(page: str) -> None:
     _, _, article = manual_page(page).partition("<article")
     embedded = re.findall(r'(?:src|srcset)="data:image/(?:png|svg\+xml);base64,', article)
-    assert len(embedded) == len(PICTURE.findall(docs(page)))
+    assert len(embedded) == len(PICTURE.findall(MARKDOWN[page]))
+
+
+def test_served_pages_link_to_the_clients_and_benchmarks_but_not_to_source_files() -> None:
+    for page in ("client", "client-ts", "speed", "error-rates", "changelog"):
+        assert f'href="{page}.md"' in manual_page("README")
+    assert 'href="python-client.md#hosts"' in manual_page("client")
+    assert "examples/publish.py" in docs("publishing")
+    assert 'href="../examples' not in manual_page("publishing")
+
+
+def test_the_navigation_of_the_site_has_every_page() -> None:
+    """The page runbook.md only forwards the links of old alerts."""
+    navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
+    listed = {ROOT / path for path in re.findall(r"[\w/-]+\.md", str(navigation))}
+    assert {*manual_pages().values()} - listed == {ROOT / "docs" / "runbook.md"}
 
 
 def test_the_links_of_all_releases_work_on_github_and_in_served_pages() -> None:

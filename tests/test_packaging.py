@@ -14,7 +14,7 @@ from compose_spec import PyCompose
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from hatch_build import PACKAGES
+from hatch_build import FURTHER_PAGES, PACKAGES
 from operations.relay.metrics import PORT
 from pipeline.runtime.settings import PREFIX, describe_settings
 from tests.support.installation import pins
@@ -24,6 +24,7 @@ LOCKS = {
     "requirements.txt": ("dask",),
     "requirements-dev.txt": ("build", "dask", "demo", "dev"),
     "requirements-build.txt": None,
+    "requirements-site.txt": None,
 }
 
 
@@ -96,7 +97,7 @@ def test_files_that_the_image_copies_are_available(checkout: Path) -> None:
     sources = {source for line in copies for source in line.split()[:-1]}
     included = set(re.findall(r"^!(\S+)$", (checkout / ".dockerignore").read_text(), re.MULTILINE))
     assert sources == included
-    assert sources >= {*PACKAGES, "docs", "hatch_build.py"}
+    assert sources >= {*PACKAGES, *FURTHER_PAGES, "docs", "hatch_build.py"}
     assert [source for source in sources if not (checkout / source).exists()] == []
 
 

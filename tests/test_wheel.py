@@ -14,6 +14,7 @@ from urllib.request import urlopen
 import pytest
 
 from hatch_build import PACKAGES, prefix_imports
+from readout.show.web.manual import manual_pages
 from tests.support import ROOT
 from tests.support.installation import installed
 from tests.support.readout.lakes import Unit, written
@@ -117,8 +118,9 @@ def test_the_wheel_installs_one_package_and_two_released_modules(evidence, check
         return {str(path.relative_to(checkout)) for path in paths}
 
     nested = {f"evidence_pipeline/{file}" for folder in (*PACKAGES, "docs") for file in files_in(folder)}
+    pages = {f"evidence_pipeline/{file.relative_to(checkout)}" for file in manual_pages().values()}
     outside = {"../../../bin/evidence", "contracts/events.py", "sinks/views.py"}
-    assert files == files_in("evidence_pipeline") | nested | outside
+    assert files == files_in("evidence_pipeline") | nested | pages | outside
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ The examples for Node.js and Go fetch packages, which takes up to a minute. They
 """
 
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -16,10 +17,13 @@ from confluent_kafka import Consumer, Message, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.partitioners import murmur2_partition
+from evidence_pipeline import open_lake
+from tests.support.commands import running
 from tests.support.kafka.brokers import JAVA, ApacheKafka, BrokerMissing, kafka_jars
-from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges
+from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges, rehearse
 from tests.support.pipeline.decoding import decode, row
 from tests.support.pipeline.records import VALID, a_record
+from tests.support.waiting import until
 
 PARTITIONS: Final = 16
 WAIT_S: Final = 60.0
@@ -95,8 +99,35 @@ def test_the_examples_in_other_languages_publish_an_event(name: str, embedded: s
 
 @FETCHES
 def test_the_example_in_go_publishes_an_event(apache: ApacheKafka, tmp_path: Path) -> None:
-    """The Go client cannot use the embedded broker."""
+    """Without `MaxVersions`, the Go client cannot use the embedded broker."""
     assert_publishes("publish.go", apache.bootstrap, tmp_path)
+
+
+@FETCHES
+@pytest.mark.embedded
+def test_the_program_in_go_gives_the_fact_that_the_page_shows(tmp_path: Path, monkeypatch) -> None:
+    start, program, _ = blocks("From Go", page=docs("publishing"))
+    init, dev = start.text.splitlines()
+    publish, query = exchanges("From Go", docs("publishing"))
+    monkeypatch.chdir(tmp_path)
+    terminal = Terminal(tmp_path, dict(QUICK_BUILD))
+    terminal.type(init)
+
+    log = tmp_path / "dev.log"
+    with running({}, *dev.split()[1:], "--port=0", "--broker-port=0", log=log) as process:
+        try:
+            until(lambda: "All data is temporary" in log.read_text(), 120, "the start")
+            terminal.type(re.search("export .+", log.read_text())[0])
+            broker = terminal.variables["EVIDENCE_BOOTSTRAP_SERVERS"]
+            Path("main.go").write_text(program.text.replace("127.0.0.1:19092", broker))
+            assert "published" in (output := terminal.type(f"{publish.command} && echo published")), output
+
+            lake = open_lake(terminal.variables["EVIDENCE_LAKE"])
+            until(lambda: lake.sql("FROM live_facts WHERE outcomes = 1"), 120, "the joined outcome")
+            rehearse(terminal, [query])
+        finally:
+            process.terminate()
+            process.wait(60)
 
 
 def assert_publishes(name: str, bootstrap: str, directory: Path) -> None:

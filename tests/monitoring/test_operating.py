@@ -84,7 +84,15 @@ def test_commands_print_what_the_page_shows(own_apache: ApacheKafka, tmp_path: P
     is_healthy = "evidence status | grep --quiet 'partitions are healthy'"
     terminal.type(f"EVIDENCE_WEB_PORT=0 evidence worker & until {is_healthy}; do sleep 1; done; kill $!; wait")
     status, *_ = exchanges("", docs("operating"))
-    rehearse(terminal, [status, *exchanges("", docs("doctor", "dead-letters"))])
+    page = docs("dead-letters")
+    rehearse(
+        terminal, [status, *exchanges("", docs("doctor")), *exchanges("Replay", page), *exchanges("Dismiss", page)]
+    )
+
+    misspelt = [events[1] | {"variation": "canddate", "eventId": str(number)} for number in range(40)]
+    publish(terminal, [("outcomes", event) for event in misspelt])
+    terminal.type("evidence worker --stop-at-end")
+    rehearse(terminal, exchanges("Repair a bad deploy", page))
 
 
 def publish(terminal: Terminal, events: Iterable[tuple[str, object]], key: str | None = None) -> None:

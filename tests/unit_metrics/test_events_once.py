@@ -5,8 +5,8 @@ import duckdb
 import pytest
 
 from contracts.relay_markers import DELETED_MARKER, VERSION_MARKER
-from tests.support.pages import blocks, docs
-from tests.support.readout.releases import MINUTE, Play
+from tests.support.pages import Terminal, blocks, docs, exchanges, rehearse
+from tests.support.readout.releases import MINUTE, Play, at
 
 COLUMNS = 'flag_key, unit_id, variation, kind, event, event_id, epoch_us(event_time), "values"'
 PAYMENTS = """SELECT unit_id, "values"['amount'], fate, reason FROM events_once WHERE event = 'paid' ORDER BY ALL"""
@@ -46,6 +46,20 @@ def assert_files_have_the_closed_events(play, monkeypatch):
     with duckdb.connect() as connection:
         in_files = connection.sql(f"SELECT {COLUMNS} FROM ({query.text}) ORDER BY ALL").fetchall()
     assert in_files == play.ask(f"SELECT {COLUMNS} FROM events_once WHERE fate <> 'open' ORDER BY ALL")
+
+
+@pytest.mark.slow
+def test_the_manual_sums_the_revenue_of_last_week(tmp_path):
+    play = Play(tmp_path / "lake")
+    monday = 14 - at(0).weekday() - at(0).hour / 24
+    repeated = (monday - 7, 20)
+    for day, amount in [(monday - 7 - MINUTE, 100), repeated, repeated, (monday - MINUTE, 29.5), (monday, 200)]:
+        play.send("outcomes", day, "ada", None, event="purchase", eventId=f"order {amount}", amount=amount)
+    play.work()
+
+    terminal = Terminal(tmp_path, replaced={"now()": f"TIMESTAMPTZ '{at(monday + 3)}'"})
+    [query] = exchanges("Adding up events", docs("analysing"))
+    rehearse(terminal, [query])
 
 
 def test_each_event_has_one_row_whatever_its_fate(play):

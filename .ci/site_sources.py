@@ -1,0 +1,73 @@
+"""Collects the sources of the manual's site in `build/site/sources`, for `make site`.
+
+The site has every file that a reader can reach by links from the README, at its path in the repository. Markdown files
+become pages. Any other file, or a folder, becomes a page that lists its content, so no link needs the repository.
+"""
+
+import json
+import re
+import shutil
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+SOURCES: Final = ROOT / "build" / "site" / "sources"
+
+_LINK: Final = re.compile(r"(?<=\]\()(?!\w+:)[^)#\s]+")
+_PICTURES: Final = (".png", ".svg")
+_NOT_SEARCHED: Final = "---\nsearch: {exclude: true}\n---\n"
+
+
+def collect() -> None:
+    """Write the pages, the pictures and the style sheet."""
+    shutil.rmtree(SOURCES, ignore_errors=True)
+    unread = [ROOT / "README.md", *ROOT.glob("docs/*.md"), ROOT / "benchmarks" / "README.md"]
+    while unread:
+        file = unread.pop()
+        page = SOURCES / _page_name(file.relative_to(ROOT).as_posix())
+        if page.exists():
+            continue
+
+        page.parent.mkdir(parents=True, exist_ok=True)
+        if file.suffix == ".md":
+            text = file.read_text("utf-8")
+            page.write_text(_LINK.sub(lambda link: _page_name(link[0]), text), "utf-8")
+            linked = [(file.parent / link).resolve() for link in _LINK.findall(text)]
+            unread += [target for target in linked if target.exists()]  # Zensical reports the others
+        elif file.suffix in _PICTURES:
+            shutil.copy(file, page)
+        else:
+            page.write_text(f"{_NOT_SEARCHED}# {file.relative_to(ROOT)}\n\n{_listing(file)}", "utf-8")
+
+    for picture in ROOT.glob("docs/*.png"):  # pages name these in HTML
+        shutil.copy(picture, SOURCES / "docs")
+    shutil.copy(ROOT / ".ci" / "site.css", SOURCES)
+
+
+def _page_name(link: str) -> str:
+    """Return the name that a linked file has in the site: `publish.go` becomes `publish.go.md`."""
+    return link if link.endswith((".md", *_PICTURES)) else f"{link.removesuffix('/')}.md"
+
+
+def _listing(path: Path) -> str:
+    """Return Markdown that shows a file, the cells of a notebook, or the files of a folder."""
+    if path.is_dir():
+        return "".join(f"## {file.name}\n\n{_listing(file)}" for file in sorted(path.iterdir()) if file.is_file())
+
+    text = path.read_text("utf-8")
+    if path.suffix != ".ipynb":
+        return _fenced(text, language=path.suffix.removeprefix("."))
+
+    parts = []
+    for cell in json.loads(text)["cells"]:
+        source = "".join(cell["source"])
+        parts.append(_fenced(source, language="python") if cell["cell_type"] == "code" else f"{source}\n\n")
+    return "".join(parts)
+
+
+def _fenced(code: str, language: str) -> str:
+    return f"````{language}\n{code.rstrip()}\n````\n\n"
+
+
+if __name__ == "__main__":
+    collect()
