@@ -14,8 +14,13 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 SOURCES: Final = ROOT / "build" / "site" / "sources"
 
 _LINK: Final = re.compile(r"(?<=\]\()(?!\w+:)[^)#\s]+")
+_SESSION: Final = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_EXCHANGE: Final = re.compile(r"^(?P<commands>(?:[$>] .*\n)+)(?P<output>(?:(?!\$ ).*\n)*)", re.MULTILINE)
+_FENCE_OR_INDENT: Final = re.compile(r"(?P<fence>^```.*?^```$)|^ {2,3}(?=- )", re.MULTILINE | re.DOTALL)
 _PICTURES: Final = (".png", ".svg")
 _NOT_SEARCHED: Final = "---\nsearch: {exclude: true}\n---\n"
+_INDEXES: Final = (ROOT / "CHANGELOG.md", ROOT / "benchmarks" / "README.md", ROOT / "docs" / "README.md")
+"""These pages mention every topic, so the search would rank them above the pages that explain it."""
 
 
 def collect() -> None:
@@ -31,7 +36,8 @@ def collect() -> None:
         page.parent.mkdir(parents=True, exist_ok=True)
         if file.suffix == ".md":
             text = file.read_text("utf-8")
-            page.write_text(_LINK.sub(lambda link: _page_name(link[0]), text), "utf-8")
+            front_matter = _NOT_SEARCHED if file in _INDEXES else ""
+            page.write_text(front_matter + _for_the_site(text), "utf-8")
             linked = [(file.parent / link).resolve() for link in _LINK.findall(text)]
             unread += [target for target in linked if target.exists()]  # Zensical reports the others
         elif file.suffix in _PICTURES:
@@ -44,9 +50,27 @@ def collect() -> None:
     shutil.copy(ROOT / ".ci" / "site.css", SOURCES)
 
 
+def _for_the_site(markdown: str) -> str:
+    """Return a page with the site's links and sessions, and with nested lists indented as Zensical needs them."""
+    markdown = _LINK.sub(lambda link: _page_name(link[0]), markdown)
+    markdown = _FENCE_OR_INDENT.sub(lambda match: match["fence"] or "    ", markdown)
+    return _SESSION.sub(_split_session, markdown)
+
+
 def _page_name(link: str) -> str:
     """Return the name that a linked file has in the site: `publish.go` becomes `publish.go.md`."""
     return link if link.endswith((".md", *_PICTURES)) else f"{link.removesuffix('/')}.md"
+
+
+def _split_session(session: re.Match[str]) -> str:
+    """Return a terminal session as blocks of commands and of output, so that a copied command has no prompts."""
+    parts = []
+    for exchange in _EXCHANGE.finditer(session[1]):
+        commands = re.sub(r"^[$>] ", "", exchange["commands"], flags=re.MULTILINE)
+        parts.append(_fenced(commands, language="sh"))
+        if exchange["output"].strip() not in {"", "..."}:
+            parts.append(_fenced(exchange["output"], language="{.text .output .no-copy}"))
+    return "".join(parts)
 
 
 def _listing(path: Path) -> str:
