@@ -2,6 +2,7 @@
 
 import json
 import socket
+import sys
 import threading
 from datetime import timedelta
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ import pytest
 
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook, load_contract
+from contracts.model_names import model_name_fix
 from contracts.times import to_datetime
 from evidence_client import MemoryPublisher
 from operations.dev.event_log import EventLog
@@ -66,7 +68,11 @@ def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     usage = {"prompt_tokens": 9, "completion_tokens": 9, "cost": 0.042}
     response = {"object": "chat.completion", "model": "gpt-5", "usage": usage, "choices": [{"finish_reason": "stop"}]}
     openai = SimpleNamespace(chat=SimpleNamespace(completions=SimpleNamespace(create=lambda **_: response)))
-    exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": [], "openai": openai})  # noqa: S102
+    options = {}
+    sdk = SimpleNamespace(OpenAI=lambda **given: options.update(given) or openai)
+    monkeypatch.setitem(sys.modules, "openai", sdk)
+    exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": []})  # noqa: S102
+    assert options == {"timeout": 30, "max_retries": 0}  # with retries, the call would take 92 s
     assert describe(contract, "outcome", *(json.dumps(event).encode() for event in published.outcomes)) == [
         "route: outcome ai_model_call, read by latency, cost and total_cost.",
         "route: outcome task_done, read by solved and solved_at_first.",
@@ -80,7 +86,7 @@ def test_a_wrong_event_field_or_model_is_named_once(contract):
         "route: outcome task_done, read by no metric. It lacks the field solved.",
     ]
     assert describe(contract, "exposure", exposure("u", 0)) == [
-        "route: exposures of control, answered by a. The flag file expects gpt-4.1."
+        f"route: exposures of control, answered by a. The flag file expects gpt-4.1. {model_name_fix('a')}"
     ]
 
 
