@@ -94,8 +94,9 @@ def looks_self_hosted(name: str) -> bool:
 def model_name_fix(reported: str = "NAME") -> str:
     """Say what to do if exposures name a model that their variation does not accept. All messages give this advice."""
     return (
-        f"If the planned model only has another name, add `models: [{reported}]` to its variation; the experiment "
-        "continues. If another model answers, correct the service or its gateway."
+        "If the planned model only has another name, list that name in its variation, as in "
+        f"`{{modelRoute: PLANNED, models: [{reported}]}}`; the experiment continues. If another model answers, correct "
+        "the service or its gateway."
     )
 
 

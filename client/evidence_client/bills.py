@@ -47,7 +47,7 @@ class Bill:
         elif reply.usage.output_tokens is not None:
             warn_once(
                 f"a call of {model} has no cost, because a price is unknown; "
-                "install the extra `prices`, or pass prices= to Evidence or cost= to answered()"
+                "pass prices= to Evidence or cost= to answered(); for a vendor's prices, install the extra `prices`"
             )
         elif reply.is_complete and not reply.failed and reply.usage.model:
             warn_once(f"a call of {model} has no cost, because it reports no usage; in a stream, set include_usage")

@@ -13,9 +13,7 @@ options = parser.parse_args()
 
 for program in ("llama-server", "llama-quantize"):
     if not shutil.which(program):
-        sys.exit(
-            f"{program} is not on the PATH; install llama.cpp, as with: conda install -c conda-forge llama.cpp"
-        )
+        sys.exit(f"{program} is not on the PATH; install llama.cpp, as with: conda install -c conda-forge llama.cpp")
 try:
     from release import run_release
 except ModuleNotFoundError as error:

@@ -1,3 +1,5 @@
+"""Which errors of background tasks are logged."""
+
 import pytest
 
 from signals.failures import Failures
