@@ -15,6 +15,7 @@ import signal
 import time
 import zlib
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Final
 
@@ -155,7 +156,7 @@ def measure(settings: Mapping[str, str], visits: Visits, minutes: float) -> None
     _print_row(f"the files of {open_events:,} open events", f"{state_bytes / 1e9:.2f} GB")
 
     unit = f"user_{visits.user_at(visits.until):08}"
-    _measure_command(settings, "`evidence unit`", "unit", unit)
+    _measure_unit(settings, unit)
     _measure_command(settings, "`live_facts` of one unit", "query", f"FROM live_facts WHERE unit_id = '{unit}'")
     _measure_command(settings, "`evidence readout`", "readout")
 
@@ -183,6 +184,19 @@ def _measure_live(settings: Mapping[str, str], visits: Visits, minutes: float) -
     _print_row("its closes", f"{log.count('closed through')}")
     _print_row("its longest checkpoint, with the wait", f"{max(map(float, _CHECKPOINT_LINE.findall(log))):.1f} s")
     _print_row("its warnings", f"{log.count(' WARNING ') + log.count(' ERROR ')}")
+
+
+def _measure_unit(settings: Mapping[str, str], unit: str) -> None:
+    """Measure `evidence unit` until it shows the records. What follows reads all units, as a readout does."""
+    with running(settings) as programs:
+        programs.start("evidence_pipeline", "unit", unit)
+        [process] = programs.processes
+        cpu = 0.0
+        while process.poll() is None and unit not in programs.log():
+            with suppress(FileNotFoundError):  # the command has not begun yet, or has ended
+                cpu = cpu_seconds(child_of(process.pid))
+            time.sleep(0.05)
+    _print_row("`evidence unit`, until it shows the records", f"{cpu:.0f} s of CPU")
 
 
 def _measure_command(settings: Mapping[str, str], name: str, *arguments: str) -> None:
