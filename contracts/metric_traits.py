@@ -14,6 +14,13 @@ PRICE_FIX: Final = (
 )
 """The two ways out for calls without a price. The readout and the doctor give the same advice."""
 
+TOKENS_FIX: Final = "in a stream, request the usage with include_usage in stream_options"
+
+
+def needs_usage(metric: Metric) -> bool:
+    """Return whether a metric reads token counts, which most servers report in a stream only on request."""
+    return call_field(metric.field) in {"inputTokens", "outputTokens"}
+
 
 def needs_prices(metric: Metric, call_event: str) -> bool:
     """Return whether a metric reads the cost of model calls, which is absent if a model has no price."""
@@ -34,6 +41,8 @@ def is_expected_per_request(metric: Metric) -> bool:
 def omissible_field(metric: Metric) -> str | None:
     """Return the field whose false or 0 a metric needs: its `field`, or that of `where: {solved: false}` in a count."""
     if metric.reads != "outcome":
+        return None
+    if needs_usage(metric) or call_field(metric.field) == COST_FIELD:  # an absent cost or usage is unknown, and not 0
         return None
     if aggregate_traits(metric.aggregate).reads_values:
         return metric.field

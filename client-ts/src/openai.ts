@@ -270,6 +270,7 @@ function read(item: Json, reply: Reply): void {
     for (const choice of body.choices ?? []) readChoice(choice, reply);
     if (body.object === "response") readOutput(body, reply);
     if (body.usage) readUsage(body.usage, reply);
+    else if (body.timings) readTimings(body.timings, reply);
   } catch {
     // Fields in an unexpected format stay unknown; the service must still get its response.
   }
@@ -311,6 +312,11 @@ function readBlock({ type, text, content }: Json, reply: Reply): void {
   else if (type === "refusal") reply.ending = "refused";
   else if (OWN_TOOL.test(type)) reply.noteToolCall();
   else reply.noteContent(!PREPARATION.test(type));
+}
+
+/** llama.cpp ends each stream with its timings, even without `include_usage`. */
+function readTimings({ cache_n = 0, prompt_n = 0, predicted_n }: Json, reply: Reply): void {
+  readUsage({ prompt_tokens: cache_n + prompt_n, completion_tokens: predicted_n }, reply);
 }
 
 function readUsage(usage: Json, reply: Reply): void {

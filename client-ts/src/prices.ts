@@ -21,6 +21,7 @@ const OWN_MODELS = [
   /^(ollama|ollama_chat|hosted_vllm|vllm|lm_studio|llamafile)\//, // LiteLLM's prefixes of such servers
   /:(latest|e?[\d.x]+[bm])\b/, // Ollama's tags
   /^(openai\/)?gpt-oss|^(mistralai|moonshotai)\/[A-Z]/, // a vendor's repository on Hugging Face
+  /^deepseek\/.*\db\b/, // a distilled model, which DeepSeek does not sell
 ];
 /** A repository, a size or a quantisation. Anybody may host these, so only a prefix such as `groq/` gives a price. */
 const OPEN_WEIGHTS = [/\/[^/]*[A-Z][^/]*$|\dB\b/, /deepseek.*\db\b|gguf|awq|gptq|fp8|q\d_/i];

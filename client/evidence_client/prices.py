@@ -30,6 +30,7 @@ _OWN_MODELS: Final = (
     r"^(?:ollama|ollama_chat|hosted_vllm|vllm|lm_studio|llamafile)/",  # LiteLLM's prefixes of such servers
     r":(?:latest|e?[0-9.x]+[bm])\b",  # Ollama's tags
     r"^(?:openai/)?gpt-oss|^(?:mistralai|moonshotai)/[A-Z]",  # a vendor's repository on Hugging Face
+    r"^deepseek/.*[0-9]b\b",  # a distilled model, which DeepSeek does not sell
 )
 _OWN_MODEL: Final = re.compile("|".join(_OWN_MODELS))
 """Names that have no list price."""

@@ -14,10 +14,12 @@ from contracts.flags import Metric
 from contracts.formatting import duration
 from contracts.lookalikes import closest_name
 from contracts.metric_traits import (
+    TOKENS_FIX,
     filter_fix,
     filtered_as_false,
     may_ignore_zeros,
     needs_prices,
+    needs_usage,
     omissible_field,
     omission_fix,
 )
@@ -119,7 +121,8 @@ def _explain_no_values(metric: Metric, events: Sequence[SampledEvent], flag: Fla
     is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None or metric.where
     sample_age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
     if sample_age >= metric.window_us and not is_rare and _proves_missing_field(metric, events, flag):
-        return FindingDetail(f"{metric.name}: no {metric.event}{has_field}")
+        fix = f"; {TOKENS_FIX}" if needs_usage(metric) else ""
+        return FindingDetail(f"{metric.name}: no {metric.event}{has_field}{fix}")
     if flag.misses_events_in(flag.topics.topic_of(metric)):
         return _outside_sample(metric.name, flag)
     when = "yet" if flag.topics.topic_of(metric).is_read_whole else "in the sample"

@@ -6,9 +6,9 @@ from string import Formatter
 from typing import Any, Final, NamedTuple
 
 from contracts.formatting import amount, share
-from contracts.metric_traits import PRICE_FIX
+from contracts.metric_traits import PRICE_FIX, TOKENS_FIX
 from contracts.model_names import model_name_fix
-from readout.format import change, day, moment, plain, shortlist
+from readout.format import capitalize_first, change, day, moment, plain, shortlist
 from readout.result import ReasonCode
 
 
@@ -21,7 +21,7 @@ class CauseWording(NamedTuple):
 
 
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
-_OTHER_ROUTE_FIX: Final = f"See what ran with evidence doctor. {model_name_fix()}"
+_OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
 
 CAUSES: Final[Mapping[str, CauseWording]] = {
     # Traffic split
@@ -166,6 +166,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "no_price": CauseWording(
         "unfit", "No call of {variations} has a price, so {metrics} cannot be compared.", PRICE_FIX
     ),
+    "no_tokens": CauseWording("unfit", "No call has a value for {metrics}.", f"{capitalize_first(TOKENS_FIX)}."),
     "unusable_margin": CauseWording("unfit", "For {metrics}, {value}.", "Correct the flag file."),
     "only_yes": CauseWording(
         "unfit",
@@ -439,7 +440,8 @@ class ReleaseObjection:
             return self.wording
         _, sentence, remedy = CAUSES[self.cause]
         names = shortlist([*map(plain, self.metrics)])
-        return _StyledFormatter().format(f"{sentence} {remedy}".rstrip(), metrics=names, **self.figures)
+        template = f"{sentence} {remedy}".rstrip()
+        return _StyledFormatter().format(template, metrics=names, model_name_fix=model_name_fix(), **self.figures)
 
 
 class _StyledFormatter(Formatter):

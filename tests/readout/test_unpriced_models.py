@@ -36,11 +36,20 @@ def test_the_first_readout_names_both_ways_out_and_tokens_pass(release, unpriced
 
     release.serve(72, 400)
     assert (summary(release.readout()), cost_of(release.readout()).value) == (advice, None)
+    assert not [note for note in release.readout().notes if "default: 0" in note]
 
     release.edit("estimatedCost", "outputTokens")
     release.serve(1, 5)
     assert cost_of(release.readout()).verdict == "as_good"
     assert not any(proof.blocks for proof in release.readout().proofs)
+
+
+def test_calls_without_token_counts_get_the_advice_to_request_the_usage(release):
+    release.edit("estimatedCost", "inputTokens")
+    release.serve(72, 400)
+    assert "No call has a value for cost. In a stream, request the usage with include_usage" in summary(
+        release.readout()
+    )
 
 
 def test_a_candidate_with_prices_for_some_calls_gets_the_same_advice(release):

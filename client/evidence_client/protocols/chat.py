@@ -146,6 +146,9 @@ def _read_head(body: object, reply: ModelReply) -> None:
         reply.bill.is_complete = False
     if (usage := get(body, "usage")) is not None:
         read_usage(usage, reply)
+    elif timings := get(body, "timings"):  # llama.cpp ends each stream with these, even without `include_usage`
+        inputs = (count(timings, "cache_n") or 0) + (count(timings, "prompt_n") or 0)
+        read_usage({"prompt_tokens": inputs, "completion_tokens": count(timings, "predicted_n")}, reply)
 
 
 def _is_choice(choice: object) -> bool:

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.formatting import amount, share
-from contracts.metric_traits import needs_prices, omission_fix
+from contracts.metric_traits import needs_prices, needs_usage, omission_fix
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData
 from readout.decide.objections import ReleaseObjection
@@ -200,7 +200,8 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
         case "lost_field":
             return assessment.objection("lost_field", since=coverage.gaps[-1][0], stops_rollout=True)
         case "no_values":
-            return assessment.objection("no_values", stops_rollout=True)
+            cause = "no_tokens" if needs_usage(metric.parts[0]) else "no_values"
+            return assessment.objection(cause, stops_rollout=True)
         case "unusable_margin":
             return assessment.objection("unusable_margin", value=margin_problem(metric), stops_rollout=True)
         case "only_yes":
@@ -248,12 +249,8 @@ def _field_objection(
     """
     flag_key = assessment.contract.flag_key
     rules = {WatchedField(flag_key, part.event, part.field or "").scope.rule for part in metric.parts}
-    lacks_values = inferred is not None and inferred.cause in {
-        "lost_field",
-        "no_values",
-        "lacks_values",
-        "lacks_prices",
-    }
+    causes_of_missing_values = {"lost_field", "no_values", "no_tokens", "lacks_values", "lacks_prices"}
+    lacks_values = inferred is not None and inferred.cause in causes_of_missing_values
     for signal in assessment.observed.signals:
         if signal.rule in rules and (signal.holds or lacks_values):
             stops_rollout = signal.holds or (inferred is not None and inferred.stops_rollout)

@@ -459,7 +459,7 @@ FIXES = {
     "an alias of a model": Fix(
         "unmatched_model_names",
         HEALTHY.sending(to("exposure", lambda sent: sent.with_body(modelRoute="gpt-4.1"), "candidate")),
-        r"modelRoute (\S+) in place of (\w+).*`(\w+): \[",
+        r"modelRoute (\S+) in place of (\w+).*`\{modelRoute: PLANNED, (\w+): \[",
         lambda site, alias, planned, name: site.edited(planned, f"{planned}\n      {name}: [{alias}]"),
     ),
     "tokens in place of a price": Fix(
