@@ -2,7 +2,6 @@
 
 import asyncio
 import selectors
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -77,12 +76,14 @@ def test_a_selector_that_returns_late_blocks_the_loop() -> None:
 
 
 def test_a_blocked_loop_is_measured_unless_the_monitor_is_stopped(loop: asyncio.AbstractEventLoop) -> None:
-    watching, stopped = LoopMonitor(), LoopMonitor()
+    elapsed = []
+    watching = LoopMonitor(clock=lambda: sum(elapsed))
+    stopped = LoopMonitor(clock=lambda: sum(elapsed))
     stopped.start(loop)
     stopped.stop()
     stopped.stop()
     watching.start(loop)
-    loop.call_soon(time.sleep, 0.1)
+    loop.call_soon(elapsed.append, 0.1)
     loop.run_until_complete(asyncio.sleep(0))
     watching.stop()
     assert watching.wait(1.0) >= 0.1
