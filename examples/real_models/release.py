@@ -140,7 +140,9 @@ def readout_agrees(settings: dict[str, str], visits: list[Visit]) -> bool:
         CONTROL: (solved["control_units"], solved["control_value"]),
         CANDIDATE: (solved["units"], solved["value"]),
     }
-    start, end = _time_of("ab", readout), _time_of("expand", readout)
+    step_times = {step["kind"]: step["since"] for step in readout["release"]["steps"]}
+    start = datetime.fromisoformat(step_times["ab"])
+    end = datetime.fromisoformat(step_times["expand"])
 
     print(f"\n{'The A/B test':14}{'by the readout':>24}{'by the service':>24}")
     agreements = []
@@ -162,10 +164,6 @@ def _complete_readout(settings: dict[str, str]) -> dict[str, Any]:
             break
         time.sleep(10)
     return readout
-
-
-def _time_of(kind: str, readout: dict[str, Any]) -> datetime:
-    return next(datetime.fromisoformat(step["since"]) for step in readout["release"]["steps"] if step["kind"] == kind)
 
 
 def _describe(users: int, share: float) -> str:
