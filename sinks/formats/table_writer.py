@@ -58,5 +58,5 @@ class TableWriter:
     def _write(self, directory: _Directory) -> None:
         del self._sizes[directory]
         rows = pa.concat_tables(self._pieces.pop(directory)).unify_dictionaries()
-        self._files += stage_table(self._storage, directory[0], rows, self._origin, self._parts[directory])
+        self._files.append(stage_table(self._storage, directory[0], rows, self._origin, self._parts[directory]))
         self._parts[directory] += 1

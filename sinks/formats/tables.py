@@ -5,7 +5,7 @@ and never change; a compaction replaces many by one. The metadata of a file name
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import Any, Final
@@ -147,21 +147,20 @@ TABLE_ORDERS: Final = {
 }
 
 
-def stage_table(storage: Storage, table: str, rows: pa.Table, origin: FileOrigin, part: int = 0) -> tuple[FileRef, ...]:
-    """Write the rows of one table to the staging directory of their checkpoint, one durable file per day.
+def stage_table(storage: Storage, table: str, rows: pa.Table, origin: FileOrigin, part: int = 0) -> FileRef:
+    """Write some rows of one table and day, at least one, to a durable file in their checkpoint's staging directory.
 
-    Several parts of a table in one checkpoint are numbered from 0. Without rows, no file is written. Unsorted rows take
-    about twice as long as rows in the table's order. Raises `ValueError` if the rows do not have the table's schema.
+    Several parts of a day in one checkpoint are numbered from 0. Unsorted rows take about twice as long as rows in the
+    table's order. Raises `ValueError` if the rows do not have the table's schema.
     """
-    files = []
-    for day, day_rows in partition_by_day(rows, TABLE_ORDERS[table]):
-        path = f"{table}/dt={day.isoformat()}/{origin.file_stem}{f'.{part}' if part else ''}.parquet"
-        staged = f"{origin.staging_prefix}.{table}.{day.isoformat()}.{part}.parquet"
-        written = write_parquet(storage, staged, day_rows, TABLES[table], origin)
-        index = FileIndex()
-        index.add(day_rows)
-        files.append(staged_file(table, f"{Folder.TABLES}/{path}", written, index))
-    return tuple(files)
+    order = TABLE_ORDERS[table]
+    day = _EPOCH + timedelta(days=rows[order.day_column][0].value // DAY)
+    path = f"{table}/dt={day.isoformat()}/{origin.file_stem}{f'.{part}' if part else ''}.parquet"
+    staged = f"{origin.staging_prefix}.{table}.{day.isoformat()}.{part}.parquet"
+    written = write_parquet(storage, staged, _sort(rows, order.sort_columns), TABLES[table], origin)
+    index = FileIndex()
+    index.add(rows)
+    return staged_file(table, f"{Folder.TABLES}/{path}", written, index)
 
 
 def staged_file(table: str, name: str, written: StoredFile, index: FileIndex) -> FileRef:
@@ -229,22 +228,10 @@ def day_of(file: FileRef) -> int:
     return (date.fromisoformat(file.name.split("/")[2].removeprefix("dt=")) - _EPOCH).days * DAY
 
 
-def partition_by_day(rows: pa.Table, order: TableOrder) -> Iterator[tuple[date, pa.Table]]:
-    """Yield each day (UTC) that has rows, in order, with its rows in the order of the table."""
-    if not rows.num_rows:
-        return
-    days = _sort_keys(rows[order.day_column]) // DAY
-    first = int(days.min())
-    # Downcast the keys, because small integers sort ten times as fast. Times are nearly sorted already.
-    keys = [_downcast(days - first), *(_sort_keys(rows[name]) for name in order.sort_columns)]
-    indices = np.lexsort(keys[::-1])
-    if (np.diff(indices) != 1).any():
-        rows = rows.take(pa.array(indices))
-        days = days[indices]
-
-    starts = np.flatnonzero(np.diff(days, prepend=days[0] - 1))
-    for start, end in zip(starts, [*starts[1:], len(days)], strict=True):
-        yield _EPOCH + timedelta(days=int(days[start])), rows.slice(start, end - start)
+def _sort(rows: pa.Table, columns: Sequence[str]) -> pa.Table:
+    """Return the rows in the order of these columns. Rows that are already in that order are not copied."""
+    indices = np.lexsort([_sort_keys(rows[name]) for name in reversed(columns)])
+    return rows.take(pa.array(indices)) if (np.diff(indices) != 1).any() else rows
 
 
 _EPOCH: Final = date(1970, 1, 1)
@@ -256,8 +243,6 @@ def _sort_keys(column: pa.ChunkedArray) -> np.ndarray[tuple[int], np.dtype[Any]]
         return column.cast(pa.int64()).to_numpy()  # type: ignore[no-any-return]
     codes = column.combine_chunks().dictionary_encode()
     ranks = np.argsort(np.argsort(np.array(codes.dictionary.to_pylist(), dtype=object)))
-    return _downcast(ranks)[codes.indices.to_numpy()]  # type: ignore[no-any-return]
-
-
-def _downcast(numbers: np.ndarray[tuple[int], np.dtype[np.int64]]) -> np.ndarray[tuple[int], np.dtype[Any]]:
-    return numbers.astype(np.min_scalar_type(int(numbers.max(initial=0))))
+    # Downcast the keys, because small integers sort ten times as fast.
+    small_ranks = ranks.astype(np.min_scalar_type(len(ranks) - 1))
+    return small_ranks[codes.indices.to_numpy()]  # type: ignore[no-any-return]

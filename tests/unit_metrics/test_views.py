@@ -17,12 +17,12 @@ from contracts.fates import MARKS
 from operations.live_facts import create_live_facts
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import FileRef
-from sinks.formats.tables import TABLES, stage_table
+from sinks.formats.tables import TABLES
 from sinks.maintenance.rewriting import record_removal
 from sinks.snapshot import take_snapshot
 from sinks.storage import LocalStorage
 from tests.support import ROOT
-from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stamp, table, topic
+from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stage_rows, stamp, table, topic
 from unit_metrics.lake.flag_views import view_name
 from unit_metrics.lake.segment_rows import SegmentRows
 from unit_metrics.views import connect, read_with_retries
@@ -40,8 +40,8 @@ class _Lake:
         open_lake(self.storage, lambda: "lake")
         self._unlisted: dict[int, list[FileRef]] = {}
 
-    def stage(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> tuple[FileRef, ...]:
-        return stage_table(self.storage, name, table(name, *rows), stamp(seq, partition=partition))
+    def stage(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> list[FileRef]:
+        return stage_rows(self.storage, name, table(name, *rows), stamp(seq, partition=partition))
 
     def publish(self, name: str, *rows: dict[str, Any], seq: int = 1, partition: int = 3) -> None:
         for file in self.stage(name, *rows, seq=seq, partition=partition):

@@ -9,6 +9,7 @@ from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef, TopicState
 from sinks.formats.parquet import FileOrigin, read_parquet
 from sinks.formats.segments import SEGMENT, with_unit_hashes, write_segment
+from sinks.formats.table_writer import TableWriter
 from sinks.formats.tables import TABLES
 from sinks.storage import Storage
 from tests.support.lake.memory_storage import MemoryStorage
@@ -87,3 +88,10 @@ def _some(kind: pa.DataType) -> object:
 
 def as_staged(storage: MemoryStorage, file: FileRef) -> pa.Table:
     return read_parquet(storage, file.model_copy(update={"name": file.staged}))
+
+
+def stage_rows(storage: Storage, name: str, rows: pa.Table, origin: FileOrigin) -> list[FileRef]:
+    """Stage the rows of a table as a checkpoint does, and return the file of each day, oldest first."""
+    writer = TableWriter(storage, origin, max_buffered_bytes=2**30)
+    writer.add(name, rows)
+    return writer.finish()
