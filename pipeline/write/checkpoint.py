@@ -20,7 +20,7 @@ Recovery only reads the newest manifest.
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import KW_ONLY, dataclass
-from typing import Final, Literal
+from typing import Literal
 
 import pyarrow as pa
 
@@ -30,7 +30,7 @@ from pipeline.write.dead_letters import DeadLetterFactory
 from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import FailureHandler, StagedCheckpoint
 from sinks.committing.archives import archive_long_lists
-from sinks.committing.commit import COMMIT_STEPS, ManifestCommitter, detect_fencing
+from sinks.committing.commit import ManifestCommitter, detect_fencing
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest, TopicState
 from sinks.formats.parquet import FileOrigin
@@ -38,9 +38,6 @@ from sinks.storage import Storage
 
 CloseMode = Literal["nothing", "due", "everything"]
 """Which windows a checkpoint closes. `due` means the windows that the watermark has passed."""
-
-STEPS: Final = ("stage", "flush", *COMMIT_STEPS)
-"""The steps that `CheckpointWriter.checkpoint` reports to `on_step`."""
 
 
 @dataclass
@@ -64,7 +61,7 @@ class CheckpointWriter:
     memory: int = DEFAULT_CLOSE_MEMORY
     """The approximate memory limit of a close, in bytes."""
     on_step: Callable[[str], None] = lambda _: None
-    """Called with each of STEPS as it begins."""
+    """Called with the name of each step as it begins, such as "stage" or "flush"."""
     on_close: Callable[[pa.Table], None] = lambda _: None
     """Called with flag key and marks of the facts of a close, once they are committed."""
     on_events: Callable[[Sequence[pa.RecordBatch], int], None] = lambda _events, _partition: None

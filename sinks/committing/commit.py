@@ -26,8 +26,6 @@ from sinks.folders import Folder
 from sinks.formats import version_1
 from sinks.storage import Storage, damaged_file_fix
 
-COMMIT_STEPS: Final = ("commit", "publish", "prune")
-
 COMPACTION_MARKER: Final = "run-the-query-again-compacting"
 """The name prefix of the marker file that makes queries fail while table files are replaced.
 
@@ -42,7 +40,7 @@ class ManifestCommitter:
     """Commits manifests for one worker; use a partition from one thread at a time."""
 
     def __init__(self, storage: Storage, on_step: Callable[[str], None]) -> None:
-        """`on_step` is called with each of COMMIT_STEPS as it begins."""
+        """`on_step` is called with the name of each step as it begins."""
         self._storage = storage
         self._on_step = on_step
         self._unfinished: dict[int, tuple[str, Callable[[], None]]] = {}  # writer and `on_commit`, by partition

@@ -101,7 +101,7 @@ class UnitRemover:
     on_found: Callable[[UnitMatches], None] = lambda _: None
     """Called before a partition is changed."""
     on_step: Callable[[str], None] = lambda _: None
-    """Called with each of `rewrite_steps("forget")` as it begins."""
+    """Called with each step as it begins, such as "forget stage"."""
 
     def __post_init__(self) -> None:
         """Start with empty caches."""

@@ -56,8 +56,6 @@ from sinks.formats.segments import SEGMENT, write_residue, write_segment
 from sinks.maintenance.open_state import closed_windows, decided_offsets, undecided_events
 from sinks.storage import Storage
 
-STEPS: Final = ("seal", "carry", "switch", "install")
-
 _CHUNK_ROWS: Final = 1_000_000  # rows that are distributed at a time
 _CHUNK_BYTES: Final = 128 * 2**20
 
@@ -98,7 +96,7 @@ class GenerationChange:
     """A hexadecimal name that no other attempt has."""
     allowed_lateness: int
     on_step: Callable[[str], None] = lambda _: None
-    """Called with each of STEPS as it begins."""
+    """Called with the name of each step as it begins."""
 
     def seal(self, current: Sequence[Manifest], partitions: int) -> list[Manifest]:
         """End the generation of the `current` manifests, by committing a last (sealed) manifest for each partition.

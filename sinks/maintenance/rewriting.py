@@ -19,7 +19,7 @@ import numpy as np
 import pyarrow as pa
 
 from sinks.committing.archives import add_ranges, archive_long_lists, table_files
-from sinks.committing.commit import COMMIT_STEPS, ManifestCommitter, delete_orphan_files, detect_fencing, stage_marker
+from sinks.committing.commit import ManifestCommitter, delete_orphan_files, detect_fencing, stage_marker
 from sinks.committing.manifest import (
     FileRef,
     Manifest,
@@ -38,11 +38,6 @@ from sinks.storage import Storage
 
 _FATES: Final = {"facts": "facts", "events": "joined", "unit_events": "by_unit"}
 """The fate of each table's rows. In the remaining tables, the fate is `<table>.<reason>`."""
-
-
-def rewrite_steps(name: str) -> tuple[str, ...]:
-    """Return the steps that a `PartitionRewriter` of this name reports to `on_step`."""
-    return tuple(f"{name} {step}" for step in ("stage", *COMMIT_STEPS))
 
 
 @dataclass(slots=True)
@@ -96,7 +91,7 @@ class PartitionRewriter:
         new_id: Callable[[], str],
         on_step: Callable[[str], None],
     ) -> None:
-        """`clock` returns µs, and `new_id` a unique writer ID. `on_step` gets each of `rewrite_steps(name)`."""
+        """`clock` returns µs, and `new_id` a unique writer ID. `on_step` gets steps such as "compact stage"."""
         self._storage = storage
         self._clock = clock
         self._new_id = new_id

@@ -17,10 +17,9 @@ from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import RETIRED_FILE_GRACE, FileRef, Horizon
 from sinks.formats.tables import TABLE_ORDERS, TABLES
 from sinks.maintenance.compaction import MIN_FILES_TO_MERGE, TARGET_BYTES, decided_through, groups_to_merge
-from sinks.maintenance.rewriting import rewrite_steps
 from tests.support.lake.auditing import audited
 from tests.support.lake.compacting import Died, all_rows, assert_published, dying, lab_with_small_files
-from tests.support.lake.rows import DAY, manifest
+from tests.support.lake.rows import DAY, manifest, rewrite_steps
 from tests.support.pipeline.lab import Lab
 
 MONTH = 30 * DAY

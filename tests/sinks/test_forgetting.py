@@ -10,9 +10,9 @@ import pytest
 from operations.local_worker import LocalWorker
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.forgetting import UnitMatches, UnitRemover
-from sinks.maintenance.rewriting import rewrite_steps
 from tests.support.lake.auditing import audited, busy_lab, newest
 from tests.support.lake.compacting import Died, copy_lake, dying
+from tests.support.lake.rows import rewrite_steps
 from tests.support.lake.searching import files_with
 from tests.support.pipeline.lab import Lab, exposure, outcome, unit_event
 

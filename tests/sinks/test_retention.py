@@ -9,9 +9,9 @@ import pytest
 from contracts.durations import DAY
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
-from sinks.maintenance.rewriting import rewrite_steps
 from tests.support.lake.auditing import audited, busy_lab, newest
 from tests.support.lake.compacting import Died, all_rows, copy_lake, dying
+from tests.support.lake.rows import rewrite_steps
 from tests.support.lake.searching import files_with
 from tests.support.pipeline.lab import NOON, Lab, exposure, outcome
 

@@ -15,10 +15,10 @@ from operations.audit.audit import audit
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import SCHEMA_VERSION
 from sinks.formats.tables import FACTS
-from sinks.maintenance.rewriting import rewrite_steps
 from sinks.snapshot import list_snapshot
 from sinks.time_selection import TimeSelection
 from tests.support.lake.released import RELEASES, Release
+from tests.support.lake.rows import rewrite_steps
 from unit_metrics.views import connect
 
 

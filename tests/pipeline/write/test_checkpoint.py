@@ -9,7 +9,6 @@ import pyarrow.parquet as pq
 import pytest
 
 from contracts.errors import DamagedFile, Fenced, StorageUnavailable
-from pipeline.write.checkpoint import STEPS
 from pipeline.write.staging import ClosePostponed
 from sinks.committing.archives import MAX_INLINE_ENTRIES, archive_long_lists
 from sinks.committing.lineage import Lineage
@@ -134,7 +133,7 @@ def test_recovery_continues_from_the_newest_manifest() -> None:
     assert len(lab.fates()) == 6
 
 
-@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize("step", ["stage", "flush", "commit", "publish", "prune"])
 def test_a_crash_before_any_step_causes_no_loss_or_duplicates(step: str) -> None:
     lab = lab_with_a_day()
 

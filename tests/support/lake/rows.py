@@ -95,3 +95,8 @@ def stage_rows(storage: Storage, name: str, rows: pa.Table, origin: FileOrigin) 
     writer = TableWriter(storage, origin, max_buffered_bytes=2**30)
     writer.add(name, rows)
     return writer.finish()
+
+
+def rewrite_steps(name: str) -> tuple[str, ...]:
+    """Return the steps that a `PartitionRewriter` of this name must report to `on_step`."""
+    return tuple(f"{name} {step}" for step in ("stage", "commit", "publish", "prune"))
