@@ -101,7 +101,7 @@ class CopyBarrier:
         passed = {
             number: source.passed
             for number, source in self._sources.items()
-            if number != base.partition and self._may_copy(source, expects_copies=expects_copies)
+            if number != base.partition and self._may_copy(number, expects_copies=expects_copies)
         }
         through = min([self._newest, *passed.values()])
         slowest = min(passed, key=passed.__getitem__) if through < self._newest else None
@@ -114,16 +114,15 @@ class CopyBarrier:
         return [number for number, source in sources if not has_reached(source.next_offsets, _ends(topics, number))]
 
     def is_stuck(self, partition: int) -> bool:
-        return self._is_stuck(self._sources[partition])
+        moved_at = self._sources[partition].moved_at
+        return moved_at is not None and self._observed_at - moved_at >= self._patience
 
-    def _is_stuck(self, source: _Source) -> bool:
-        return source.moved_at is not None and self._observed_at - source.moved_at >= self._patience
-
-    def _may_copy(self, source: _Source, *, expects_copies: bool) -> bool:
-        """Return whether other partitions must wait for a source."""
+    def _may_copy(self, partition: int, *, expects_copies: bool) -> bool:
+        """Return whether other partitions must wait for this partition."""
+        source = self._sources[partition]
         if source.progress and source.progress.manifest.has_backlog:
             return True
-        can_be_ignored = self._is_stuck(source) and source.is_known and not expects_copies
+        can_be_ignored = self.is_stuck(partition) and source.is_known and not expects_copies
         return self._reroute and not can_be_ignored
 
     def _update(self, number: int, progress: ReadProgress | None) -> None:

@@ -68,7 +68,7 @@ class TokenCache:
     ) -> None:
         """Fetch nothing yet. `extensions` are sent with each token."""
         self._fetch = fetch
-        self._extensions = dict(extensions)
+        self.extensions = dict(extensions)
         self._clock = clock
         self._lock = threading.Lock()
         self._token = AccessToken("", 0.0)
@@ -95,10 +95,7 @@ class TokenCache:
         except KafkaUnavailable as error:
             log.warning("%s", error)  # librdkafka does not log the exception
             raise
-        return token.value, token.expires_at, "", self._extensions
-
-    def extensions(self) -> dict[str, str]:
-        return self._extensions
+        return token.value, token.expires_at, "", self.extensions
 
 
 @cache

@@ -39,7 +39,7 @@ _ATTEMPT: Final = re.compile(r"(\d{12})-[0-9a-f]+")
 class ManifestCommitter:
     """Commits manifests for one worker; use a partition from one thread at a time."""
 
-    def __init__(self, storage: Storage, on_step: Callable[[str], None]) -> None:
+    def __init__(self, storage: Storage, on_step: Callable[[str], None] = lambda _: None) -> None:
         """`on_step` is called with the name of each step as it begins."""
         self._storage = storage
         self._on_step = on_step

@@ -149,7 +149,7 @@ class GenerationChange:
                 return base
             sealed = base.successor(self.writer, self.clock(), retire=(), sealed=True)
             with suppress(Fenced):  # its worker has committed meanwhile
-                ManifestCommitter(self.storage, lambda _: None).commit(sealed)
+                ManifestCommitter(self.storage).commit(sealed)
                 return sealed
 
     def _carry_events(self, manifest: Manifest, carried: Sequence[_CarriedFiles]) -> None:

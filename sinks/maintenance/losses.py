@@ -46,7 +46,7 @@ def skip_expired(storage: Storage, base: Manifest, gaps: Sequence[Gap], writer: 
         topics[gap.kind] = topics[gap.kind].model_copy(update={"next_offset": gap.next_offset})
         lost[base.log(gap.topic)] = [(base.topics[gap.kind].next_offset, topics[gap.kind].next_offset)]
     manifest = base.successor(writer, now, retire=(), topics=topics)
-    _commit(storage, _add_losses(storage, manifest, gaps, lost))
+    ManifestCommitter(storage).commit(_add_losses(storage, manifest, gaps, lost))
 
 
 def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> list[Gap]:
@@ -83,7 +83,7 @@ def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> 
     retire = base.state_file_names() - {file.name for file in (*segments, *residue)}
     manifest = base.successor(writer, now, retire, segments=segments, residue=residue)
     manifest = _add_losses(storage, manifest, gaps, {span.log: offsets for span, offsets in lost.items()})
-    _commit(storage, _recount_open_events(storage, manifest))
+    ManifestCommitter(storage).commit(_recount_open_events(storage, manifest))
     return gaps
 
 
@@ -166,7 +166,3 @@ def _recount_open_events(storage: Storage, manifest: Manifest) -> Manifest:
     events = undecided_events(storage, manifest, manifest.segments, decided_offsets(storage, manifest))
     offsets = manifest.inherited.offsets + sum(map(len, events)) - manifest.open_events
     return manifest.model_copy(update={"inherited": manifest.inherited.model_copy(update={"offsets": offsets})})
-
-
-def _commit(storage: Storage, manifest: Manifest) -> None:
-    ManifestCommitter(storage, lambda _: None).commit(manifest)

@@ -103,4 +103,4 @@ class TokenProvider(AbstractTokenProvider):  # type: ignore[misc]
             raise KafkaConnectionError(str(error)) from error
 
     def extensions(self) -> dict[str, str]:
-        return self._tokens.extensions()
+        return self._tokens.extensions
