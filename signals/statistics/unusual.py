@@ -104,10 +104,6 @@ class HarmLimit(NamedTuple):
         ]
         return cls(mean, shares)
 
-    @property
-    def median(self) -> float:
-        return self.shares[0].value
-
     def is_exceeded(self, log: ValueLog) -> bool:
         is_mean_exceeded = np.average(log.value, weights=log.unit_weights) > self.mean
         return bool(is_mean_exceeded) and any(share.is_exceeded(log) for share in self.shares)
