@@ -86,16 +86,8 @@ class CheckpointWriter:
         already_committed = self._committer.finish_failed_commit(base)
         if already_committed is not None:
             return already_committed
-        stamp = FileOrigin(
-            lake_id=base.lake_id,
-            partition=base.partition,
-            seq=base.seq + 1,
-            writer=self.new_id(),
-            pipeline_version=base.pipeline_version,
-            offsets={
-                topic.name: (topic.next_offset, unsaved.next_offsets[topic.name]) for topic in base.topics.values()
-            },
-        )
+        offsets = {topic: (first, unsaved.next_offsets[topic]) for topic, first in base.next_offsets.items()}
+        stamp = FileOrigin.after(base, self.new_id(), offsets)
         self.on_events(unsaved.events, base.partition)
         self.on_step("stage")
         staging = StagedCheckpoint(

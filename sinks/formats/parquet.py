@@ -67,9 +67,9 @@ class FileOrigin:
     """By topic: the offsets that this checkpoint read, half-open."""
 
     @classmethod
-    def after(cls, base: Manifest, writer: str) -> Self:
-        """Return the origin of the files of a commit that follows `base` and reads no records."""
-        return cls(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, {})
+    def after(cls, base: Manifest, writer: str, offsets: Mapping[str, Range] = {}) -> Self:
+        """Return the origin of the files of a commit that follows `base`. By default, it reads no records."""
+        return cls(base.lake_id, base.partition, base.seq + 1, writer, base.pipeline_version, offsets)
 
     @property
     def file_stem(self) -> str:
