@@ -36,6 +36,7 @@ class _Declaration(NamedTuple):
     name: str
     content: str
     writers: tuple[Writer, ...]
+    """The commands that create or delete files in it."""
     unit_ids: UnitIds
     recovery: Recovery
 
@@ -43,21 +44,12 @@ class _Declaration(NamedTuple):
 class Folder(StrEnum):
     """A top-level folder of a lake. A member is the folder's name, so `f"{Folder.STEPS}/a.json"` is `steps/a.json`."""
 
-    content: str
-    writers: tuple[Writer, ...]
-    """The commands that create or delete files in it."""
-    unit_ids: UnitIds
-    recovery: Recovery
+    declaration: _Declaration
 
-    def __new__(
-        cls, name: str, content: str, writers: tuple[Writer, ...], unit_ids: UnitIds, recovery: Recovery
-    ) -> Self:
+    def __new__(cls, name: str, *fields: object) -> Self:
         folder = str.__new__(cls, name)
         folder._value_ = name
-        folder.content = content
-        folder.writers = writers
-        folder.unit_ids = unit_ids
-        folder.recovery = recovery
+        folder.declaration = _Declaration._make([name, *fields])
         return folder
 
     MANIFESTS = _Declaration(

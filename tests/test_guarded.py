@@ -35,7 +35,7 @@ HARMLESS = {("relay", "without the lake"), ("responder", "without the lake")}
 """The faults despite which the candidate is rolled back."""
 
 DENIALS = [(folder, "all requests") for folder in Folder]
-DENIALS += [(folder, "writes") for folder in Folder if {"worker", "respond"} & {*folder.writers}]
+DENIALS += [(folder, "writes") for folder in Folder if {"worker", "respond"} & {*folder.declaration.writers}]
 
 
 @pytest.fixture

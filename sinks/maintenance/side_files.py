@@ -1,4 +1,4 @@
-"""Erases forgotten IDs from the files of a lake that no manifest names, as `Folder.unit_ids` says for each folder."""
+"""Erases forgotten IDs from the files of a lake that no manifest names, as each folder's `unit_ids` says."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -71,7 +71,7 @@ def _report(storage: Storage, unit_ids: UnitIds, find_ids: Callable[[str], set[s
 
 
 def _files(storage: Storage, unit_ids: UnitIds) -> list[str]:
-    return storage.list(*(folder for folder in Folder if folder.unit_ids == unit_ids))
+    return storage.list(*(folder for folder in Folder if folder.declaration.unit_ids == unit_ids))
 
 
 def _read_text(storage: Storage, name: str) -> str:

@@ -77,7 +77,7 @@ class ReleaseOnKafka(Rehearsal):
 
     @contextmanager
     def writing_as(self, *writers):
-        others = [folder for folder in Folder if {*writers}.isdisjoint(folder.writers)]
+        others = [folder for folder in Folder if {*writers}.isdisjoint(folder.declaration.writers)]
         before = {folder: self.storage.versions(folder) for folder in others}
         yield
         assert [folder for folder in others if self.storage.versions(folder) != before[folder]] == [], writers
@@ -129,7 +129,7 @@ def test_a_step_that_is_taken_while_a_rule_names_the_user_does_not_store_the_id(
         release.respond()
 
     assert "leave out users by targetingKey" in release.desk.read().history.current.detail
-    fixed_files = release.storage.list(*(folder for folder in Folder if folder.unit_ids == "fixed"))
+    fixed_files = release.storage.list(*(folder for folder in Folder if folder.declaration.unit_ids == "fixed"))
     assert [name for name in fixed_files if USER.encode() in release.storage.read(name)] == []
 
 

@@ -41,23 +41,26 @@ def folders_in(text):
     return sorted(re.findall(r"`([a-z-]+)/`", text))
 
 
+def row_of(folder):
+    declared = folder.declaration
+    return f"| `{folder}/` | {declared.content} | {UNIT_IDS[declared.unit_ids]} | {RECOVERIES[declared.recovery]} |"
+
+
 def test_the_architecture_has_a_row_for_each_folder():
-    expected = [
-        f"| `{folder}/` | {folder.content} | {UNIT_IDS[folder.unit_ids]} | {RECOVERIES[folder.recovery]} |"
-        for folder in Folder
-    ]
+    expected = [row_of(folder) for folder in Folder]
     assert re.findall(r"^\| `.+", section("architecture", "Layout of a lake"), re.MULTILINE) == expected
 
 
 def test_a_restore_copies_each_folder_that_nothing_can_compute_again():
     [copied] = re.findall(r'^parts="(.+)"$', section("backups", "Restore"), re.MULTILINE)
-    assert sorted(copied.split()) == sorted(folder for folder in Folder if folder.recovery == "copied")
+    assert sorted(copied.split()) == sorted(folder for folder in Folder if folder.declaration.recovery == "copied")
 
 
 def test_the_permissions_list_the_folders_of_each_writer():
     rows = re.findall(r"^\| `evidence (\w+).*?\|(.+)", section("buckets", "Permissions"), re.MULTILINE)
     assert {command: folders_in(folders) for command, folders in rows} == {
-        writer: sorted(folder for folder in Folder if writer in folder.writers) for writer in get_args(Writer)
+        writer: sorted(folder for folder in Folder if writer in folder.declaration.writers)
+        for writer in get_args(Writer)
     }
 
 
@@ -68,7 +71,7 @@ def test_the_upgrade_notes_name_each_new_folder():
 
 def test_the_page_on_forgetting_names_the_folders_that_may_keep_an_id():
     rows = re.findall(r"^\| (`.+?) \|", section("forgetting", "Forget a person"), re.MULTILINE)
-    kept = [folder for folder in Folder if folder.unit_ids in {"fixed", "mirrored"}]
+    kept = [folder for folder in Folder if folder.declaration.unit_ids in {"fixed", "mirrored"}]
     assert folders_in(" ".join(rows)) == sorted(kept)
 
 
