@@ -25,7 +25,7 @@ from sinks.snapshot import manifests_of_unit
 from sinks.storage import open_storage, parallel_map
 from sinks.storage.protocol import StoredFile
 from unit_metrics.lake.failures import translated_file_errors
-from unit_metrics.lake.lazy import UnitDataset
+from unit_metrics.lake.lazy import dataset_by_unit
 from unit_metrics.tasks.reader import LakePart
 
 _SCHEMA: Final = FACTS.append(pa.field("final_at", TIMESTAMP))
@@ -49,7 +49,7 @@ _VIEW: Final = """
 def create_live_facts(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
     """Create the view; pass this function to `connect`."""
     connection.execute("USE source")
-    connection.from_arrow(UnitDataset(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
+    connection.from_arrow(dataset_by_unit(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
     connection.execute("USE memory.main")
     connection.execute(_VIEW)
 

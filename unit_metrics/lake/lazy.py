@@ -25,15 +25,21 @@ class LazyTable:
         return reader.__arrow_c_stream__(requested_schema)
 
 
-class _ComputedDataset(ds.InMemoryDataset):  # type: ignore[misc]
-    """Like `LazyTable`, but a subclass computes only what a query needs.
+class LazyDataset(ds.InMemoryDataset):  # type: ignore[misc]
+    """Like `LazyTable`, but computes only what a query needs.
+
+    `compute` takes the names of the needed columns and the query's filter. It returns batches with at least these
+    columns, and at least the rows that pass the filter.
 
     It relies on DuckDB calling `scanner(columns=, filter=).to_reader()` on any subclass of a data set. A batch is read
     only when the query asks for it, whereas Arrow's own data sets read ahead, however slow the query is.
     """
 
-    def __init__(self, schema: pa.Schema) -> None:
+    def __init__(
+        self, schema: pa.Schema, compute: Callable[[Sequence[str], pc.Expression], Iterable[pa.RecordBatch]]
+    ) -> None:
         super().__init__(schema.empty_table())
+        self._compute = compute
 
     def scanner(self, columns: Sequence[str] | None, filter: pc.Expression | None) -> SimpleNamespace:  # noqa: A002
         """Return an object whose `to_reader` reads these columns and rows."""
@@ -46,10 +52,6 @@ class _ComputedDataset(ds.InMemoryDataset):  # type: ignore[misc]
         selected = (batch.select(schema.names) for batch in batches)
         return SimpleNamespace(to_reader=lambda: pa.RecordBatchReader.from_batches(schema, selected))
 
-    def _compute(self, names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
-        """Return batches with at least these columns, and at least the rows that meet the condition."""
-        raise NotImplementedError
-
     def _reads(self, condition: pc.Expression, name: str) -> bool:
         """Return whether a condition reads a column. Arrow cannot list these, but refuses a schema that lacks one."""
         try:
@@ -59,50 +61,31 @@ class _ComputedDataset(ds.InMemoryDataset):  # type: ignore[misc]
         return False
 
 
-class LazyDataset(_ComputedDataset):
-    """Reads only the columns that a query needs; `batches` takes their names."""
-
-    def __init__(self, schema: pa.Schema, batches: Callable[[Sequence[str]], Iterable[pa.RecordBatch]]) -> None:
-        super().__init__(schema)
-        self._batches = batches
-
-    def _compute(self, names: Sequence[str], _condition: pc.Expression) -> Iterable[pa.RecordBatch]:
-        return self._batches(names)
+def dataset_by_unit(schema: pa.Schema, batches: Callable[[str | None], Iterable[pa.RecordBatch]]) -> LazyDataset:
+    """Compute only one unit for a query with the filter `unit_id = …`. `batches` takes that ID, or None for all."""
+    return LazyDataset(schema, lambda _, condition: batches(ds.get_partition_keys(condition).get("unit_id")))
 
 
-class UnitDataset(_ComputedDataset):
-    """Computes only one unit for a query with the filter `unit_id = …`. `batches` takes that ID, or None for all."""
-
-    def __init__(self, schema: pa.Schema, batches: Callable[[str | None], Iterable[pa.RecordBatch]]) -> None:
-        super().__init__(schema)
-        self._batches = batches
-
-    def _compute(self, _names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
-        return self._batches(ds.get_partition_keys(condition).get("unit_id"))
-
-
-class ExperimentDataset(_ComputedDataset):
-    """Computes only the experiments that a query's filter on `experiment_key` allows.
+def dataset_by_experiment(
+    schema: pa.Schema,
+    keys: Iterable[str | None],
+    batches: Callable[[Sequence[str | None], Sequence[str]], Iterable[pa.RecordBatch]],
+) -> LazyDataset:
+    """Compute only the experiments that a query's filter on `experiment_key` allows.
 
     `batches` takes the keys of these experiments, and the names of the columns that the query needs.
     """
+    distinct_keys = [*dict.fromkeys(keys)]
 
-    def __init__(
-        self,
-        schema: pa.Schema,
-        keys: Iterable[str | None],
-        batches: Callable[[Sequence[str | None], Sequence[str]], Iterable[pa.RecordBatch]],
-    ) -> None:
-        super().__init__(schema)
-        self._keys = [*dict.fromkeys(keys)]
-        self._batches = batches
+    def compute(names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
+        return batches([key for key in distinct_keys if _may_match(schema, key, condition)], names)
 
-    def _compute(self, names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
-        return self._batches([key for key in self._keys if self._may_match(key, condition)], names)
+    return LazyDataset(schema, compute)
 
-    def _may_match(self, key: str | None, condition: pc.Expression) -> bool:
-        """Ask Arrow whether it would read a partition that has only this key. No file is opened."""
-        column = pc.field("experiment_key")
-        partition = column.is_null() if key is None else column == key
-        files = ds.FileSystemDataset.from_paths(["-"], self.schema, ds.IpcFileFormat(), LocalFileSystem(), [partition])
-        return bool([*files.get_fragments(condition)])
+
+def _may_match(schema: pa.Schema, key: str | None, condition: pc.Expression) -> bool:
+    """Ask Arrow whether it would read a partition that has only this experiment key. No file is opened."""
+    column = pc.field("experiment_key")
+    partition = column.is_null() if key is None else column == key
+    files = ds.FileSystemDataset.from_paths(["-"], schema, ds.IpcFileFormat(), LocalFileSystem(), [partition])
+    return bool([*files.get_fragments(condition)])

@@ -43,7 +43,7 @@ class OpenEvents:
 
     def with_is_open(self) -> LazyDataset:
         """Return the rows of the segments with the column `is_open`."""
-        return LazyDataset(COLUMNS.append(_IS_OPEN), lambda names: combine_batches(self.read(names)))
+        return LazyDataset(COLUMNS.append(_IS_OPEN), lambda names, _: combine_batches(self.read(names)))
 
     def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Yield some columns of `with_is_open`."""

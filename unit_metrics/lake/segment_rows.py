@@ -134,7 +134,7 @@ class SegmentRows:
         return len(self._small) + len(self._large)
 
     def all(self) -> LazyDataset:
-        def read(names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        def read(names: Sequence[str], _condition: pc.Expression) -> Iterator[pa.RecordBatch]:
             return combine_batches(batch for segment in self.segments() for batch in segment.read(names))
 
         return LazyDataset(COLUMNS, read)

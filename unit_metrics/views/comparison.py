@@ -26,7 +26,7 @@ from unit_metrics.entries.profiles import ATTRIBUTES, SEGMENTS, decode_attribute
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.selection import open_experiment
 from unit_metrics.lake.flag_views import added_columns, metric_columns, view_name
-from unit_metrics.lake.lazy import ExperimentDataset
+from unit_metrics.lake.lazy import dataset_by_experiment
 from unit_metrics.tasks.distribution import WeightedDistribution
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
@@ -102,7 +102,7 @@ def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePar
     connection.create_function("weighted_quantile", _quantile_of_lists, [numbers, numbers, "DOUBLE"], "DOUBLE")
     for flag_key, versions in lake.snapshot.versions_by_flag.items():
         keys = (version.experiment_key for version in versions if version.experiment_key)
-        rows = ExperimentDataset(comparison_schema(versions), keys, partial(_read_rows, lake, flag_key))
+        rows = dataset_by_experiment(comparison_schema(versions), keys, partial(_read_rows, lake, flag_key))
         connection.from_arrow(rows).create_view(view_name("comparison", flag_key))
 
 

@@ -27,7 +27,7 @@ from unit_metrics.kernel.eligibility import matches_sql
 from unit_metrics.lake.batches import BATCH_ROWS
 from unit_metrics.lake.connection import connect_to_snapshot
 from unit_metrics.lake.flag_views import metric_columns, view_name
-from unit_metrics.lake.lazy import ExperimentDataset
+from unit_metrics.lake.lazy import dataset_by_experiment
 from unit_metrics.lake.metrics import EventName, group_by_source
 from unit_metrics.lake.templates import render
 from unit_metrics.tasks.engine import LocalEngine
@@ -69,7 +69,7 @@ def create_unit_views(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> 
     """Create the view of each flag. A query of a view reads the connection's snapshot again."""
     for flag_key, versions in lake.snapshot.versions_by_flag.items():
         view = _UnitView(lake, flag_key, versions)
-        rows = ExperimentDataset(view.schema, (version.experiment_key for version in versions), view.read)
+        rows = dataset_by_experiment(view.schema, (version.experiment_key for version in versions), view.read)
         connection.from_arrow(rows).create_view(view_name("units", flag_key))
 
 
