@@ -53,8 +53,12 @@ SELECT
     logs.first_offset,
     logs.next_offset,
     count(*) FILTER (fate = 'joined') AS joined,
-    $unjoined,
-    $refused,
+    {% for reason in unjoined %}
+    count(*) FILTER (fate = 'unjoined' AND reason = {{ reason | literal }}) AS {{ reason }},
+    {% endfor %}
+    {% for reason in refused %}
+    count(*) FILTER (fate = 'refused' AND reason = {{ reason | literal }}) AS {{ reason }},
+    {% endfor %}
     count(*) FILTER (fate = 'by_unit') AS by_unit,
     count(*) FILTER (fate = 'undelivered') AS undelivered,
     count(*) FILTER (fate = 'open') AS open,

@@ -11,7 +11,6 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from string import Template
 from typing import Final, TypeVar
 
 import duckdb
@@ -28,7 +27,6 @@ from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
-from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
@@ -40,28 +38,11 @@ _T = TypeVar("_T")
 
 _TABLE_VIEWS: Final = {table: table for table in TABLES} | {"facts": "source.facts"}
 
-
-def _count_columns(condition: str, names: Iterable[str]) -> str:
-    """Return a column for each name, with the number of rows that meet the condition; `{}` in it is the name."""
-    return ",\n    ".join(f"count(*) FILTER ({condition.format(literal(name))}) AS {name}" for name in names)
-
-
-def _template(name: str) -> Template:
-    return Template((Path(__file__).parent / name).read_text(encoding="utf-8"))
-
-
-_VIEWS: Final = _template("views.sql").substitute(
-    marked=_count_columns("list_contains(flags, {})", MARKS),
-    open_units=render("lake/open_units.sql"),
-    unit_event_key=UNIT_EVENT_KEY,
-)
-
-_ACCOUNT: Final = _template("account.sql").substitute(
-    unjoined=_count_columns("fate = 'unjoined' AND reason = {}", UNJOINED_REASONS),
-    refused=_count_columns(
-        "fate = 'refused' AND reason = {}",
-        [*(reason for reason in REASONS if reason not in UNJOINED_REASONS), "rerouted"],
-    ),
+_VIEWS: Final = render("lake/views.sql", marks=MARKS)
+_ACCOUNT: Final = render(
+    "lake/account.sql",
+    unjoined=UNJOINED_REASONS,
+    refused=[*(reason for reason in REASONS if reason not in UNJOINED_REASONS), "rerouted"],
 )
 
 

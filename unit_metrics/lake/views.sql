@@ -182,7 +182,7 @@ with_flag AS (
 without_flag AS (
     SELECT *, 'by_unit' AS fate
     FROM source.current_unit_events
-    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, $unit_event_key ORDER BY generation, "offset")
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, {{ UNIT_EVENT_KEY }} ORDER BY generation, "offset")
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,
@@ -202,7 +202,7 @@ WHERE kind = 'exposure';
 -- A row is a unit whose fact window is open.
 CREATE VIEW open_units WITH (defer_binding) AS
 SELECT * REPLACE (coalesce(map_from_entries(attributes), MAP {}) AS attributes)
-FROM ($open_units);
+FROM ({% include "lake/open_units.sql" %});
 
 -- A row is a version of a contract: its epoch, and how many facts were computed under it.
 CREATE VIEW contracts WITH (defer_binding) AS
@@ -237,8 +237,10 @@ SELECT
     epoch,
     variation,
     count(*) AS facts,
-    count(*) FILTER (clean) AS clean,
-    $marked
+    count(*) FILTER (clean) AS clean
+    {% for mark in marks %}
+    , count(*) FILTER (list_contains(flags, {{ mark | literal }})) AS {{ mark }}
+    {% endfor %}
 FROM facts
 GROUP BY flag_key, epoch, variation
 ORDER BY flag_key, epoch, variation;
