@@ -16,6 +16,7 @@ from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Metric, RatioMetric
 from contracts.metric_traits import silence_counts_as_gap
+from sinks.committing.manifest import merge_ranges
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import GroupValues, ReadValues, read_ratio, values_of
@@ -203,7 +204,7 @@ def _find_uncovered(
         return TimeSpan(int(minutes[run][0]), int(minutes[run][-1]) + MINUTE)
 
     spans = [*map(span_of, silences), *_find_undelivered(cohort, metric, entered=span_of(slice(None)))]
-    return _merge_overlapping(spans), ControlAndCandidate(*stopped_since)
+    return [*map(TimeSpan._make, merge_ranges(spans))], ControlAndCandidate(*stopped_since)
 
 
 def _find_undelivered(cohort: Cohort, metric: Metric, entered: TimeSpan) -> list[TimeSpan]:
@@ -212,16 +213,6 @@ def _find_undelivered(cohort: Cohort, metric: Metric, entered: TimeSpan) -> list
     long_gaps = [days for days in cohort.horizon.missing_days.get(metric.name, ()) if days.length > quarter]
     spans = [TimeSpan(days.since - 3 * quarter, days.until - quarter).intersection(entered) for days in long_gaps]
     return [span for span in spans if span.length]
-
-
-def _merge_overlapping(spans: Sequence[TimeSpan]) -> list[TimeSpan]:
-    merged: list[TimeSpan] = []
-    for span in sorted(spans):
-        if merged and span.since <= merged[-1].until:
-            merged[-1] = TimeSpan(merged[-1].since, max(merged[-1].until, span.until))
-        else:
-            merged.append(span)
-    return merged
 
 
 def _count_compared(cohort: Cohort, due: ControlAndCandidate[DueUnits]) -> int:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import takewhile
 from typing import Final
 
 from contracts.durations import DAY
@@ -75,10 +76,5 @@ def look_back(contract: Contract) -> int:
 
 def _experiments_until(key: str | None, versions: Iterable[Contract]) -> list[Contract]:
     """Return the versions with an experiment that come before the first version with this key."""
-    others = []
-    for version in versions:
-        if version.experiment_key == key:
-            break
-        if version.experiment_key:
-            others.append(version)
-    return others
+    others = takewhile(lambda version: version.experiment_key != key, versions)
+    return [version for version in others if version.experiment_key]
