@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from contracts.aggregates import aggregate_traits
+from contracts.aggregates import AggregateTraits, aggregate_traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from contracts.metric_traits import is_expected_per_request
 from contracts.relay_markers import UNREADABLE_PREFIX
@@ -39,12 +39,8 @@ class MetricColumn:
         return aggregate_sql(self.metric, self.name)
 
     @property
-    def reads_values(self) -> bool:
-        return aggregate_traits(self.metric.aggregate).reads_values
-
-    @property
-    def counts_events(self) -> bool:
-        return aggregate_traits(self.metric.aggregate).counts_events
+    def traits(self) -> AggregateTraits:
+        return aggregate_traits(self.metric.aggregate)
 
     @property
     def unreadable_mark(self) -> str | None:
@@ -98,14 +94,11 @@ class MetricGroup:
         return sorted({column.metric.event for column in self.columns if column.metric.step_rule})
 
     @property
-    def longest_window(self) -> int:
-        return max((column.metric.window_us for column in self.columns), default=DEFAULT_WINDOW)
-
-    @property
     def window(self) -> MetricWindow:
         """The metric window that covers the windows of all these metrics."""
         minimum = max((column.metric.window.minimum for column in self.columns), default=DEFAULT_WINDOW)
-        return MetricWindow(minimum, self.longest_window)
+        maximum = max((column.metric.window_us for column in self.columns), default=DEFAULT_WINDOW)
+        return MetricWindow(minimum, maximum)
 
 
 def group_by_source(

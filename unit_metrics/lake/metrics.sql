@@ -18,7 +18,7 @@ age BETWEEN {{ column.metric.min_event_age }} AND {{ column.metric.window_us - 1
 {% macro reading(column, value) -%}
 {% if column.metric.field is none %}
 1::DOUBLE
-{%- elif column.counts_events %}
+{%- elif column.traits.counts_events %}
 if({{ value }} IS NULL, 'NaN', 1::DOUBLE)
 {%- else %}
 coalesce({{ value }}, 'NaN')
@@ -35,7 +35,7 @@ CASE WHEN {{ is_read(column) }} THEN
 {% if column.metric.where %}
     CASE {{ column.meets(has_maps=has_maps) }}
         WHEN true THEN {{ value }}
-        WHEN false THEN {{ "NULL" if column.reads_values else 0 }}
+        WHEN false THEN {{ "NULL" if column.traits.reads_values else 0 }}
         ELSE 'NaN'::DOUBLE
     END
 {% else %}

@@ -17,10 +17,10 @@
         {% endif %}
         {% endfor %}
     -- A window lies within two periods. Without them, each reading would meet its unit's entries of all experiments.
-    {% set period = source.longest_window + EARLINESS %}
+    {% set period = source.window.maximum + EARLINESS %}
     FROM (SELECT *, (epoch_us(event_time) + {{ EARLINESS }}) // {{ period }} AS period FROM ({{ metrics.readings(source, flag_key, since) }}))
     JOIN (SELECT *, epoch_us(entered_at) // {{ period }} + unnest([0, 1]) AS period FROM {{ entries }}) USING (unit_id, period)
-    WHERE age >= -{{ EARLINESS }} AND age < {{ source.longest_window }}
+    WHERE age >= -{{ EARLINESS }} AND age < {{ source.window.maximum }}
     QUALIFY row_number() OVER (PARTITION BY hash(unit_id, variation, entered_at, copy) ORDER BY arrival, checksum) = 1
 ),
 {{ source.name }} AS (

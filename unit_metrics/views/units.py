@@ -152,7 +152,7 @@ class _UnitView:
             experiments=[*_experiments(self.versions)],
             days_before_tests=self._days_before_tests(wanted),
             skipped_versions=[version.version for version in self.versions if version.experiment_key not in keys],
-            longest_window=max((source.longest_window for source in event_sources), default=0),
+            longest_window=max((source.window.maximum for source in event_sources), default=0),
         )
 
 
