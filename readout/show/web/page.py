@@ -6,12 +6,10 @@ from importlib.resources import files
 from itertools import groupby
 from typing import Final
 
-from jinja2 import Environment, FunctionLoader, StrictUndefined
+from jinja2 import Environment
 from markupsafe import Markup
 
 from contracts.flags import ROUTE_DIMENSIONS
-from contracts.formatting import count_of, noun_for
-from readout import format as figures
 from readout.decide.explain import explanation, gate_words, rollbacks, undecided
 from readout.observed import INCIDENTS
 from readout.result import BaseReadout, FullReadout, MetricRow
@@ -24,6 +22,7 @@ from readout.show.web.links import with_links
 from readout.show.web.model_health import health_section
 from readout.show.web.plots import ReleasePlots
 from readout.show.web.right_now import right_now_section
+from readout.show.web.site import site_environment
 
 _TITLES: Final = dict(zip(ROUTE_DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
 
@@ -76,25 +75,13 @@ def page(
 
 def from_template(template: str, **values: object) -> str:
     """Render a template of this package with these values."""
-    style = Markup(_read_resource("page.css"))  # noqa: S704 - our own file
-    return _environment().get_template(template).render(style=style, figures=figures, **values)
+    style = Markup(files(__package__).joinpath("page.css").read_text("utf-8"))  # noqa: S704 - our own file
+    return _environment().get_template(template).render(style=style, **values)
 
 
 @cache
 def _environment() -> Environment:
-    environment = Environment(
-        loader=FunctionLoader(_read_resource),
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-    )
-    environment.filters.update(count_of=count_of, noun_for=noun_for)
-    return environment
-
-
-def _read_resource(name: str) -> str:
-    return files(__package__).joinpath(name).read_text("utf-8")
+    return site_environment().overlay(trim_blocks=True, lstrip_blocks=True)
 
 
 def _header_variables(readout: BaseReadout, *, shows_test: bool) -> dict[str, object]:

@@ -41,7 +41,7 @@ class PageAge(NamedTuple):
 
 def render(template: str, root: str, **values: object) -> str:
     """Render a template with these values; `root` is the relative link from the page to the overview."""
-    return _environment().get_template(template).render(root=root, **values)
+    return site_environment().get_template(template).render(root=root, **values)
 
 
 def with_age(page: str, age: PageAge, now: datetime) -> str:
@@ -67,7 +67,7 @@ def path_segment(name: str) -> str:
 
 
 @cache
-def _environment() -> Environment:
+def site_environment() -> Environment:
     """Return the Jinja environment of the site, with its style sheets and the filters that its templates use."""
     loader = PackageLoader(__package__, "")
     environment = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, auto_reload=False)
