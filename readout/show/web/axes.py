@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 from contracts.formatting import duration
 from readout.format import moment
 
+MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions
+MIN_SHARE_AXIS: Final = 0.1  # so that a single failure looks small
 _COLOR_COUNT: Final = 6  # in page.css
 _ROUNDING_ERROR: Final = 1e-9
 _DAY_S: Final = 86_400

@@ -9,11 +9,10 @@ from markupsafe import Markup
 from readout.live_result import ModelHealth, RecentActivity, UsualFigure
 from readout.show import live_words
 from readout.show.health_words import MEASURES, Measure
-from readout.show.web.axes import PlotLine, PlotPoint, TimeAxis, TimePlot, ValueAxis
+from readout.show.web.axes import MIN_SHARE_AXIS, PlotLine, PlotPoint, TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
 
 _HOUR: Final = timedelta(hours=1)
-_MIN_SHARE_AXIS: Final = 0.1  # so that a single failure looks small
 
 
 class _MeasureRow(NamedTuple):
@@ -41,7 +40,7 @@ def _rows(health: ModelHealth, activity: RecentActivity, now: datetime) -> Itera
 
         # Both charts share an axis, so that their heights can be compared.
         values = [value for value in (*last_hour.values(), *last_week.values()) if value is not None]
-        axis = ValueAxis(0, max([_MIN_SHARE_AXIS * (kind == "unusable"), *values]))
+        axis = ValueAxis(0, max([MIN_SHARE_AXIS * (kind == "unusable"), *values]))
         spans = [("The last hour", last_hour, activity.step), ("The last week", last_week, _HOUR.total_seconds())]
 
         charts = []

@@ -8,13 +8,12 @@ from contracts.formatting import count_of, digits
 from readout.dead_letter_result import OpenDeadLetters
 from readout.format import moment, plain, shortlist
 from readout.pipeline_result import PipelineOverview, RecordFlow
-from readout.show.web.axes import BarSection, TimeAxis, TimePlot, ValueAxis
+from readout.show.web.axes import MIN_COUNT_AXIS, BarSection, TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
 from sinks.pipeline_health import PipelineHealth
 
 _MAX_FAULTS: Final = 5  # with a colour of their own
 _OTHER_FAULTS: Final = "other faults"
-_MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions
 
 _LINK_TITLES: Final = {
     "service": "Service",
@@ -89,7 +88,7 @@ def _letter_chart(letters: OpenDeadLetters) -> tuple[TimePlot, TimeAxis]:
     if len(totals) <= _MAX_FAULTS:
         del time.colors[_OTHER_FAULTS]
 
-    axis = ValueAxis(0, max(_MIN_COUNT_AXIS, *(sum(step.faults.values()) for step in letters.steps)))
+    axis = ValueAxis(0, max(MIN_COUNT_AXIS, *(sum(step.faults.values()) for step in letters.steps)))
     width = 100 / len(letters.steps)
     boxes = []
     for step in letters.steps:

@@ -1,7 +1,7 @@
 """The section "Right now" of a readout's page. The server refreshes it more often than the rest of the page."""
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from functools import partial
 from operator import attrgetter
@@ -13,7 +13,8 @@ from contracts.formatting import digits, share
 from readout.live_result import RecentActivity, RequestSummary
 from readout.show import live_words as words
 from readout.show.headline import describe_outages
-from readout.show.web.axes import TimeAxis, TimePlot, ValueAxis
+from readout.show.health_words import MEASURES
+from readout.show.web.axes import MIN_COUNT_AXIS, MIN_SHARE_AXIS, TimeAxis, TimePlot, ValueAxis
 from readout.show.web.site import render
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
 
@@ -24,12 +25,6 @@ _SHARES: Final = {
     **{fault: f"{fault.capitalize()} answers" for fault in ANSWER_FAULTS},
     "fallbacks": "Fallbacks",
 }
-_MEASURES: Final[Mapping[str, tuple[str, Callable[[float], str]]]] = {
-    "latency_ms": ("Median latency", words.format_latency),
-    "cost": ("Mean cost per request", words.format_cost),
-}
-_MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions
-_MIN_SHARE_AXIS: Final = 0.1  # so that a single failure looks small
 
 
 def right_now_section(
@@ -76,7 +71,7 @@ def _request_plot(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot
         else:
             counts.append({})  # draws no point
     highest = max((count for step in counts for count in step.values()), default=0)
-    axis = ValueAxis(0, max(highest, _MIN_COUNT_AXIS))
+    axis = ValueAxis(0, max(highest, MIN_COUNT_AXIS))
     incomplete_from = next(time.x(step.at) for step in activity.steps if step.at > complete_until)
     yield TimePlot("Requests", axis.ticks(digits), [*time.lines(counts, axis, digits)], incomplete_from=incomplete_from)
 
@@ -90,17 +85,17 @@ def _share_plots(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]
         steps = _by_step(activity, partial(words.share_of_requests, field=field))
         highest = max((part for step in steps for part in step.values()), default=0)
         if highest or field == "unanswered":
-            axis = ValueAxis(0, max(highest, _MIN_SHARE_AXIS))
+            axis = ValueAxis(0, max(highest, MIN_SHARE_AXIS))
             yield TimePlot(title, axis.ticks(share), [*time.lines(steps, axis, share)])
 
 
 def _measure_plots(activity: RecentActivity, time: TimeAxis) -> Iterator[TimePlot]:
     """Yield the charts of latency and of cost, if any outcome reports them."""
-    for field, (title, format_value) in _MEASURES.items():
-        steps = _by_step(activity, attrgetter(field))
+    for measure in (MEASURES["slow"], MEASURES["expensive"]):
+        steps = _by_step(activity, measure.of)
         if values := [value for step in steps for value in step.values()]:
             axis = ValueAxis(min(0, *values), max(values))
-            yield TimePlot(title, axis.ticks(format_value), [*time.lines(steps, axis, format_value)])
+            yield TimePlot(measure.title, axis.ticks(measure.format), [*time.lines(steps, axis, measure.format)])
 
 
 def _by_step(activity: RecentActivity, figure_of: Callable[[RequestSummary], float | None]) -> list[dict[str, float]]:
