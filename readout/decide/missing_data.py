@@ -83,30 +83,25 @@ class MissingData:
     kind: MissingKind
     is_of_candidate: bool
     shares: DataShares
-    up: float
-    down: float
-    """How far the incomplete variation's true value may be above (`up`) and below (`down`) its observed value."""
-
-    @property
-    def gap(self) -> float:
-        return self.shares.gap
+    bounds: _Bounds
+    """For the value of the incomplete variation."""
 
     @property
     def pauses_release(self) -> bool:
         """Whether the release pauses, rather than waits, if the metric has no good verdict in the worst case."""
         if self.kind == "exposures":
-            return self.gap > MAX_EXPOSURE_GAP
+            return self.shares.gap > MAX_EXPOSURE_GAP
         return self.is_of_candidate and self.kind != "responses"
 
     def max_favourable_bias(self, goal: str) -> float:
         """Return by how much the missing data may make the candidate look better than it is."""
-        return self.down if self._higher_favours_candidate(goal) else self.up
+        return self.bounds.down if self._higher_favours_candidate(goal) else self.bounds.up
 
     def max_adverse_bias(self, goal: str) -> float:
         """Return by how much the missing data may make the candidate look worse than it is."""
         if self.kind == "responses":  # harm among the users who respond is real harm
             return 0.0
-        return self.up if self._higher_favours_candidate(goal) else self.down
+        return self.bounds.up if self._higher_favours_candidate(goal) else self.bounds.down
 
     def _higher_favours_candidate(self, goal: str) -> bool:
         """Return whether a higher value in the incomplete variation makes the candidate look better."""
@@ -310,7 +305,7 @@ class _CompletenessCheck:
             check = replace(self, metric=per_unit, sample=sample, reference=reference)
             for missing in check.check_metric():
                 if missing.kind not in ignored_kinds:
-                    bounds = self._bound_ratio(missing, is_numerator=index == 0)
+                    bounds = self._bound_ratio(missing.bounds, is_numerator=index == 0)
                     yield self._report(missing.kind, missing.shares, bounds)
 
     def _allow_for_optional_values(self, missing: MissingData) -> Iterator[MissingData]:
@@ -327,7 +322,7 @@ class _CompletenessCheck:
             yield replace(missing, kind="responses")
 
     def _report(self, kind: MissingKind, shares: DataShares, bounds: _Bounds) -> MissingData:
-        return MissingData(kind, self.is_candidate, shares, bounds.up, bounds.down)
+        return MissingData(kind, self.is_candidate, shares, bounds)
 
     def _bound_missing_units(self, missing_share: float) -> _Bounds:
         """Return how far the variation's true value may be off if this share of its units lack a value.
@@ -362,8 +357,8 @@ class _CompletenessCheck:
         # The missing readings could add to a unit's total, so assume that they are extremely high.
         return _Bounds(up=missing_share * self._worst_case_total, down=bounds.down)
 
-    def _bound_ratio(self, missing: MissingData, *, is_numerator: bool) -> _Bounds:
-        """Return how far a ratio moves, given the missing data of its numerator or its denominator."""
+    def _bound_ratio(self, missing: _Bounds, *, is_numerator: bool) -> _Bounds:
+        """Return how far a ratio moves, given how far missing data moves its numerator or its denominator."""
         numerator, denominator = (abs(part.summary.value) if part.summary else 0.0 for part in self.sample.parts)
         if not denominator or math.isinf(missing.up):
             return _UNBOUNDED

@@ -249,11 +249,11 @@ class _Analysis:
             return None
 
         tolerated_bias = MAX_HIDDEN_MARGIN_SHARE * comparison.absolute_margin
-        for missing in sorted(comparison.missing_data, key=lambda missing: -missing.gap):
+        for missing in sorted(comparison.missing_data, key=lambda missing: -missing.shares.gap):
             may_flatter_candidate = missing.max_favourable_bias(self.metric.goal) > tolerated_bias
             may_wrong_candidate = missing.max_adverse_bias(self.metric.goal) > tolerated_bias
             # A large gap in control's data matters only if it could make the candidate look worse than it is.
-            is_large_gap = missing.gap > MAX_VALUE_GAP and (missing.is_of_candidate or may_wrong_candidate)
+            is_large_gap = missing.shares.gap > MAX_VALUE_GAP and (missing.is_of_candidate or may_wrong_candidate)
             if may_flatter_candidate or is_large_gap:
                 return MetricVerdict("unfit", "shortfall", comparison, missing_data=missing)
         return None
