@@ -539,8 +539,8 @@ def looks_better(row: EffectRow) -> bool:
     return row.low > 0 if row.goal == "increase" else row.high < 0
 
 
-def shown_difference(row: EffectRow, goal: str) -> Literal["better", "worse"] | None:
+def shown_difference(row: EffectRow) -> Literal["better", "worse"] | None:
     """Return on which side of 0 the whole interval of an effect is. A verdict also depends on the margin."""
     if row.low is None or row.high is None or row.low <= 0 <= row.high or row.verdict in {"too_few", "unfit"}:
         return None
-    return "better" if (row.low > 0) == (goal == "increase") else "worse"
+    return "better" if looks_better(row) else "worse"

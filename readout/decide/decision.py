@@ -210,7 +210,7 @@ class _Adviser:
         """Return the step after a canary that has passed: the A/B test, or all users if the plan has no test."""
         assessment = self.assessment
         rows = map(assessment.row, assessment.deciding_metrics)
-        losses = [f"{plain(row.name)} ({change(row)})" for row in rows if shown_difference(row, row.goal) == "worse"]
+        losses = [f"{plain(row.name)} ({change(row)})" for row in rows if shown_difference(row) == "worse"]
         reasons = (
             self._explain("tolerable_canary", changes=shortlist(losses)) if losses else self._explain("harmless_canary")
         )

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from contracts.durations import DAY
+from contracts.formatting import count_of
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
 from readout.observed import RecordLosses
@@ -221,8 +222,7 @@ def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
     since = to_datetime(min(span.since for span, _ in gaps))
     until = to_datetime(max(span.until for span, _ in gaps))
     records = sum(count for _, count in gaps)
-    noun = "record" if records == 1 else "records"
-    lost = f"{records:,} {noun} of all flags" if records else "Records"  # 0 means that the number is unknown
+    lost = f"{count_of(records, 'record')} of all flags" if records else "Records"  # 0 means that the number is unknown
     yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the SQL view gaps."
 
 

@@ -50,7 +50,7 @@ def verdict(readout: FullReadout, row: EffectRow) -> str:
 
 
 def _describe_verdict(readout: FullReadout, row: EffectRow) -> str:
-    if readout.compared_state == "canary" and row.verdict == "open" and shown_difference(row, row.goal) == "worse":
+    if readout.compared_state == "canary" and row.verdict == "open" and shown_difference(row) == "worse":
         return "worse, maybe within margin"
     if readout.compared_state == "canary" and row.verdict == "open" and row.effect is not None:
         return "no harm shown"

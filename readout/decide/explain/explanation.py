@@ -35,6 +35,7 @@ from readout.release_result import ReleaseProblem
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, MetricRow, NextStep
 
 _HEADLINES: Final[Mapping[NextStep, str]] = {
+    "start_internal": "Start internal traffic for {}",
     "start_canary": "Start the canary of {}",
     "start_test": "Start the A/B test of {}",
     "expand": "Expand {}",
@@ -235,8 +236,6 @@ def _format_possible_loss(row: MetricRow) -> str:
 
 def _describe_step_without_comparison(readout: BaseReadout) -> str:
     """Return the headline of a readout that has nothing to compare yet."""
-    if readout.next_step == "start_internal":
-        return f"Start internal traffic for {join_names(readout.next_steps)}"
     if readout.next_step == "pause":
         has_not_begun = readout.release and not readout.release.steps
         return "Do not start the release yet" if has_not_begun else "Pause the rollout"

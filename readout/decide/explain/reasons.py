@@ -129,7 +129,7 @@ def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: Nex
     name = plain(primary.name)
     is_enough = step in {"expand", "make_default"}
     has_ended = is_enough or step in {"keep_control", "remove_route"}
-    difference = shown_difference(primary, primary.goal)
+    difference = shown_difference(primary)
     # For these verdicts, another sentence gives the cause, and "no difference is shown" would mislead.
     has_own_explanation = primary.verdict == "unfit" or primary.cause in {"dominant", "attrition", "doubted_ids"}
     if primary.verdict == "better":
