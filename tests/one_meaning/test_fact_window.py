@@ -6,8 +6,8 @@ import pytest
 
 from contracts.checklist import find_violations
 from operations.results.api import open_lake
-from readout.observe.unit.path import read_unit_path
 from tests.support.readout.releases import BEGIN, Play, row
+from tests.support.readout.units import read_unit_path
 from unit_metrics.views import connect
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,6 @@ from contracts.aggregates import AGGREGATES
 from contracts.flag_files import MetricDefinition, RatioDefinition
 from contracts.times import to_microseconds
 from operations.results.api import open_lake
-from readout.observe.unit.path import read_unit_path
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.detector import WAITED_MINUTES, TimeRange
@@ -28,6 +27,7 @@ from tests.support.metrics import model
 from tests.support.metrics.model import Model
 from tests.support.metrics.strategies import END, HOUR, VARIATIONS, Drawn, draw_metrics
 from tests.support.readout.releases import BEGIN, row
+from tests.support.readout.units import read_unit_path
 from unit_metrics.views import connect
 
 pytestmark = pytest.mark.slow

@@ -19,7 +19,6 @@ from contracts.request_fields import CALL_FIELDS
 from contracts.times import to_microseconds
 from operations.audit.audit import audit
 from operations.results.api import open_lake
-from readout.observe.unit.path import read_unit_path
 from readout.show.unit_words import timeline
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
@@ -29,6 +28,7 @@ from signals.rules.route_traffic import RouteTraffic
 from sinks.committing.lineage import newest_manifests
 from tests.support.lake.auditing import topics_of, wrong
 from tests.support.readout.releases import BEGIN, MINUTE, SOLVED, Play, metric, row
+from tests.support.readout.units import read_unit_path
 from tests.support.spellings import SPELLINGS
 from unit_metrics.views import connect
 

@@ -4,13 +4,13 @@ import pyarrow as pa
 import pytest
 
 from contracts.errors import ContractError
-from readout.observe.unit.path import read_unit_path
 from signals.unit_values.observations import IGNORED
 from signals.unit_values.observing import observe_metric
 from sinks.maintenance.forgetting import UnitRemover
 from tests.support.lake.auditing import audited
 from tests.support.lake.searching import files_with
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row
+from tests.support.readout.units import read_unit_path
 
 ODD = 'it\'s "late"'
 ESCALATED = metric(None, "proportion", "happened", "decrease", where={"status": ["escalated", ODD]})

@@ -118,11 +118,6 @@ class UnitLookup(NamedTuple):
         return [window for window in self.windows if window["flag_key"] == flag_key]
 
 
-def read_unit_path(lake: str | Path, unit: str) -> PathOfUnit:
-    """Return all that the lake knows of an ID. Raises UnknownUnit, and the errors of `connect`."""
-    return UnitLookup.read(lake, unit).judge()
-
-
 def _read_as_other_units(lookup: UnitLookup, progress: Progress, open_engine: OpenEngine) -> list[UnitUnderFlag]:
     """Return how an ID counts under each flag as a metric's own unit, such as a customer.
 

@@ -14,7 +14,6 @@ from operations.dead_letters.reading import DeadLetterFilter, read_letters
 from operations.forget.request import ErasureRequest
 from readout.decide.readout import readout
 from readout.observe.lake import observe
-from readout.observe.unit.path import read_unit_path
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.delta_log import update_logs
@@ -25,6 +24,7 @@ from tests.support.lake.auditing import replace_manifest, wrong
 from tests.support.lake.searching import files_with
 from tests.support.pipeline.lab import NOON, exposure, outcome
 from tests.support.readout.slicing import slice_finely
+from tests.support.readout.units import read_unit_path
 from unit_metrics.views import read_with_retries
 
 CLOSED = [f"closed_{number}" for number in range(8)]

@@ -7,13 +7,13 @@ import pytest
 
 from contracts.durations import DAY
 from contracts.times import to_microseconds
-from readout.observe.unit.path import read_unit_path
 from readout.show.web.unit import unit_page
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure
 from tests.support.readout.lakes import joined
 from tests.support.readout.releases import Play, at
+from tests.support.readout.units import read_unit_path
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ from contracts.fates import UNJOINED_REASONS
 from contracts.partitioners import murmur2_partition
 from operations.serve.content import render_unit
 from pipeline.runtime.settings import Settings
-from readout.observe.unit.path import explain_unknown_unit, read_unit_path
+from readout.observe.unit.path import explain_unknown_unit
 from readout.show.unit_words import headline, metric_value
 from readout.show.web.unit import unit_page
 from readout.unit_result import REASONS, PathOfUnit
@@ -29,6 +29,7 @@ from tests.support.readout.lakes import joined
 from tests.support.readout.releases import COST, SOLVED, Play, metric
 from tests.support.readout.slicing import PartitionedPlay
 from tests.support.readout.unit_lakes import HOSTILE, written
+from tests.support.readout.units import read_unit_path
 from unit_metrics.views import read_experiment
 
 TWICE: Final = """\
