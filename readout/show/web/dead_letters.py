@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from contracts.times import to_datetime
 from readout.dead_letter_result import DeadLetterCount
 from readout.show.web.site import render
 from readout.unit_result import REASONS
@@ -11,12 +10,4 @@ from sinks.relay_losses import RelayLetter
 
 def dead_letters_page(flag_key: str | None, counts: Sequence[DeadLetterCount], relayed: Sequence[RelayLetter]) -> str:
     """Return the page of the workers' dead letters (`counts`) and the relay's. Without a flag, it covers all flags."""
-    return render(
-        "dead_letters.html",
-        "../",
-        flag_key=flag_key,
-        counts=counts,
-        relayed=relayed,
-        reasons=REASONS,
-        to_datetime=to_datetime,
-    )
+    return render("dead_letters.html", "../", flag_key=flag_key, counts=counts, relayed=relayed, reasons=REASONS)

@@ -58,7 +58,6 @@ def incidents_page(statuses: Sequence[IncidentStatus], now: int) -> str:
         omitted=len(past[_MAX_LISTED:]),
         now=now,
         words=incident_words,
-        to_datetime=to_datetime,
     )
 
 
@@ -92,7 +91,6 @@ def incident_page(
         trace_url=trace_url,
         words=words,
         incident_words=incident_words,
-        to_datetime=to_datetime,
     )
 
 

@@ -12,6 +12,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
 from contracts.formatting import amount, count_of
+from contracts.times import to_datetime
 from readout import format as figures
 from readout.show.live_words import ago
 from sinks.pipeline_health import PipelineProblem
@@ -72,7 +73,7 @@ def site_environment() -> Environment:
     loader = PackageLoader(__package__, "")
     environment = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, auto_reload=False)
     style = "".join(files(__package__).joinpath(name).read_text("utf-8") for name in ("page.css", "site.css"))
-    environment.globals.update(style=Markup(style), figures=figures)  # noqa: S704 - our own files
+    environment.globals.update(style=Markup(style), figures=figures, to_datetime=to_datetime)  # noqa: S704 - our own files
     environment.filters.update(
         amount=amount, count_of=count_of, segment=path_segment, ago=ago, shell=shlex.quote, thousands="{:,}".format
     )
