@@ -12,6 +12,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
 from contracts.formatting import amount, count_of
+from contracts.times import to_datetime
 from readout import format as figures
 from readout.show.live_words import ago
 from sinks.pipeline_health import PipelineProblem
@@ -41,7 +42,7 @@ class PageAge(NamedTuple):
 
 def render(template: str, root: str, **values: object) -> str:
     """Render a template with these values; `root` is the relative link from the page to the overview."""
-    return _environment().get_template(template).render(root=root, **values)
+    return site_environment().get_template(template).render(root=root, **values)
 
 
 def with_age(page: str, age: PageAge, now: datetime) -> str:
@@ -67,12 +68,12 @@ def path_segment(name: str) -> str:
 
 
 @cache
-def _environment() -> Environment:
+def site_environment() -> Environment:
     """Return the Jinja environment of the site, with its style sheets and the filters that its templates use."""
     loader = PackageLoader(__package__, "")
     environment = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, auto_reload=False)
     style = "".join(files(__package__).joinpath(name).read_text("utf-8") for name in ("page.css", "site.css"))
-    environment.globals.update(style=Markup(style), figures=figures)  # noqa: S704 - our own files
+    environment.globals.update(style=Markup(style), figures=figures, to_datetime=to_datetime)  # noqa: S704 - our own files
     environment.filters.update(
         amount=amount, count_of=count_of, segment=path_segment, ago=ago, shell=shlex.quote, thousands="{:,}".format
     )
