@@ -84,6 +84,19 @@ def print_live(line: str) -> None:
         sys.stdout.flush()
 
 
+def parse_duration_option(option: str, text: str, *, may_be_zero: bool = False) -> int:
+    """Return the duration in microseconds. Raises a SettingsError that names the option."""
+    from contracts.durations import parse_duration  # noqa: PLC0415 - loads pydantic
+
+    try:
+        duration = parse_duration(text)
+    except ValueError as error:
+        raise SettingsError(f"{option}: {error}") from None
+    if not duration and not may_be_zero:
+        raise SettingsError(f"{option} must be longer than 0s")
+    return duration
+
+
 def confirm(question: str, alternative: str) -> None:
     """Ask on stderr, and raise SettingsError unless the answer is yes."""
     sys.stdout.flush()

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import msgspec
 import typer
 
-from cli.console import ExitCode, JsonOption, print_result, stop_on_signals
-from contracts.durations import parse_duration
+from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, stop_on_signals
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
 from contracts.text import safe_text
 from pipeline.runtime.clock import Clock
@@ -48,7 +47,7 @@ def results(
     """Write each flag's units, metrics, segments and calls as Parquet files, with the figures of its readout."""
     from operations.results.export import ExportDestination, FlagExport  # noqa: PLC0415 - loads DuckDB
 
-    pause_s = None if every is None else _parse_interval(every)
+    pause_s = None if every is None else parse_duration_option("--every", every) / 1_000_000
     settings = load()
     lake = settings.lake
     destination = ExportDestination(to, lake)
@@ -107,16 +106,6 @@ def _export_flags(
         text = f"{safe_text(exported.directory)}  {rows}{'' if exported.written else '  (unchanged)'}"
         typer.echo(json.dumps(msgspec.to_builtins(exported)) if as_json else text)
     return is_complete
-
-
-def _parse_interval(duration: str) -> float:
-    try:
-        microseconds = parse_duration(duration)
-    except ValueError as error:
-        raise SettingsError(f"--every: {error}") from None
-    if not microseconds:
-        raise SettingsError("--every must be longer than 0s")
-    return microseconds / 1_000_000
 
 
 def _warn(text: str) -> None:

@@ -11,8 +11,7 @@ from typing import Annotated, Final
 
 import typer
 
-from cli.console import ExitCode, JsonOption, print_result, progress_bar, stop_on_signals
-from contracts.durations import parse_duration
+from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, progress_bar, stop_on_signals
 from contracts.errors import SettingsError
 from contracts.formatting import count_of
 from contracts.text import safe_text
@@ -104,10 +103,7 @@ def _enforce_stop_timeout(stop: threading.Event) -> None:
 
 
 def _retry(settings: Settings, since: str | None, *, as_json: bool) -> None:
-    try:
-        start = None if since is None else Clock().now() - parse_duration(since)
-    except ValueError as error:
-        raise SettingsError(f"--since: {error}") from None
+    start = None if since is None else Clock().now() - parse_duration_option("--since", since, may_be_zero=True)
     job = RelayRetry(settings)
     if start is None:
         job.dead_letters()

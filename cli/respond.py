@@ -8,8 +8,7 @@ from typing import Annotated
 
 import typer
 
-from cli.console import JsonOption, print_live, print_result, stop_on_signals
-from contracts.durations import parse_duration
+from cli.console import JsonOption, parse_duration_option, print_live, print_result, stop_on_signals
 from contracts.errors import SettingsError
 from contracts.text import safe_text
 from operations.readouts.compute import compute_in_child
@@ -93,11 +92,11 @@ def respond(  # noqa: PLR0913 - the options of the command
     policy = ResponsePolicy(
         flags,
         apply,
-        _parse_duration_option("--verify-for", verify_for),
-        _parse_duration_option("--grace", grace),
+        parse_duration_option("--verify-for", verify_for),
+        parse_duration_option("--grace", grace),
         pages_url,
     )
-    interval = _parse_duration_option("--check-every", check_every) if check_every else None
+    interval = parse_duration_option("--check-every", check_every) if check_every else None
     notifier = Notifier(notify or (), deployment=f"{settings.lake} {pages_url}")
 
     def show(update: Update) -> None:
@@ -142,16 +141,6 @@ def _flag_service(name: ServiceName | None, url: str, project: str, environment:
     if name is None:
         return None
     return flag_service(name, url=url, token=token, project=project, environment=environment)
-
-
-def _parse_duration_option(option: str, text: str) -> int:
-    try:
-        duration = parse_duration(text)
-    except ValueError as error:
-        raise SettingsError(f"{option}: {error}") from None
-    if not duration:
-        raise SettingsError(f"{option} must be longer than 0s")
-    return duration
 
 
 def _as_text(update: Update) -> str:

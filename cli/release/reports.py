@@ -10,10 +10,9 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import JsonOption, print_result, print_table
+from cli.console import JsonOption, parse_duration_option, print_result, print_table
 from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk, read_release
-from contracts.durations import parse_duration
 from contracts.errors import SettingsError, UnknownExperiment
 from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import Milestone
@@ -102,10 +101,7 @@ def wait(
 
     Exits 0 if the step is reached, 5 if the release was stopped, 6 if it needs a person, and 7 at the timeout.
     """
-    try:
-        deadline = monotonic() + parse_duration(timeout) / 1e6
-    except ValueError as error:
-        raise SettingsError(f"--timeout: {error}") from None
+    deadline = monotonic() + parse_duration_option("--timeout", timeout, may_be_zero=True) / 1e6
     answer = _await_answer(open_desk(flag), experiment or _local_plan(flag), to, deadline)
     print_result(msgspec.json.encode(answer._asdict()).decode() if as_json else safe_text(answer.detail))
     raise typer.Exit(_EXIT_CODES[answer.status])
