@@ -122,8 +122,7 @@ def _read_endings(files: ContractBook) -> dict[str, bool]:
     plans = [file for file in files if file.plan]
     if not plans:
         return {}
-    from pipeline.runtime.settings import load  # noqa: PLC0415 - other checks start without these
-    from sinks.committing.contract_store import ContractStore  # noqa: PLC0415
+    from sinks.committing.contract_store import ContractStore  # noqa: PLC0415 - other checks start without these
     from sinks.storage import open_storage  # noqa: PLC0415
 
     try:
