@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final
 
 import pyarrow as pa
@@ -39,13 +38,11 @@ def audit(
     *,
     partitions: Collection[int] | None = None,
     progress: Callable[[int, int], None] = lambda _done, _all: None,
-    scratch: Path | None = None,
 ) -> AuditReport:
     """Audit the lake, or some of its partitions. Without `topics`, check only that its files are consistent.
 
     If a topic does not hold all records any more, units with earlier records are left out, and the report says so.
-    `progress` gets two counts of offsets: those read so far, and the total of the partitions begun so far. The
-    temporary tables are in the directory `scratch`, by default the system's temporary directory.
+    `progress` gets two counts of offsets: those read so far, and the total of the partitions begun so far.
 
     Raises LakeError if there is no lake, SettingsError if it lacks one of the partitions, KafkaUnavailable and
     StorageUnavailable.
@@ -58,10 +55,10 @@ def audit(
         raise SettingsError(
             f"the lake has no partition {unknown[0]}; it has: {', '.join(map(str, lineage_by_partition)) or 'none'}"
         )
-    with gc_disabled(), closing(ScratchTables(ReroutedRecords.SCHEMAS, scratch)) as copy_tables:
+    with gc_disabled(), closing(ScratchTables(ReroutedRecords.SCHEMAS)) as copy_tables:
         copies = ReroutedRecords(copy_tables)
-        earlier_units = audit_earlier_generations(storage, report, scratch)
-        auditor = _PartitionAuditor(storage, topics, copies, progress, scratch, earlier_units, _named_fields(storage))
+        earlier_units = audit_earlier_generations(storage, report)
+        auditor = _PartitionAuditor(storage, topics, copies, progress, earlier_units, _named_fields(storage))
         for partition in report.partitions:
             report = auditor.audit_partition(lineage_by_partition[partition], report)
         if partitions is None:  # these two checks need all partitions
@@ -84,7 +81,6 @@ class _PartitionAuditor:
     topics: AuditedTopics | None
     copies: ReroutedRecords
     progress: Callable[[int, int], None]
-    scratch: Path | None
     earlier_units: pa.Table | None
     """Units with records of earlier generations; None if they are unknown."""
     named_fields: set[str]
@@ -129,7 +125,7 @@ class _PartitionAuditor:
             report.add_fault(
                 "manifests", "of another lake", f"{lineage.name(manifest.seq)} belongs to the lake {manifest.lake_id}"
             )
-        with closing(ScratchTables(SCHEMAS, self.scratch)) as tables:
+        with closing(ScratchTables(SCHEMAS)) as tables:
             self._check_contents(manifest, tables, report)
 
     def _check_contents(self, manifest: Manifest, tables: ScratchTables, report: AuditReport) -> None:

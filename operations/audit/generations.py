@@ -8,7 +8,6 @@ from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final
 
 import numpy as np
@@ -61,7 +60,7 @@ class _EarlierRows:
         self.units.append(rows.select(_UNITS.names).cast(_UNITS).group_by(_UNITS.names).aggregate([]))
 
 
-def audit_earlier_generations(storage: Storage, report: AuditReport, scratch: Path | None) -> pa.Table | None:
+def audit_earlier_generations(storage: Storage, report: AuditReport) -> pa.Table | None:
     """Audit the earlier generations. Return the units whose current rows may depend on records of those generations.
 
     Returns None if a file cannot be read. The audit of the file's partition reports that.
@@ -71,7 +70,7 @@ def audit_earlier_generations(storage: Storage, report: AuditReport, scratch: Pa
         return units[0]
     report.mark_incomplete(EARLIER_GENERATIONS, *TOPIC_CHECKS)
 
-    with closing(ScratchTables(_TABLES, scratch)) as tables:
+    with closing(ScratchTables(_TABLES)) as tables:
         try:
             manifests = newest_manifests(storage)
             for manifest in manifests:

@@ -22,9 +22,9 @@ _BATCH_ROWS: Final = 2_048
 class ScratchTables:
     """Tables in a temporary directory: first all rows are added, then they are queried. Close it to delete them."""
 
-    def __init__(self, schemas: Mapping[str, pa.Schema], parent: Path | None = None) -> None:
-        """Create an empty table for each schema, below `parent` or else in the process's temporary directory."""
-        self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=parent or process_directory())
+    def __init__(self, schemas: Mapping[str, pa.Schema]) -> None:
+        """Create an empty table for each schema, in the process's temporary directory."""
+        self._temporary = TemporaryDirectory(prefix="evidence-verify-", dir=process_directory())
         self._directory = Path(self._temporary.name)
         self._file_count = 0
         self._queries: dict[str, str] = {}

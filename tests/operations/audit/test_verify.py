@@ -529,8 +529,9 @@ def test_the_json_report_has_the_results_of_all_checks(lab: Lab) -> None:
 
 
 @pytest.mark.slow
-def test_temporary_files_are_deleted(lab: Lab, tmp_path: Path) -> None:
-    assert audit(lab.storage, topics_of(lab), scratch=tmp_path).clean
+def test_temporary_files_are_deleted(lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("operations.audit.scratch.process_directory", lambda: tmp_path)
+    assert audit(lab.storage, topics_of(lab)).clean
     assert list(tmp_path.iterdir()) == []
 
 
