@@ -50,31 +50,37 @@ def allow_wrong_state(facts: Sequence[TableRow], stored: Sequence[TableRow], con
             fact["clean"] = False
 
 
-def allow_order(
+def allow_metrics(
     facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
 ) -> None:
-    """Change expected `first` and `last` metrics to the stored value, if a release before 0.3.0 computed that.
-
-    Those releases ordered simultaneous outcomes by their bytes.
-    """
+    """Change the expected metrics of each fact to the stored values, if an earlier release computed those."""
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
         stored_values = stored_metrics.get(fact_key(fact))
         if stored_values is None or stored_values == fact["metrics"]:
             continue
-        for metric in contracts[fact["contract_version"]].fact_metrics:
-            stored_value = stored_values.get(metric.name)
-            if metric.aggregate not in {"first", "last"} or stored_value == fact["metrics"].get(metric.name):
-                continue
-            values = [row["values"][metric.field] for row in _outcomes(metric, fact, events)]
-            if not values:
-                continue
+        for allow in _allow_exact_names, _allow_order, _allow_steps, _allow_shares:
+            allow(fact, events, stored_values, contracts[fact["contract_version"]])
 
-            legacy_value = values[0] if metric.aggregate == "first" else values[-1]
-            if metric.kind == "proportion":
-                legacy_value = min(max(legacy_value, 0), 1)
-            if stored_value == legacy_value:
-                fact["metrics"][metric.name] = stored_value
+
+def _allow_order(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:
+    """Change expected `first` and `last` metrics to the stored value, if a release before 0.3.0 computed that.
+
+    Those releases ordered simultaneous outcomes by their bytes.
+    """
+    for metric in contract.fact_metrics:
+        stored_value = stored_values.get(metric.name)
+        if metric.aggregate not in {"first", "last"} or stored_value == fact["metrics"].get(metric.name):
+            continue
+        values = [row["values"][metric.field] for row in _outcomes(metric, fact, events)]
+        if not values:
+            continue
+
+        legacy_value = values[0] if metric.aggregate == "first" else values[-1]
+        if metric.kind == "proportion":
+            legacy_value = min(max(legacy_value, 0), 1)
+        if stored_value == legacy_value:
+            fact["metrics"][metric.name] = stored_value
 
 
 def allow_numbers(unit_rows: Mapping[str, Any]) -> None:
@@ -96,28 +102,21 @@ def allow_numbers(unit_rows: Mapping[str, Any]) -> None:
             event.attributes = {name: text for name, text in event.attributes.items() if name not in unstored_names}
 
 
-def allow_shares(
-    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
-) -> None:
+def _allow_shares(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:
     """Change expected per-call proportions to the stored value, if a release before 0.4.0 computed that.
 
     Those releases limited only the mean to the range 0 to 1, and not each value. So a -1 cancelled a 1.
     """
-    stored_metrics = {fact_key(row): row["metrics"] for row in stored}
-    for fact in facts:
-        stored_values = stored_metrics.get(fact_key(fact)) or {}
-        if stored_values == fact["metrics"]:
+    for metric in contract.fact_metrics:
+        if not (metric.per_call and metric.kind == "proportion" and metric.name in stored_values):
             continue
-        for metric in contracts[fact["contract_version"]].fact_metrics:
-            if not (metric.per_call and metric.kind == "proportion" and metric.name in stored_values):
-                continue
-            outcomes = _outcomes(metric, fact, events)
-            values = [row["values"][metric.field] for row in outcomes if _is_counted(metric, row)]
-            if not values:
-                continue
-            legacy_value = min(max(sum(values) / len(values), 0), 1)
-            if abs(stored_values[metric.name] - legacy_value) < ROUNDING:
-                fact["metrics"][metric.name] = stored_values[metric.name]
+        outcomes = _outcomes(metric, fact, events)
+        values = [row["values"][metric.field] for row in outcomes if _is_counted(metric, row)]
+        if not values:
+            continue
+        legacy_value = min(max(sum(values) / len(values), 0), 1)
+        if abs(stored_values[metric.name] - legacy_value) < ROUNDING:
+            fact["metrics"][metric.name] = stored_values[metric.name]
 
 
 def allow_ignored_request_ids(unit_rows: Mapping[str, Any]) -> None:
@@ -145,31 +144,24 @@ def allow_ignored_numbers(unit_rows: Mapping[str, Any]) -> None:
                 setattr(event, column_of[name], row[column_of[name]])
 
 
-def allow_exact_names(
-    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
-) -> None:
+def _allow_exact_names(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:
     """Change expected metrics to the stored values, if a release before lake format 8 computed those.
 
     Those releases read another spelling of a call field, such as `latency_ms`, as a custom field.
     """
-    stored_metrics = {fact_key(row): row["metrics"] for row in stored}
-    for fact in facts:
-        if stored_metrics.get(fact_key(fact), fact["metrics"]) == fact["metrics"]:
-            continue
-        window = (fact["variation"], fact["window_start"])
-        rows = [row for row in events if (row["fact_variation"], row["window_start"]) == window]
-        exposures = [_with_custom_names(row) for row in rows if row["kind"] == "exposure"]
-        outcomes = [_with_custom_names(row) for row in rows if row["kind"] == "outcome" and not row["mismatched"]]
+    window = (fact["variation"], fact["window_start"])
+    rows = [row for row in events if (row["fact_variation"], row["window_start"]) == window]
+    exposures = [_with_custom_names(row) for row in rows if row["kind"] == "exposure"]
+    outcomes = [_with_custom_names(row) for row in rows if row["kind"] == "outcome" and not row["mismatched"]]
 
-        contract = contracts[fact["contract_version"]]
-        contract = replace(contract, fact_metrics=tuple(map(_reading_custom_names, contract.fact_metrics)))
-        legacy_values = fact_metrics(exposures, outcomes, contract)
-        for name in [*fact["metrics"]]:
-            stored_value = stored_metrics[fact_key(fact)].get(name)
-            if stored_value is None and name not in legacy_values:
-                del fact["metrics"][name]
-            elif stored_value is not None and math.isclose(stored_value, legacy_values.get(name, math.nan)):
-                fact["metrics"][name] = stored_value
+    contract = replace(contract, fact_metrics=tuple(map(_reading_custom_names, contract.fact_metrics)))
+    legacy_values = fact_metrics(exposures, outcomes, contract)
+    for name in [*fact["metrics"]]:
+        stored_value = stored_values.get(name)
+        if stored_value is None and name not in legacy_values:
+            del fact["metrics"][name]
+        elif stored_value is not None and math.isclose(stored_value, legacy_values.get(name, math.nan)):
+            fact["metrics"][name] = stored_value
 
 
 def _as_custom(name: str) -> str:
@@ -189,28 +181,21 @@ def _reading_custom_names(metric: Metric) -> Metric:
     return replace(metric, field=field, where=conditions, step_rule=metric.step_rule if field == metric.field else None)
 
 
-def allow_steps(
-    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
-) -> None:
+def _allow_steps(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:
     """Change expected metrics of requests to the stored value, if a release before 0.8.0 computed that.
 
     Those releases read each step of a request as it is. They cannot have written a fact whose events have request IDs.
     """
-    stored_metrics = {fact_key(row): row["metrics"] for row in stored}
-    for fact in facts:
-        stored_values = stored_metrics.get(fact_key(fact)) or {}
-        if stored_values == fact["metrics"]:
+    if any(row["user_request_id"] for row in events if row["window_start"] == fact["window_start"]):
+        return
+    for metric in contract.fact_metrics:
+        if not (metric.step_rule and metric.name in stored_values):
             continue
-        if any(row["user_request_id"] for row in events if row["window_start"] == fact["window_start"]):
-            continue
-        for metric in contracts[fact["contract_version"]].fact_metrics:
-            if not (metric.step_rule and metric.name in stored_values):
-                continue
-            steps = [row for row in _outcomes(metric, fact, events) if _is_counted(metric, row)]
-            steps.sort(key=lambda row: (row["event_time"], row["checksum"]))
-            values = [row["values"][metric.field] for row in steps]
-            if values and math.isclose(stored_values[metric.name], aggregate(metric, values), rel_tol=ROUNDING):
-                fact["metrics"][metric.name] = stored_values[metric.name]
+        steps = [row for row in _outcomes(metric, fact, events) if _is_counted(metric, row)]
+        steps.sort(key=lambda row: (row["event_time"], row["checksum"]))
+        values = [row["values"][metric.field] for row in steps]
+        if values and math.isclose(stored_values[metric.name], aggregate(metric, values), rel_tol=ROUNDING):
+            fact["metrics"][metric.name] = stored_values[metric.name]
 
 
 def _outcomes(metric: Metric, fact: TableRow, events: RowList) -> Iterator[TableRow]:

@@ -155,10 +155,7 @@ def _allow_known_differences(
         unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
     legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_wrong_state(joined.facts, unit_rows["facts"], contracts)
-    legacy_results.allow_exact_names(joined.facts, joined.events, unit_rows["facts"], contracts)
-    legacy_results.allow_order(joined.facts, joined.events, unit_rows["facts"], contracts)
-    legacy_results.allow_steps(joined.facts, joined.events, unit_rows["facts"], contracts)
-    legacy_results.allow_shares(joined.facts, joined.events, unit_rows["facts"], contracts)
+    legacy_results.allow_metrics(joined.facts, joined.events, unit_rows["facts"], contracts)
 
 
 def _as_outside_window(unjoined: RowList) -> PackedRows:
