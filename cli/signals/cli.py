@@ -2,7 +2,6 @@
 
 import json
 import os
-import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -20,6 +19,7 @@ from contracts.text import safe_text
 from operations.dead_letters.reading import parse_time_or_age
 from pipeline.flags.directory import read_flag_files
 from pipeline.flags.in_use import with_steps
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
 from signals.backtest import latest_contract, read_history, with_usual_past
@@ -59,7 +59,7 @@ def signals(
     incidents = store.incidents()
     status_of = partial(IncidentStatus, reviews=store.reviews(), rollbacks=RollbackReader(storage).read())
     if signal is None:
-        print_table(terminal.render_incidents([*map(status_of, incidents)], _now()))
+        print_table(terminal.render_incidents([*map(status_of, incidents)], Clock().now()))
         return
 
     incident, named_signal = _find_by_prefix(incidents, signal)
@@ -69,8 +69,8 @@ def signals(
     if as_json:
         print_result(json.dumps(details | {"rollback": msgspec.to_builtins(rollback)}, ensure_ascii=False))
     else:
-        print_table(terminal.render_incident(status, details["where"], _now()))
-        print_table(terminal.render_explanation(details, _now(), settings.trace_url, rollback))
+        print_table(terminal.render_incident(status, details["where"], Clock().now()))
+        print_table(terminal.render_explanation(details, Clock().now(), settings.trace_url, rollback))
 
 
 def acknowledge(
@@ -101,7 +101,7 @@ def acknowledge(
         return
 
     user = os.environ.get("USER") or os.environ.get("USERNAME") or "unknown"
-    acknowledgement = Acknowledgement(time=_now(), why=safe_text(why.strip()), by=user)
+    acknowledgement = Acknowledgement(time=Clock().now(), why=safe_text(why.strip()), by=user)
     for issue in selected:
         store.acknowledge(issue, acknowledgement)
         print_result(f"Acknowledged {issue.id}: {safe_text(issue.summary)}.")
@@ -134,7 +134,7 @@ def backtest(
     the newest version in the lake.
     """
     settings = load()
-    now = _now()
+    now = Clock().now()
     latest = latest_contract(settings.lake, flag)
     contract = _local_contract(settings.flags, settings.lake, flag) or latest
     detectors = detectors_of(contract)
@@ -152,10 +152,6 @@ def backtest(
         print_result(json.dumps(report, ensure_ascii=False))
     else:
         print_table(terminal.render_backtest(report))
-
-
-def _now() -> int:
-    return time.time_ns() // 1_000
 
 
 def _find_by_prefix(incidents: Sequence[Incident], id_prefix: str) -> tuple[Incident, Signal | None]:
