@@ -142,7 +142,7 @@ class FetchIntake:
         if latest is not None:
             for owned in partitions:
                 if not self._held_topics(owned):
-                    owned.partition.watermark.advance_to(latest)
+                    owned.partition.catch_up(latest)
 
     def _count_unread(self, progress: Callable[[int, int], None]) -> int:
         done = total = 0

@@ -393,7 +393,7 @@ class OwnedPartitions:
         if manifest.segments:
             idle_from = manifest.idle_from or manifest.committed_at + options.idle_timeout
             newest = max(segment.max_event_time for segment in manifest.segments)
-            reader.watermark.resume_idle(newest, follows_from=mono - (now - idle_from))
+            reader.resume_idle(newest, follows_from=mono - (now - idle_from))
 
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(

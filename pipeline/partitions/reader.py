@@ -106,13 +106,12 @@ class PartitionReader:
         self._kinds = {topic.name: cast("Kind", kind) for kind, topic in manifest.topics.items()}
         self._options = options
         self._send = send
-        self.watermark = JointWatermark(
+        self._watermark = JointWatermark(
             self._kinds,
             out_of_orderness=options.out_of_orderness,
             idle_timeout=options.idle_timeout,
             watermark=manifest.watermark,
         )
-        """Not limited to the relay's progress: to read the watermark, call this reader's `advance`."""
         self.relay_limit = RelayLimit(self.number, options.out_of_orderness)
         self._saved_watermark = manifest.watermark
         self._unread: dict[str, int] = {}  # the consumer lag of each topic, according to its last fetch
@@ -159,7 +158,7 @@ class PartitionReader:
 
     def advance(self, mono: int) -> int | None:
         """Return the watermark at `mono`, in µs of event time; None before the first event."""
-        return self.relay_limit.apply(self.watermark.advance(mono), self._saved_watermark, self.next_offsets)
+        return self.relay_limit.apply(self._watermark.advance(mono), self._saved_watermark, self.next_offsets)
 
     def freeze(self, mono: int) -> PartitionBuffer:
         """Return the buffer with the current offsets and watermark, and start an empty buffer."""
@@ -167,9 +166,9 @@ class PartitionReader:
         frozen = self.unsaved
         frozen.next_offsets = dict(self.next_offsets)
         frozen.unread = sum(self._unread.values())
-        frozen.newest_times = self.watermark.newest_times
+        frozen.newest_times = self._watermark.newest_times
         frozen.watermark = self._saved_watermark = self.advance(mono)
-        frozen.idle_in = self.watermark.idle_in(mono)
+        frozen.idle_in = self._watermark.idle_in(mono)
         frozen.last_records = dict(self.last_records)
         self.unsaved = PartitionBuffer()
         return frozen
@@ -180,11 +179,19 @@ class PartitionReader:
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
 
+    def resume_idle(self, newest: int, follows_from: int) -> None:
+        """See `JointWatermark.resume_idle`."""
+        self._watermark.resume_idle(newest, follows_from)
+
+    def catch_up(self, watermark: int) -> None:
+        """Take over the watermark of another partition, once both are read to their ends."""
+        self._watermark.advance_to(watermark)
+
     def _note_end(self, topic: str, mono: int) -> None:
         if topic in self._undecoded:  # the watermark must not pass undecoded records
             self._undecoded[topic].end_at = mono
         else:
-            self.watermark.mark_at_end(topic, mono)
+            self._watermark.mark_at_end(topic, mono)
 
     def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:
         """Advance the topic's next offset past the fetched records, and note any skipped offsets that had no record."""
@@ -201,7 +208,7 @@ class PartitionReader:
 
     def _collect(self, topic: str, fetched: FetchPart, now: int, mono: int) -> None:
         """Add records to the topic's pending records, and decode them once there are enough."""
-        self.watermark.observe(topic, None)  # the topic is not at its end, even if no record is valid
+        self._watermark.observe(topic, None)  # the topic is not at its end, even if no record is valid
         size = fetched.size + _RECORD_BYTES * len(fetched.records)
         self.unsaved.rows += len(fetched.records)
         self.unsaved.size += size
@@ -238,7 +245,7 @@ class PartitionReader:
         unit_events = self._drop_deleted(topic, decoded.unit_events)
         for valid in (events, unit_events):  # misplaced events too show how far the producers are
             if valid.num_rows:
-                self.watermark.observe(topic, pc.max(valid["event_time"]).value)
+                self._watermark.observe(topic, pc.max(valid["event_time"]).value)
         events = self._reroute_misplaced(topic, events, records, now)
 
         self._buffer(events, self.unsaved.events)
@@ -322,7 +329,7 @@ class PartitionReader:
             headers.append((TIMESTAMP_HEADER, format_time(time).encode()))
         headers.append((ORIGIN_HEADER, f"{topic}/{self.number}/{record.offset}".encode()))
         self._send(OutgoingRecord(topic, target, record.key, record.value, headers, time // 1000))
-        self.unsaved.last_copy_time = max(self.watermark.newest_times[topic] or 0, self._saved_watermark or 0)
+        self.unsaved.last_copy_time = max(self._watermark.newest_times[topic] or 0, self._saved_watermark or 0)
 
         names = extract_names(record, self.decoder.book)
         self.unsaved.refused.append(RefusedRecord("rerouted", "placement", topic, record.offset, time, *names))
