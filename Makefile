@@ -84,8 +84,7 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 	$(BIN)/python -m benchmarks.closes
 	$(BIN)/python -m benchmarks.live 200 2000
 	$(BIN)/python -m benchmarks.outages
-	$(BIN)/python -m benchmarks.backlogs users
-	$(BIN)/python -m benchmarks.backlogs spellings
+	$(BIN)/python -m benchmarks.live 2000 --mixed
 	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 200000
 	$(BIN)/python -m benchmarks.soak --units 20000 --hours 240 --minutes 3
 	$(BIN)/python -m benchmarks.client_latency 5
@@ -101,7 +100,6 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 bench-small: venv ## check in a few minutes that the main benchmarks still run; the figures are too small to compare
 	$(BIN)/python -m benchmarks.live 200 --minutes 0.5 --partitions 2
 	$(BIN)/python -m benchmarks.third_day 2 --minutes 1 --partitions 2
-	$(BIN)/python -m benchmarks.backlogs users --users 200
 	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 5000
 	$(BIN)/python -m benchmarks.client_latency 1
 	$(BIN)/python -m benchmarks.relay --records 5000

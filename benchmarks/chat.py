@@ -7,9 +7,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final
 
-import numpy as np
-
-from benchmarks.stream import HOUR, PLAIN, START, VARIATIONS, Stream
+from benchmarks.stream import PLAIN, VARIATIONS, Stream
 from contracts.columns import Kind
 from contracts.times import format_time
 from operations.publishing import SyntheticMessage
@@ -47,8 +45,6 @@ _RULES: Final = """\
 NO_EVENTS: Final = Stream(PLAIN, 0, {"chat.yaml": FLAG + _RULES})
 """Gives `Testbed.prepare` the flag file, with four rollback rules."""
 
-DAY: Final = 24 * HOUR
-DAYS: Final = 14
 
 Event = dict[str, Any]
 
@@ -156,22 +152,6 @@ def call(user: int, ms: int, chance: float, spelling: str = "plain") -> Iterator
 def guardrail(user: int, ms: int, severity: str) -> SyntheticMessage:
     values = _values(user, ms) | {"severity": severity, "is_severe": json.dumps(severity == "severe")}
     return _message("guardrail", "plain", values)
-
-
-def fortnight(users: int, spelling: str = "plain") -> Iterator[SyntheticMessage]:
-    """Yield 45 events per user."""
-    for user, ms, chance in call_times(users, START):
-        yield from call(user, ms, chance, spelling)
-
-
-def call_times(users: int, start: int) -> Iterator[tuple[int, int, float]]:
-    """Yield each call's user, time in ms and a random number. Users come on 40% of 14 days, for 1 to 7 calls."""
-    rng = np.random.default_rng(1)
-    for day in range(DAYS):
-        active = np.flatnonzero(rng.random(users) < 0.4)
-        callers = rng.permutation(np.repeat(active, rng.integers(1, 8, len(active))))
-        times = start + day * DAY + np.sort(rng.integers(0, DAY, len(callers)))
-        yield from zip(callers.tolist(), times.tolist(), rng.random(len(callers)).tolist(), strict=True)
 
 
 def _values(user: int, ms: int) -> dict[str, Any]:

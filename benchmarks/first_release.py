@@ -1,7 +1,6 @@
 """What a new user runs: the flag file of `evidence init --canary 5%` in its A/B test, and the clients' events."""
 
 import random
-import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -11,7 +10,6 @@ from typing import Any, Final
 
 import msgspec
 
-from benchmarks.chat import DAY, DAYS, call_times
 from benchmarks.stream import PLAIN, VARIATIONS, Stream
 from contracts.flags import Contract
 from contracts.planned_flags import PlannedFlag
@@ -35,19 +33,11 @@ def flag_file(further_rules: str = "") -> Stream:
 
 
 def begin_test(lake: Path) -> None:
-    """Record in a new lake that the A/B test began before the first event of `last_fortnight`."""
-    began = datetime.now(UTC) - timedelta(days=DAYS + 1)
+    """Record in a new lake that the A/B test began two weeks ago, before all events of the benchmarks."""
+    began = datetime.now(UTC) - timedelta(weeks=2)
     flag = PlannedFlag(_starter())
     step = new_step(flag, "ab", flag.split_of("ab"), began, by="ada")
     ContractStore(LocalStorage(lake)).steps.append(step.settled("verified", began, ""), ())
-
-
-def last_fortnight(users: int) -> Iterator[SyntheticMessage]:
-    """Yield the events of returning users up to now: 52 per user."""
-    rng = random.Random(1)  # noqa: S311 - synthetic
-    start = time.time_ns() // 1_000_000 - DAYS * DAY
-    for user, ms, _ in call_times(users, start):
-        yield from request(user, ms, rng)
 
 
 def request(user: int, ms: int, rng: random.Random) -> Iterator[SyntheticMessage]:
