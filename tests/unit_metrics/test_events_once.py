@@ -62,6 +62,21 @@ def test_the_manual_sums_the_revenue_of_last_week(tmp_path):
     rehearse(terminal, [query])
 
 
+@pytest.mark.slow
+def test_the_manual_counts_an_event_once_across_flags(tmp_path):
+    play = Play(tmp_path / "lake")
+    for variation, delay in [("control", 0), (None, MINUTE)]:
+        play.send("outcomes", 1 + delay, "ada", variation, event="purchase", eventId="order 1", amount=1)
+        play.send("outcomes", 2, "ada", variation, event="purchase", amount=2)
+    play.send("outcomes", 3, "ada", "control", event="purchase", amount=4)
+    play.send("outcomes", 3, "bob", None, event="purchase", eventId="order 1", amount=8)
+    play.work()
+
+    [query] = blocks("Adding up events", "sql", docs("analysing"))
+    assert play.ask("SELECT count(*) FROM events_once") == [(6,)]
+    assert play.ask(query.text) == [(4, 15)]
+
+
 def test_each_event_has_one_row_whatever_its_fate(play):
     assert play.ask(PAYMENTS) == [
         ("ada", 1, "joined", None),
