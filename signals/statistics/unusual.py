@@ -104,6 +104,11 @@ class HarmLimit(NamedTuple):
         ]
         return cls(mean, shares)
 
+    @property
+    def median(self) -> float:
+        """The limit of the median, which a model's health shows for latency."""
+        return self.shares[0].value
+
     def is_exceeded(self, log: ValueLog) -> bool:
         is_mean_exceeded = np.average(log.value, weights=log.unit_weights) > self.mean
         return bool(is_mean_exceeded) and any(share.is_exceeded(log) for share in self.shares)
