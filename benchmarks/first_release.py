@@ -20,7 +20,7 @@ from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
 
-_FLAG_KEY: Final = "chat"
+FLAG_KEY: Final = "chat"
 MODELS: Final = ("gpt-4o", "gpt-4.1")
 _ROUTE: Final = {"assignmentUnit": "user", "promptVersion": "none", "retrievalProfile": "none", "fallbackUsed": False}
 _USABLE: Final = {"modelCalls": 1, "refused": False, "filtered": False, "truncated": False, "empty": False}
@@ -60,7 +60,7 @@ def request(user: int, ms: int, rng: random.Random) -> Iterator[SyntheticMessage
 
 def _message(kind: str, user: int, event_time: int, fields: dict[str, Any]) -> SyntheticMessage:
     unit = f"user_{user:08}"
-    assignment = {"flagKey": _FLAG_KEY, "unitId": unit, "variation": VARIATIONS[user % 2]}
+    assignment = {"flagKey": FLAG_KEY, "unitId": unit, "variation": VARIATIONS[user % 2]}
     event = fields | assignment | {"timestamp": format_time(event_time, "microseconds")}
     return SyntheticMessage(kind, unit.encode(), msgspec.json.encode(event), 0)
 
@@ -68,5 +68,5 @@ def _message(kind: str, user: int, event_time: int, fields: dict[str, Any]) -> S
 @cache
 def _starter() -> Contract:
     with TemporaryDirectory() as directory:
-        flag = StarterFlag(_FLAG_KEY, *MODELS, plan={"canary": "5%", "test": "28d"})
+        flag = StarterFlag(FLAG_KEY, *MODELS, plan={"canary": "5%", "test": "28d"})
         return flag.save(Path(directory), datetime.now(UTC))

@@ -21,7 +21,7 @@ from typing import Final
 
 from confluent_kafka import Producer
 
-from benchmarks.first_release import MODELS, begin_test, flag_file
+from benchmarks.first_release import FLAG_KEY, MODELS, begin_test, flag_file
 from benchmarks.stream import VARIATIONS
 from benchmarks.testbed import child_of, cpu_seconds, run_evidence, running, start_testbed
 from contracts.columns import KINDS
@@ -158,7 +158,7 @@ def measure(settings: Mapping[str, str], visits: Visits, minutes: float) -> None
     unit = f"user_{visits.user_at(visits.until):08}"
     _measure_unit(settings, unit)
     _measure_command(settings, "`live_facts` of one unit", "query", f"FROM live_facts WHERE unit_id = '{unit}'")
-    _measure_command(settings, "`evidence readout`", "readout")
+    _measure_command(settings, "`evidence readout`", "readout", FLAG_KEY)
 
 
 def _measure_live(settings: Mapping[str, str], visits: Visits, minutes: float) -> None:
