@@ -94,6 +94,7 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 	$(BIN)/python -m benchmarks.deployment --events 50000 --minutes 3
 	$(BIN)/python -m benchmarks.readout_size 300-users 30000-users 300000-users
 	$(BIN)/python -m benchmarks.flag_age
+	$(BIN)/python -m benchmarks.flag_age --finished --weeks 2 27 --users 2000
 	$(BIN)/python -m benchmarks.many_flags
 	$(BIN)/python -m benchmarks.planned_flags
 
