@@ -286,6 +286,18 @@ def test_weekends_still_count_when_an_uptime_probe_sends_traffic(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+@pytest.mark.parametrize("is_reassigned", [False, True])
+def test_a_ramp_and_a_rollback_after_a_pause_are_no_new_assignment(tmp_path, is_reassigned):
+    """The ramp moves users to the candidate, and the rollback moves others to control."""
+    play = Play(tmp_path, states=[("ab", 0), ("offline", 2), ("ab", 3)], allocation=None)
+    for day, user, bucket in play.visits(4_000, 0, 5, per_day=0.4):
+        share = 0.2 if day < 3 else 0.5 if day < 4 else 0
+        position = 1 - bucket if is_reassigned and day >= 3 else bucket
+        play.call(day, user, "candidate" if position < share else "control")
+    assert ("assigned units anew" in said(play.read())) == is_reassigned
+
+
 @pytest.mark.parametrize(("offline", "step"), [([], "make_default"), ([("offline", 8), ("ab", 11)], "keep_control")])
 def test_days_with_only_returning_users_count_but_outages_do_not(tmp_path, offline, step):
     play = Play(tmp_path, states=[("ab", 0), *offline, ("decision", 14)], minimumDays=14)

@@ -79,7 +79,8 @@ class ExperimentHistory:
         history = cls(versions, current, survey, calendar, covered)
         compared = history.spans_of_states([history.phase_at(ALL_TIME.until)])
         tested = replace(current, variations=history.tested_routes())
-        return replace(history, contract=tested, reassigned_at=find_reassignment(reader, current, compared))
+        reassigned_at = find_reassignment(reader, current, survey.traffic, compared)
+        return replace(history, contract=tested, reassigned_at=reassigned_at)
 
     @property
     def traffic(self) -> TrafficCounts:

@@ -1,6 +1,6 @@
 """What a pause, in which the experiment is `offline`, does to a comparison: it may shorten windows, and move units."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,6 +10,8 @@ from contracts.durations import DAY
 from contracts.flags import Contract
 from sinks.formats.arrays import Integers
 from sinks.sql_text import literal
+from unit_metrics.history.silences import find_silences
+from unit_metrics.history.traffic import SLOT, TrafficCounts
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
@@ -41,17 +43,21 @@ _RETURNS: Final = """
 """
 
 
-def find_reassignment(reader: SnapshotReader, contract: Contract, stretches: Sequence[TimeSpan]) -> int:
+def find_reassignment(
+    reader: SnapshotReader, contract: Contract, traffic: TrafficCounts, stretches: Sequence[TimeSpan]
+) -> int:
     """Return the end of the last pause after which the flag service has assigned units anew; 0 if there is none.
 
     `stretches` are the times between the pauses. Units must have moved in both directions: a service that is slow to
-    follow the flag, or a larger share, moves units in only one direction.
+    follow the flag, or a larger share, moves units in only one direction. A rollback moves them too, so visits count
+    only while the traffic is split.
     """
     if contract.control is None or not stretches[1:]:
         return 0
+    left_out = [("NULL", span) for span in _find_unsplit_times(traffic, contract.control)]
     cases = (
-        f"WHEN epoch_us(event_time) BETWEEN {span.since} AND {span.until - 1} THEN {number}"
-        for number, span in enumerate(stretches)
+        f"WHEN epoch_us(event_time) BETWEEN {span.since} AND {span.until - 1} THEN {stretch}"
+        for stretch, span in [*left_out, *enumerate(stretches)]
     )
     query = _RETURNS.format(
         stretch=f"CASE {' '.join(cases)} END",
@@ -71,6 +77,16 @@ def find_reassignment(reader: SnapshotReader, contract: Contract, stretches: Seq
     chance = _STANDARD_ERRORS * np.sqrt(tolerated + 1)  # three moves prove nothing, however few are expected
     reassigned = np.flatnonzero(fewest_moves > tolerated + chance)
     return stretches[reassigned[-1]].since if len(reassigned) else 0
+
+
+def _find_unsplit_times(traffic: TrafficCounts, control: str) -> Iterator[TimeSpan]:
+    """Yield the times in which control has all calls, or none."""
+    is_control = traffic.is_variation(control)
+    sides = traffic.by_slot(is_control), traffic.by_slot(~is_control)
+    slot_times = traffic.slot_times
+    for calls in sides:
+        for run in find_silences(np.add(*sides), calls):
+            yield TimeSpan(int(slot_times[run.start]), int(slot_times[run.stop - 1]) + SLOT)
 
 
 @dataclass(frozen=True, slots=True)
