@@ -151,8 +151,10 @@ def _allow_exact_names(fact: TableRow, events: RowList, stored_values: Mapping[s
     """
     window = (fact["variation"], fact["window_start"])
     rows = [row for row in events if (row["fact_variation"], row["window_start"]) == window]
-    exposures = [_with_custom_names(row) for row in rows if row["kind"] == "exposure"]
-    outcomes = [_with_custom_names(row) for row in rows if row["kind"] == "outcome" and not row["mismatched"]]
+    exposure_rows = [row for row in rows if row["kind"] == "exposure"]
+    matched_outcome_rows = [row for row in rows if row["kind"] == "outcome" and not row["mismatched"]]
+    exposures = [*map(_with_custom_names, exposure_rows)]
+    outcomes = [*map(_with_custom_names, matched_outcome_rows)]
 
     contract = replace(contract, fact_metrics=tuple(map(_reading_custom_names, contract.fact_metrics)))
     legacy_values = fact_metrics(exposures, outcomes, contract)
