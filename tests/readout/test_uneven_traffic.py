@@ -286,7 +286,6 @@ def test_weekends_still_count_when_an_uptime_probe_sends_traffic(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.slow
 @pytest.mark.parametrize("is_reassigned", [False, True])
 def test_a_ramp_and_a_rollback_after_a_pause_are_no_new_assignment(tmp_path, is_reassigned):
     """The ramp moves users to the candidate, and the rollback moves others to control."""
@@ -298,6 +297,7 @@ def test_a_ramp_and_a_rollback_after_a_pause_are_no_new_assignment(tmp_path, is_
     assert ("assigned units anew" in said(play.read())) == is_reassigned
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("offline", "step"), [([], "make_default"), ([("offline", 8), ("ab", 11)], "keep_control")])
 def test_days_with_only_returning_users_count_but_outages_do_not(tmp_path, offline, step):
     play = Play(tmp_path, states=[("ab", 0), *offline, ("decision", 14)], minimumDays=14)
