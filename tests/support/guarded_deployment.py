@@ -4,13 +4,12 @@ The checkpoints, rules, reports and the responder are the real code. Kafka is in
 """
 
 import json
-import time
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from itertools import count
 
-from contracts.durations import HOUR, MINUTE, SECOND
+from contracts.durations import MINUTE, SECOND
 from contracts.errors import KafkaUnavailable, StorageUnavailable
 from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
@@ -40,7 +39,7 @@ from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.pipeline import worker_states
 from tests.support.pipeline.lab import TOPICS, new_partition
 from tests.support.pipeline.records import a_record
-from tests.support.rehearsal import Inbox
+from tests.support.rehearsal import START, Inbox
 
 STEP = 5 * SECOND
 PARTS = ("relay", "worker", "rules", "responder")
@@ -149,7 +148,7 @@ class GuardedDeployment:
     """An A/B test with the flag file of `evidence init`. All events pass the relay."""
 
     def __init__(self, folder, monkeypatch, *, share=0.5, reads_split=True, telemetry_rule="{for: 20m}"):
-        self.time = (time.time_ns() // 1000 + HOUR) // HOUR * HOUR + 10 * MINUTE  # flagd's file has the real time
+        self.time = START
         self.faults = {}
         """By part."""
         self.denies = lambda _operation, _name: False

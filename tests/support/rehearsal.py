@@ -2,14 +2,13 @@
 
 import json
 import os
-import time
 
 import msgspec
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE
 from contracts.errors import EvidenceError
-from contracts.times import format_time, to_datetime
+from contracts.times import format_time, parse_time, to_datetime
 from operations.readouts.compute import ComputedReadout
 from pipeline.flags.in_use import FlagsInUse
 from pipeline.runtime.settings import Settings
@@ -36,6 +35,12 @@ from tests.support.pipeline.records import a_record
 from tests.support.signals.example import SIGNAL
 
 SECOND = 1_000_000
+START = parse_time("2060-01-05T09:10:00.000123Z")
+"""Where a simulated clock starts. It is ahead of the real clock, which files and real services use.
+
+It is fixed, because periods, slots and deadlines begin at whole minutes, hours and days.
+"""
+
 PLAN = """\
 flag:
   key: {key}
@@ -121,10 +126,10 @@ class Process(ResponderProcess):
 
 
 class Rehearsal:
-    """One flag, its users, a worker and a responder. The clock is ahead of the real one, which real services use."""
+    """One flag, its users, a worker and a responder."""
 
-    def __init__(self, folder, flag, plan="canary: 5%, test: 14d", now=None):
-        self.now = now or time.time_ns() // 1000 + HOUR
+    def __init__(self, folder, flag, plan="canary: 5%, test: 14d", now=START):
+        self.now = now
         self.flag, flag.clock = flag, self.clock
         (folder / "flags").mkdir()
         self.file = self.write_file(folder / "flags", plan)
