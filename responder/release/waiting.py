@@ -44,9 +44,8 @@ def answer_from_log(flag: PlannedFlag, expected: PlannedFlag | str, goal: Milest
     order = [*STAGES, "finish"]
     reached = [step for step in steps if step.kind in order[order.index(goal) :]]
     if reached and (history.finish or any(step.status == "verified" for step in steps[steps.index(reached[0]) :])):
-        return WaitAnswer(
-            "reached", f"{key} has reached {goal}, with {words.describe_split(history.split, history.terms.candidate)}."
-        )
+        split = words.describe_split(history.split, history.terms.candidate)
+        return WaitAnswer("reached", f"{key} has reached {goal}, and now runs with {split}.")
     return None
 
 

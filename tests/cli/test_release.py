@@ -143,6 +143,7 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     release.serve(1, 100)
     release.respond(1)
     assert "has reached expand" in wait(0)
+    assert "has reached canary, and now runs with the candidate for all users" in wait(0, "--to", "canary")
     wait(6, "--to", "finish")
     assert "No rollback goes to control any more" in run(release, "finish", "--yes")
     wait(0, "--to", "finish")
