@@ -9,6 +9,9 @@ function isInUse() {
 async function refresh() {
   const response = await fetch(location.origin + location.pathname + location.search);
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  // The reader may have begun to type while the server was answering, so this check comes after the request.
+  if (isInUse()) return warn("Updates are paused. Click the page to resume.");
+
   const main = page.querySelector("main");
   const summaries = [...document.querySelectorAll("summary")];
   const wasOpen = new Map(summaries.map((summary) => [summary.textContent, summary.parentElement.open]));
@@ -25,8 +28,7 @@ function warn(text) {
 }
 
 async function tick() {
-  if (isInUse()) warn("Updates are paused. Click the page to resume.");
-  else if (!document.hidden) await refresh().catch(() => warn("Out of date: the server does not answer."));
+  if (!document.hidden) await refresh().catch(() => warn("Out of date: the server does not answer."));
   setTimeout(tick, intervalMs);
 }
 

@@ -110,3 +110,19 @@ def test_an_open_readout_shows_new_requests_and_keeps_its_open_sections(phone, t
         play.work()
         phone.wait_for_selector("h1:text('candidate is failing 100% of requests')", timeout=30_000)
         phone.goto("about:blank")
+
+
+def test_an_update_that_is_under_way_keeps_what_is_typed(phone, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.3)
+    lab = Lab()
+    lab.publish("exposures", exposure("a", 0))
+    with served(joined(tmp_path, lab)) as address:
+        phone.goto(address)
+        updates = []
+        phone.route(address, lambda update: updates.append(update))  # noqa: PLW0108 - Playwright needs a function
+        until(lambda: phone.title() and updates, 30, "an update")  # Playwright calls handlers only within its calls
+        phone.fill("input[name=unit]", "ada")
+        updates[0].continue_()
+        phone.wait_for_selector("text=Updates are paused", timeout=30_000)
+        assert phone.input_value("input[name=unit]") == "ada"
+        phone.goto("about:blank")
