@@ -71,7 +71,10 @@ def assert_stopped_or_told(scene, *, can_notify=True):
 
     scene.repair()
     wait(lambda: scene.is_rolled_back() and scene.is_guarded(), "the recovery")
-    assert len(scene.pages) <= 1, scene.pages
+    alarms = scene.pages[:1] if can_notify else []
+    expected = [*alarms, *(f"Resolved: {title}" for title in alarms)]
+    wait(lambda: len(scene.pages) >= len(expected), "the end of the alert")
+    assert scene.pages == expected
 
 
 @pytest.mark.parametrize(("part", "fault"), [*product(PARTS, FAULTS)])
