@@ -32,6 +32,7 @@ class HealthReader:
         self._lock = threading.Lock()
         self._reading_since: int | None = None
         self._attempted_at = 0
+        self._refreshed_at = 0
         self._read_at: int | None = None
         self._presences_read_at = 0
         self._had_problem = False
@@ -58,13 +59,17 @@ class HealthReader:
     def judge(self, now: int, *, patience: int = 0) -> PipelineHealth:
         """Return the health by the last known records, without any request.
 
-        With `patience`, a link is late only once it has been late for that long.
+        With `patience`, a link is late only once it has been late for that long, and was late at the last refresh.
+        So a process that wakes from a suspension blames no link for the age of its own records.
         """
+        refreshed_at = self._refreshed_at  # before the records, which another thread may replace
         records = replace(self.records, variations=self.variations)
         reading_since = self._reading_since
         if not records.outage and reading_since is not None and now - reading_since > _MAX_READ_TIME:
             outage = LakeOutage("the lake does not answer; check its disk or bucket", self._read_at, reading_since)
             records = replace(records, outage=outage)
+        if patience and not records.outage:
+            return assess_health(records, min(now - patience, refreshed_at))
         return assess_health(records, now - patience)
 
     def refresh(self, now: int) -> None:
@@ -76,7 +81,7 @@ class HealthReader:
             if self._is_due(now):
                 self._attempt(now)
         finally:
-            self._reading_since = None
+            self._reading_since, self._refreshed_at = None, now
             self._lock.release()
 
     def _is_due(self, now: int) -> bool:

@@ -2,6 +2,8 @@
 
 import threading
 
+import pytest
+
 from contracts.durations import HOUR, MINUTE, SECOND
 from responder.respond.pipeline_watch import PipelineWatch
 from sinks.health_reader import HealthReader
@@ -40,6 +42,24 @@ def test_a_person_is_told_if_the_first_worker_never_starts():
         watch.step(now)
         told.append([notification.title for notification in inbox])
     assert told == [[], ["No worker has reported"], ["No worker has reported"]]
+
+
+@pytest.mark.parametrize(("last_report", "alarms"), [(NOON + HOUR, []), (NOON, ["No worker is running"])])
+def test_a_responder_that_was_suspended_reads_again_before_it_pages(last_report, alarms):
+    storage, inbox = MemoryStorage(), Inbox()
+    write_report(storage, worker_report(NOON))
+    health = HealthReader(storage)
+    watch = PipelineWatch(storage, health, inbox, "http://pages", NOON)
+    health.refresh(NOON)
+
+    write_report(storage, worker_report(last_report))
+    watch.step(NOON + HOUR)  # its thread wakes first
+    storage.on_call = lambda _operation, name: name == "workers" and watch.step(NOON + HOUR)
+    health.refresh(NOON + HOUR)
+    assert inbox == []
+
+    watch.step(NOON + HOUR)
+    assert [notification.title for notification in inbox] == alarms
 
 
 def test_the_rules_of_many_flags_cause_one_notification():
