@@ -71,7 +71,9 @@ def assert_stopped_or_told(scene, *, can_notify=True):
 
     scene.repair()
     wait(lambda: scene.is_rolled_back() and scene.is_guarded(), "the recovery")
-    alarms = scene.pages[:1] if can_notify else []
+    alarms = scene.pages[:1]
+    if not can_notify:  # a responder that wakes may report its own outage, but must not blame another part
+        assert alarms in ([], ["No responder is working"])
     expected = [*alarms, *(f"Resolved: {title}" for title in alarms)]
     wait(lambda: len(scene.pages) >= len(expected), "the end of the alert")
     assert scene.pages == expected
