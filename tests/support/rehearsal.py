@@ -35,7 +35,7 @@ from tests.support.pipeline.records import a_record
 from tests.support.signals.example import SIGNAL
 
 SECOND = 1_000_000
-START = parse_time("2060-01-05T09:10:00.000123Z")
+START = parse_time("2060-01-05T09:10:30.000123Z")
 """Where a simulated clock starts. It is ahead of the real clock, which files and real services use.
 
 It is fixed, because periods, slots and deadlines begin at whole minutes, hours and days.

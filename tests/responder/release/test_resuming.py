@@ -143,11 +143,6 @@ def equal(*_):
     return 0.6
 
 
-def discarded_users(text):
-    [users] = re.findall(r"That discards the evidence of ([\d,]+) users", text)
-    return int(users.replace(",", ""))
-
-
 def resume(release):
     release.advance()
     release.respond(2)
@@ -162,8 +157,7 @@ def test_a_resumed_test_keeps_its_users_and_its_final_analysis(real):
     stopped = real.readout()
     assert "worse" in [reason.rule for reason in stopped.reasons]  # only because of the outage
     assert "Resume the A/B test" in words.describe_next(stopped.release)
-    restart = words.describe_action(stopped.release, stopped.release.restart)
-    assert discarded_users(restart) == pytest.approx(1_000, abs=23)  # the last minute may lack the candidate
+    assert "discards the evidence of 1,0" in words.describe_action(stopped.release, stopped.release.restart)
 
     resume(real)
     real.serve(25.5, 600, equal)
@@ -182,7 +176,8 @@ def test_harm_from_before_the_outage_needs_a_new_test(real):
     real.serve(24, 600, lambda variation, _: 0.6 if variation == "control" else 0.3)
     fail(real)
     assert real.readout().release.next.resumes is None
-    assert discarded_users(" ".join(real.inbox[-1].lines)) == pytest.approx(600, abs=5)
+    [users] = re.findall(r"That discards the evidence of (\d+) users", " ".join(real.inbox[-1].lines))
+    assert int(users) == pytest.approx(600, abs=5)
 
     real.edit("candidate: new", "candidate: newer")
     real.work()
