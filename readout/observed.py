@@ -306,6 +306,8 @@ class RequestStats:
     """The share of a unit's answers that were refused, filtered, truncated or empty. Each unit has the same weight."""
     faults: Sequence[str] = ()
     """Which of these faults any answer had, the candidate's most frequent fault first."""
+    burst: float = 1.0
+    """The number of calls that the unit of a typical call makes. `is_running` depends on it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -459,6 +461,10 @@ class ObservedRelease:
     plan: ObservedPlan | None = None
     has_equal_budget: bool = False
     """Whether all metrics share the error rate equally, as in readouts that version 0.1.0 saved."""
+    refreshed_at: datetime | None = None
+    """For a stored comparison: when its signals, steps, rollbacks and last hour were read again."""
+    is_outdated: bool = False
+    """Whether a stored comparison predates an edit, a stage or a deletion, so that it must decide nothing."""
 
 
 def metrics_by_role(contract: Contract) -> list[Metric | RatioMetric]:

@@ -1,6 +1,6 @@
 """Summarises a cohort's calls: which routes they ran, whether they were answered, and whether traffic continues."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -22,7 +22,6 @@ from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.call_reports import RouteReport
 from unit_metrics.kernel.call_outcomes import ANSWER_FAULTS
-from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 
 
 def units_with_fallback(group: UnitGroup) -> GroupValues:
@@ -89,6 +88,7 @@ def read_calls(
     recent_unusable = {scope: MetricSampler(units, _unusable_answers).pair() for scope, units in concurrent.items()}
 
     reported_fallbacks = partial(_reported_fallbacks, read_fallbacks=_fallback_requests)
+    is_running = partial(population.history.is_running, phase=population.phase, burst=cohort.burst)
     return RequestStats(
         unanswered=MetricStats(
             unanswered.pair(), recent=recent_unanswered, dominant_units=influence.of_units(unanswered)
@@ -99,7 +99,8 @@ def read_calls(
         recent_own_route_share=_recent_own_route_share(next(iter(recent.values()))),
         latest_unanswered=MetricSampler(latest, _unanswered_requests, weights=EQUAL_WEIGHTS.of_units).pair(),
         latest_fallbacks=MetricSampler(latest, reported_fallbacks, weights=EQUAL_WEIGHTS.of_units).pair().candidate,
-        is_running=ControlAndCandidate(*map(partial(_is_running, population), cohort.names, cohort.stops)),
+        is_running=ControlAndCandidate(*map(is_running, cohort.names)),
+        burst=cohort.burst,
         quiet_days=ControlAndCandidate(*(_quiet_days(population, name) for name in cohort.names)),
         unknown_route_share=_share_without_route(population, candidate),
         retried=ControlAndCandidate(*(side.retries / max(side.attempts, 1) for side in counts)),
@@ -145,14 +146,6 @@ def _share_without_route(population: ExperimentPopulation, variation: str) -> fl
     is_compared = population.traffic_of(variation)
     is_unreported = traffic.route.where(lambda *report: not any(report))
     return float(traffic.calls[is_compared & is_unreported].sum() / max(traffic.calls[is_compared].sum(), 1))
-
-
-def _is_running(population: ExperimentPopulation, variation: str, stops: Sequence[TimeSpan]) -> bool:
-    """Return whether a variation still gets traffic. `stops` are the spans in which it got none."""
-    allocation = population.history.contract.allocation if population.phase == "ab" else None
-    has_stopped = bool(stops) and stops[-1].until == ALL_TIME.until
-    is_allocated = not allocation or variation in allocation  # without an allocation, any variation may get units
-    return is_allocated and not has_stopped
 
 
 def _quiet_days(population: ExperimentPopulation, variation: str) -> int:

@@ -16,9 +16,8 @@ from unit_metrics.cohorts.unit_sets import UnitSet
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.history.silences import find_stops
 from unit_metrics.kernel.arrays import Floats
-from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.summaries import TimeCounts, merge_all
 
 _Summary = TypeVar("_Summary")
@@ -112,20 +111,13 @@ class Cohort:
     @cached_property
     def stops(self) -> ControlAndCandidate[list[TimeSpan]]:
         """The spans in which each variation got no traffic while another variation did, as after a rollback."""
-        traffic = self.history.traffic
-        slot_starts = [*traffic.slot_times.tolist(), ALL_TIME.until]
-        is_since_start = self.history.is_since_start
-        all_calls = traffic.by_slot(is_since_start)
+        return ControlAndCandidate(*(self.history.stops_of(name, self.burst) for name in self.names))
 
-        # A unit's calls come in bursts, so more calls must be absent before a stop is significant.
+    @cached_property
+    def burst(self) -> float:
+        """The number of calls that the unit of a typical call makes."""
         moments = self.summarise_both(_sum_calls)
-        burst = moments.squares / moments.calls if moments.calls else 1.0
-
-        def stops_of(name: str) -> list[TimeSpan]:
-            runs = find_stops(all_calls, traffic.by_slot(is_since_start & traffic.is_variation(name)), burst)
-            return [TimeSpan(slot_starts[run.start], slot_starts[run.stop]) for run in runs]
-
-        return ControlAndCandidate(*map(stops_of, self.names))
+        return float(moments.squares / moments.calls) if moments.calls else 1.0
 
     @cached_property
     def active_duration(self) -> int:

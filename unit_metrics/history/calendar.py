@@ -44,6 +44,12 @@ class ExperimentCalendar:
             previous_start = starts[key]
         return starts
 
+    @property
+    def route_settings(self) -> set[str]:
+        """The names of the settings that a route has in any version."""
+        routes = (route for contract in self.versions for route in contract.variations.values())
+        return {name for route in routes for name in route.settings}
+
     def span_of(self, key: str | None) -> TimeSpan:
         """Return the time from the start of an experiment to the start of the next. The first begins at 0."""
         if key is None:

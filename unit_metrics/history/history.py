@@ -18,8 +18,10 @@ from contracts.errors import UnknownExperiment
 from contracts.flag_files import State
 from contracts.flags import Contract, Route, unit_kind
 from sinks.formats.arrays import Booleans, DictionaryColumn
+from sinks.snapshot import LakeSnapshot
 from unit_metrics.history.calendar import ExperimentCalendar
 from unit_metrics.history.pauses import find_reassignment
+from unit_metrics.history.silences import find_stops
 from unit_metrics.history.survey import FlagSurvey
 from unit_metrics.history.traffic import TrafficCounts
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, enclosing_span
@@ -66,10 +68,21 @@ class ExperimentHistory:
     @classmethod
     def read(cls, reader: SnapshotReader, calendar: ExperimentCalendar, current: Contract, covered: TimeSpan) -> Self:
         """Survey the experiment whose newest version is `current`."""
-        routes = [route for contract in calendar.versions for route in contract.variations.values()]
-        survey = FlagSurvey.read(reader, current, (name for route in routes for name in route.settings))
+        survey = FlagSurvey.read(reader, current, calendar.route_settings)
+        history = cls.of(survey, reader.whole.snapshot, calendar, current, covered)
+        compared = history.spans_of_states([history.phase_at(ALL_TIME.until)])
+        return replace(history, reassigned_at=find_reassignment(reader, current, survey.traffic, compared))
 
-        snapshot = reader.whole.snapshot
+    @classmethod
+    def of(
+        cls,
+        survey: FlagSurvey,
+        snapshot: LakeSnapshot,
+        calendar: ExperimentCalendar,
+        current: Contract,
+        covered: TimeSpan,
+    ) -> Self:
+        """Return the history that a survey shows, without `reassigned_at`."""
         newest_epoch = snapshot.epochs[snapshot.contracts[-1].version]  # also of a file that no worker has read yet
         versions = []
         for contract in calendar.versions:
@@ -77,10 +90,7 @@ class ExperimentHistory:
             versions.append(FlagVersion(contract, snapshot.epochs.get(contract.version, newest_epoch), used))
 
         history = cls(versions, current, survey, calendar, covered)
-        compared = history.spans_of_states([history.phase_at(ALL_TIME.until)])
-        tested = replace(current, variations=history.tested_routes())
-        reassigned_at = find_reassignment(reader, current, survey.traffic, compared)
-        return replace(history, contract=tested, reassigned_at=reassigned_at)
+        return replace(history, contract=replace(current, variations=history.tested_routes()))
 
     @property
     def traffic(self) -> TrafficCounts:
@@ -120,6 +130,26 @@ class ExperimentHistory:
         Only these rows may decide anything about its units, because it varies how many earlier days are read.
         """
         return self.traffic.last >= self.span.since
+
+    def stops_of(self, variation: str, burst: float) -> list[TimeSpan]:
+        """Return the spans in which a variation got no traffic while another variation did, as after a rollback.
+
+        A unit's calls come in bursts of this size, so more calls must be absent before a stop is significant.
+        """
+        traffic = self.traffic
+        all_calls = traffic.by_slot(self.is_since_start)
+        own_calls = traffic.by_slot(self.is_since_start & traffic.is_variation(variation))
+
+        slot_starts = [*traffic.slot_times.tolist(), ALL_TIME.until]
+        runs = find_stops(all_calls, own_calls, burst)
+        return [TimeSpan(slot_starts[run.start], slot_starts[run.stop]) for run in runs]
+
+    def is_running(self, variation: str, phase: Phase, burst: float) -> bool:
+        """Return whether a variation still gets traffic."""
+        allocation = self.contract.allocation if phase == "ab" else None
+        is_allocated = not allocation or variation in allocation  # without an allocation, any variation may get units
+        has_stopped = any(stop.until == ALL_TIME.until for stop in self.stops_of(variation, burst))
+        return is_allocated and not has_stopped
 
     def comparison_start(self, candidate: str) -> int:
         """Return when a candidate's comparison began: after a replaced route, assignment unit or assignment."""

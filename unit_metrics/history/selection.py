@@ -8,9 +8,11 @@ margin grows until it does, or until all files are read.
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from typing import Final, Self
+
+import pyarrow as pa
 
 from contracts.durations import DAY, HOUR
 from contracts.flags import Contract
@@ -20,6 +22,8 @@ from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 from unit_metrics.history.calendar import RECENT, ExperimentCalendar
 from unit_metrics.history.history import ExperimentHistory, newest_contract
+from unit_metrics.history.survey import FlagSurvey
+from unit_metrics.history.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -53,6 +57,31 @@ def open_experiment(
                     yield reader, history
                     return
             days = wider
+
+
+@contextmanager
+def open_present(
+    flag: LakePart, traffic: pa.Table, covered: TimeSpan, since: int
+) -> Iterator[tuple[SnapshotReader, ExperimentHistory]]:
+    """Yield a reader of the newest experiment's records from a time on, and a history whose survey has only traffic.
+
+    `traffic` and `covered` are those of an earlier history, so the earlier days need not be read.
+    """
+    calendar = _read_calendar(flag, None)
+    contract = newest_contract(calendar.versions, None)
+    with SnapshotReader.open(flag, LocalEngine, selection=TimeSelection([(since, ALL_TIME.until)])) as reader:
+        query = TrafficQuery.of(reader.metadata, contract.flag_key, calendar.route_settings)
+        counts = query.update(traffic, reader, since)
+        survey = FlagSurvey(counts, events={}, closed=(), attributes={}, part_calls=(), joins_by_trace=False)
+        yield reader, ExperimentHistory.of(survey, flag.snapshot, calendar, contract, covered)
+
+
+def covering(reader: SnapshotReader, span: TimeSpan) -> AbstractContextManager[SnapshotReader]:
+    """Return a reader that has the records of a span. It is the same reader if that has them already."""
+    selection = reader.whole.snapshot.selection
+    if selection is None or any(since <= span.since and span.until <= until for since, until in selection.spans):
+        return nullcontext(reader)
+    return reader.reopen(TimeSelection([span]))
 
 
 def had_current_route(reader: SnapshotReader, history: ExperimentHistory, variation: str, time: int) -> bool:

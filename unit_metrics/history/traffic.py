@@ -7,6 +7,7 @@ from typing import Final, Self
 import duckdb
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.durations import MINUTE
 from contracts.flags import ROUTE_COLUMNS
@@ -19,6 +20,7 @@ from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.record_selection import RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
+from unit_metrics.tasks.reader import SnapshotReader
 
 SLOT: Final = 5 * MINUTE
 
@@ -65,6 +67,8 @@ class TrafficCounts:
     """Whether any exposure names segments."""
     events_since: int
     """Earlier events were deleted because of their age; their facts stand in for them."""
+    rows: pa.Table
+    """All of this as a table, which `TrafficQuery.update` can continue."""
 
     @classmethod
     def of(cls, rows: pa.Table, settings: Sequence[str], events_since: int) -> Self:
@@ -97,6 +101,7 @@ class TrafficCounts:
             is_incident=rows["is_incident"].to_numpy(),
             has_segments=bool(rows["has_segments"].to_numpy().any()),
             events_since=events_since,
+            rows=rows,
         )
 
     def is_variation(self, variation: str) -> Booleans:
@@ -173,6 +178,15 @@ class TrafficQuery:
     def merge(self, parts: Iterable[pa.Table]) -> TrafficCounts:
         rows = _add_up(parts).sort_by([(name, "ascending") for name in _CALL_KINDS])
         return TrafficCounts.of(rows, self.settings, self.events_since)
+
+    def update(self, earlier: pa.Table, reader: SnapshotReader, since: int) -> TrafficCounts:
+        """Return earlier counts, with the slots that begin from a time on counted again by a reader of that time."""
+        is_recent = pc.field("slot") * SLOT >= since
+        recent = pa.concat_tables(reader.map(self._count_part))
+        return self.merge([earlier.filter(~is_recent), recent.filter(is_recent)])
+
+    def _count_part(self, records: LakeRecords) -> pa.Table:
+        return self.finish_part([self.count(exposures) for _, exposures in records.read(self.selection)], records)
 
 
 def _add_up(counts: Iterable[pa.Table]) -> pa.Table:
