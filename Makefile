@@ -81,6 +81,7 @@ site: build/site/venv/has-site ## build the manual's site in build/site/html; a 
 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.third_day
+	$(BIN)/python -m benchmarks.fourth_week
 	$(BIN)/python -m benchmarks.closes
 	$(BIN)/python -m benchmarks.live 200 2000
 	$(BIN)/python -m benchmarks.outages
@@ -101,6 +102,7 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 bench-small: venv ## check in a few minutes that the main benchmarks still run; the figures are too small to compare
 	$(BIN)/python -m benchmarks.live 200 --minutes 0.5 --partitions 2
 	$(BIN)/python -m benchmarks.third_day 2 --minutes 1 --partitions 2
+	$(BIN)/python -m benchmarks.fourth_week 1 --days 3
 	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 5000
 	$(BIN)/python -m benchmarks.client_latency 1
 	$(BIN)/python -m benchmarks.relay --records 5000

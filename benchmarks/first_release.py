@@ -32,9 +32,9 @@ def flag_file(further_rules: str = "") -> Stream:
     return Stream(PLAIN, 0, {"chat.yaml": text})
 
 
-def begin_test(lake: Path) -> None:
-    """Record in a new lake that the A/B test began two weeks ago, before all events of the benchmarks."""
-    began = datetime.now(UTC) - timedelta(weeks=2)
+def begin_test(lake: Path, age: timedelta = timedelta(weeks=2)) -> None:
+    """Record in a new lake that the A/B test began this long ago, before all events of a benchmark."""
+    began = datetime.now(UTC) - age
     flag = PlannedFlag(_starter())
     step = new_step(flag, "ab", flag.split_of("ab"), began, by="ada")
     ContractStore(LocalStorage(lake)).steps.append(step.settled("verified", began, ""), ())

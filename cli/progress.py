@@ -10,10 +10,10 @@ _DELAY_S: Final = 2.0
 
 
 @contextmanager
-def delayed_progress(after: float = _DELAY_S) -> Iterator[Callable[[str, float | None], None]]:
+def delayed_progress(after: float = _DELAY_S, hint: str = "") -> Iterator[Callable[[str, float | None], None]]:
     """Yield a function that takes the current step and the share of it that is done, if that is known.
 
-    The line appears on stderr after some seconds, and is erased at the end.
+    The line appears on stderr after some seconds, and is erased at the end. It ends with the `hint`.
     """
     if not sys.stderr.isatty():
         yield lambda _step, _share: None
@@ -23,8 +23,9 @@ def delayed_progress(after: float = _DELAY_S) -> Iterator[Callable[[str, float |
     from rich.console import Console  # noqa: PLC0415
 
     columns = progress.SpinnerColumn(), "{task.description}", progress.BarColumn(), progress.TaskProgressColumn()
-    line = progress.Progress(*columns, console=Console(stderr=True), transient=True, refresh_per_second=4)
-    line.add_task("Opening the lake", total=None)
+    ending = progress.TextColumn("{task.fields[hint]}", style="dim", markup=False)
+    line = progress.Progress(*columns, ending, console=Console(stderr=True), transient=True, refresh_per_second=4)
+    line.add_task("Opening the lake", total=None, hint=hint)
 
     def show(step: str, share: float | None) -> None:
         [task] = line.tasks

@@ -1,16 +1,18 @@
 """The command `evidence readout`."""
 
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 import typer
 
-from cli.console import JsonOption, output_width, print_result, write_output_file
+from cli.console import JsonOption, output_width, parse_duration_option, print_result, write_output_file
 from cli.progress import delayed_progress
+from contracts.durations import HOUR
 from contracts.errors import SettingsError
+from contracts.times import MAX_TIME, to_datetime, to_microseconds
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 
 if TYPE_CHECKING:
@@ -28,6 +30,13 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     saved: Annotated[
         Path | None, typer.Option("--from", metavar="FILE", help="Recompute the readout from a file that --save wrote.")
     ] = None,
+    max_age: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DURATION",
+            help="Accept the responder's stored comparison up to this age, such as 6h. Default: read all records.",
+        ),
+    ] = None,
 ) -> None:
     """Show the next step of a release, such as expand, continue, pause or roll back, and the evidence for it."""
     from readout.decide.readout import readout as compute  # noqa: PLC0415 - loads DuckDB
@@ -35,7 +44,10 @@ def readout(  # noqa: PLR0913, PLR0917 - options
 
     if saved and experiment:
         raise SettingsError("--from reads the experiment that was saved; leave out --experiment")
-    observed = _read_saved(flag, saved) if saved else _read_lake(flag, experiment)
+    if saved and max_age:
+        raise SettingsError("--from reads no lake; leave out --max-age")
+    age_limit = parse_duration_option("--max-age", max_age, may_be_zero=True) if max_age else 0
+    observed = _read_saved(flag, saved) if saved else _read_lake(flag, experiment, age_limit)
     result = compute(observed)
     trace_url = load().trace_url
 
@@ -61,21 +73,37 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         console.print(render_readout(result, console.width, trace_url), crop=False)
 
 
-def _read_lake(flag: str, experiment: str | None) -> "ObservedRelease":
+def _read_lake(flag: str, experiment: str | None, max_age: int) -> "ObservedRelease":
+    """Read all records, or only the present if a stored comparison is at most `max_age` µs old."""
     from operations.readouts.local_flag import local_flag_file  # noqa: PLC0415
+    from operations.readouts.reuse import find_comparison  # noqa: PLC0415
     from pipeline.runtime.allocator import retain_freed_memory  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
+    from readout.observe.refresh import refresh_present  # noqa: PLC0415
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     retain_freed_memory()
     settings = load()
     local = local_flag_file(settings.flags, settings.lake, flag)
-    engine = engine_for(settings.dask_scheduler)
-    with delayed_progress() as progress:
-        now = datetime.now(UTC)
-        observed = observe(
-            settings.lake, flag, now, experiment=experiment, newer=local.newer, open_engine=engine, progress=progress
-        )
+    now = to_datetime(Clock().now())
+    stored = None if local.newer else find_comparison(settings.lake, flag, now, experiment=experiment, max_age=MAX_TIME)
+    age = to_microseconds(now) - to_microseconds(stored.release.as_of) if stored else 0
+
+    if stored and max_age and age <= max_age:
+        observed = refresh_present(settings.lake, stored, now)
+    else:
+        hint = f"--max-age {max(age, 0) // HOUR + 1}h takes seconds" if stored else ""
+        with delayed_progress(hint=hint) as progress:
+            engine = engine_for(settings.dask_scheduler)
+            observed = observe(
+                settings.lake,
+                flag,
+                now,
+                experiment=experiment,
+                newer=local.newer,
+                open_engine=engine,
+                progress=progress,
+            )
     return replace(observed, notes=[local.note, *observed.notes]) if local.note else observed
 
 

@@ -11,7 +11,7 @@ import typer
 from cli.console import JsonOption, parse_duration_option, print_live, print_result, stop_on_signals
 from contracts.errors import SettingsError
 from contracts.text import safe_text
-from operations.readouts.compute import compute_in_child
+from operations.readouts.compute import compute_in_child, refresh_in_child
 from operations.readouts.isolation.processes import ReadoutProcesses
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
@@ -108,12 +108,14 @@ def respond(  # noqa: PLR0913 - the options of the command
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
     children = ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=interval is None)
+    refreshing = ReadoutProcesses(1, settings.readout_disk_limit)
     world = ResponderConnections(
         storage=open_storage(settings.lake),
         open_reader=partial(KafkaReader, settings),
         release_service=_flag_service(service, url, project, environment),
         publish=partial(publish_copy, settings),
         compute=partial(compute_in_child, children, settings),
+        refresh=partial(refresh_in_child, refreshing, settings),
         notifier=notifier,
         show=show,
         clock=Clock().now,
@@ -125,6 +127,7 @@ def respond(  # noqa: PLR0913 - the options of the command
             process.run(stop)
     finally:
         children.stop()
+        refreshing.stop()
 
 
 def _flag_service(name: ServiceName | None, url: str, project: str, environment: str) -> FlagService | None:

@@ -171,6 +171,10 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
     """The variations that have too many users only because of old conversations, from before the last step."""
     win: Step | None = None
     """On a winner's way back: the step that first gave it all users."""
+    compared_at: datetime | None = None
+    """The time of the stored comparison; null if all records were read."""
+    is_outdated: bool = False
+    """Whether that comparison predates an edit, a stage or a deletion. No stage is ready then."""
 
     @property
     def is_stop_missing(self) -> bool:

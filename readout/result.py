@@ -93,6 +93,7 @@ ReasonCode = Literal[
     "lead",
     "runner_up",
     "deleted",
+    "outdated",
     Verdict,
 ]
 """The reason code of a next step."""
@@ -489,6 +490,15 @@ class BaseReadout(Struct, frozen=True, kw_only=True):
     """Null unless the flag file has a release plan."""
     ended: ReleaseSummary | None = None
     """The result of a release plan that is finished, or that a later release has followed."""
+    refreshed_at: datetime | None = None
+    """If a stored comparison from `as_of` was used: when signals, steps, rollbacks and the last hour were read."""
+    is_outdated: bool = False
+    """Whether that comparison predates an edit, a stage or a deletion. It then proposes no step."""
+
+    @property
+    def now(self) -> datetime:
+        """The time of all parts but the comparison."""
+        return self.refreshed_at or self.as_of
 
     @property
     def silence(self) -> PipelineProblem | None:

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple, Self
 Writer = Literal["worker", "respond", "release", "signals", "gate", "dlq", "forget", "topics", "import", "export"]
 """A command of `evidence`. Commands that run a worker of their own, such as `import --local`, count as `worker` too."""
 
-UnitIds = Literal["never", "in_rows", "erased", "fixed", "mirrored", "cached", "in_journal"]
+UnitIds = Literal["never", "in_rows", "erased", "fixed", "mirrored", "cached", "derived", "in_journal"]
 """Whether a folder may hold a unit's ID, and what `evidence forget` does about it.
 
 - `never`: no file has a unit's ID.
@@ -19,6 +19,7 @@ UnitIds = Literal["never", "in_rows", "erased", "fixed", "mirrored", "cached", "
 - `fixed`: the files must not change, so the command names them and exits 4.
 - `mirrored`: the files repeat the flag service's rules, so an erased ID would return. The command exits 4.
 - `cached`: the files are copies of other files, and are deleted if they have the ID.
+- `derived`: the files are computed from rows, and may also name a unit's traces, so all of them are deleted.
 - `in_journal`: the command deletes its own file when it ends.
 """
 
@@ -127,6 +128,13 @@ class Folder(StrEnum):
         writers=("respond", "release"),
         unit_ids="fixed",
         recovery="copied",
+    )
+    READOUTS = _Declaration(
+        "readouts",
+        "the newest comparison of each flag whose readout is slow",
+        writers=("respond", "forget"),
+        unit_ids="derived",
+        recovery="automatic",
     )
     WITHDRAWN = _Declaration(
         "withdrawn",

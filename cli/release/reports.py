@@ -18,12 +18,13 @@ from contracts.planned_flags import PlannedFlag
 from contracts.release_plan import Milestone
 from contracts.release_steps import Step
 from contracts.text import safe_text
-from operations.readouts.compute import compute_readout
+from operations.readouts.compute import recent_readout
 from pipeline.runtime.settings import load
 from readout.observe.step_readouts import read_release_readouts
 from readout.result import FullReadout
 from readout.show import evidence_words
 from readout.show import release_words as words
+from readout.show.live_words import comparison_time
 from responder.release.desk import ReleaseDesk
 from responder.release.waiting import WaitAnswer, answer_from_log, answer_from_readout
 
@@ -36,7 +37,7 @@ _READOUT_PAUSE_FACTOR: Final = 10
 
 def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
     """Show the steps so far, the split as planned and as observed, and what the next step waits for."""
-    _, readout, progress = read_release(open_desk(flag))
+    _, readout, progress = read_release(open_desk(flag), "any")
     if as_json:
         print_result(msgspec.json.encode(progress).decode())
         return
@@ -51,6 +52,8 @@ def status(flag: FlagArgument, as_json: JsonOption = False) -> None:
     summary = Table.grid(padding=(0, 2))
     if problem := readout.pipeline_problem:
         summary.add_row(Text("Pipeline", "bold red"), Text(f"{problem.title}. {problem.impact}"))
+    if readout.refreshed_at:
+        summary.add_row(Text("Compared", "bold"), f"{comparison_time(readout)}.")
     for title, text in words.summary(flag, progress):
         summary.add_row(Text(title, "bold"), Text(safe_text(text), overflow="fold"))
     print_table(summary)
@@ -123,7 +126,7 @@ def _await_answer(desk: ReleaseDesk, expected: PlannedFlag | str, goal: Mileston
         if planned and (settled := answer_from_log(planned, expected, goal)):
             answer = settled
         elif planned and (began := monotonic()) >= readout_due_at:
-            readout = compute_readout(load(), desk.flag_key, now=session.now())
+            readout = recent_readout(load(), desk.flag_key, session.now(), may_be_outdated=True)
             if desk.find() != planned:
                 continue
             answer = answer_from_readout(readout)

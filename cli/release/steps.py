@@ -1,19 +1,20 @@
 """The commands that approve a step: `evidence release advance`, `exclude`, `stop`, `adopt` and `finish`."""
 
 import getpass
+from collections.abc import Sequence
 from typing import Annotated, Final
 
 import typer
 
 from cli.console import ExitCode, confirm, decode_argument, print_result
 from cli.release import session
-from cli.release.session import FlagArgument, open_desk, read_release
+from cli.release.session import FlagArgument, Freshness, open_desk, read_release
 from contracts.errors import SettingsError
 from contracts.exclusions import AttributeValue
 from contracts.limits import MAX_NAME_LENGTH
 from contracts.lookalikes import hidden_in_name
 from contracts.planned_flags import PlannedFlag, describe_route
-from contracts.release_plan import Milestone, read_share
+from contracts.release_plan import STAGES, Milestone, read_share
 from contracts.release_steps import Split, Step
 from contracts.text import safe_text
 from readout.decide.release.ending import describe_cleanup
@@ -62,7 +63,13 @@ def advance(
         return
 
     reason = _reason(why)
+    session.print_age(readout)
     step = step_to_advance(progress, to, reason)
+    rests_on_stored = readout.refreshed_at and step.status == "ready" and step.kind in STAGES
+    if rests_on_stored and not progress.has_responder:
+        print_result("No responder sets this split and checks it first, so all records are read now.")
+        planned, readout, progress = read_release(desk, "new")
+        step = step_to_advance(progress, to, reason)
     print_result(safe_text(f"{flag}: {words.describe_action(progress, step)}"))
     if step.status != "ready":
         print_result(safe_text(f"That goes against the readout: {step.waits_for}"))
@@ -93,25 +100,23 @@ def exclude(
     """Take a segment out, in the flag service and in the analysis. A segment that is not harmed needs --why."""
     named = [*map(_parse_segment, segments or ())]
     desk = open_desk(flag)
-    planned, readout, progress = read_release(desk)
-    excluded = planned.history.split.excluded
-    proposed = [*progress.harmed_segments, *(segment for segment in planned.exclusions if segment not in excluded)]
-    if not named and not proposed:
-        raise StepNotPossible("the readout names no segment to exclude; name one, such as plan=enterprise")
-
-    split = split_without(planned, named or proposed)
     reason = _reason(why)
-    unproposed = [segment for segment in named if segment not in {*proposed, *excluded}]
-    if unproposed and not reason:
-        raise StepNotPossible(f"the readout shows no harm for {unproposed[0]}; to exclude it anyway, add --why REASON")
+    if named and reason:  # the readout only adds what is discarded, so a slow readout is left out
+        planned = desk.read()
+        split = split_without(planned, named)
+        readout = session.readout_at_hand(flag)
+    else:
+        planned, readout, split = _proposed_exclusion(desk, named)
 
     print_result(
         safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split, planned.candidate)}.")
     )
-    if evidence := describe_excluded(planned, readout, split):
+    session.print_age(readout)
+    if readout and (evidence := describe_excluded(planned, readout, split)):
         print_result(safe_text(words.describe_loss(evidence)))
     _confirm(yes=yes)
-    approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=readout.next_step)
+    next_step = readout.next_step if readout else None
+    approval = new_step(planned, "exclude", split, session.now(), by=_user(), why=reason, readout=next_step)
     desk.record(planned, approval, readout)
     _say_what_follows(desk, approval)
 
@@ -161,6 +166,7 @@ def adopt(
         raise SettingsError("no readout has proposed this split, so it needs a reason; add --why REASON")
     desk = open_desk(flag)
     planned, readout, progress = read_release(desk)
+    session.print_age(readout)
     split = _split_to_adopt(planned, progress.served, share)
     has_same_users = str(split) == str(planned.history.split)
     if has_same_users and (progress.is_stop_missing or not planned.is_baseline(planned.control)):
@@ -200,6 +206,28 @@ def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False)
     _confirm(yes=yes)
     step = new_step(planned, "finish", history.split, session.now(), by=_user(), why=_reason(why))
     _record_finish(desk, planned, step.settled("verified", session.now(), ""), readout)
+
+
+def _proposed_exclusion(
+    desk: ReleaseDesk, named: Sequence[AttributeValue], freshness: Freshness = "any"
+) -> tuple[PlannedFlag, BaseReadout, Split]:
+    """Return the split without the named or all harmed segments. Raises StepNotPossible if no such harm is shown.
+
+    Signals and the flag file name segments without a comparison, so a new comparison is awaited only if they do not.
+    """
+    planned, readout, progress = read_release(desk, freshness)
+    excluded = planned.history.split.excluded
+    proposed = [*progress.harmed_segments, *(segment for segment in planned.exclusions if segment not in excluded)]
+    unproposed = [segment for segment in named if segment not in {*proposed, *excluded}]
+    if readout.is_outdated and (unproposed or not proposed):
+        return _proposed_exclusion(desk, named, "new")
+
+    if not named and not proposed:
+        raise StepNotPossible("the readout names no segment to exclude; name one, such as plan=enterprise")
+    split = split_without(planned, named or proposed)
+    if unproposed:
+        raise StepNotPossible(f"the readout shows no harm for {unproposed[0]}; to exclude it anyway, add --why REASON")
+    return planned, readout, split
 
 
 def _record_finish(desk: ReleaseDesk, planned: PlannedFlag, step: Step, readout: BaseReadout) -> None:

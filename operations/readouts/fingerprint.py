@@ -9,6 +9,7 @@ from contracts.errors import LakeError, UnreadableTable
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from operations.readouts.inputs import MAX_AGE, ReadoutInputsReader
+from operations.readouts.stored import stored_version
 from readout.observe.metadata import FlagMetadata
 from sinks.formats.tables import day_of
 from sinks.responder_presence import read_presences, running_responders
@@ -51,6 +52,7 @@ def _read_content(lake: str, flag_key: str, now: int) -> object:
     responders = running_responders(read_presences(storage), to_datetime(now))
     return {
         "state": ReadoutInputsReader(lake).read([contract], now)[flag_key].state,
+        "stored": stored_version(storage, flag_key),
         "versions": [version.version for version in snapshot.contracts],
         "metadata": FlagMetadata.read(storage, flag_key),
         "responders": {(responder.mode_for(flag_key), responder.sets_splits) for responder in responders},

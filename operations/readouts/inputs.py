@@ -7,7 +7,7 @@ its data has grown noticeably, and after an hour.
 from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple, Self
 
 from contracts.durations import HOUR
 from contracts.flags import Contract
@@ -29,24 +29,56 @@ MAX_DATA_GROWTH: Final = 0.1
 MAX_AGE: Final = HOUR
 
 
+class ComparisonBasis(NamedTuple):
+    """What gives a comparison its meaning. A comparison with another basis decides nothing."""
+
+    version: str
+    """Of the flag file that workers use. Each stage and exclusion of a plan makes a new version."""
+    state: str | None
+    is_decision_due: bool
+    deleted_at: int
+    gap_count: int
+
+    @classmethod
+    def of(cls, contract: Contract, manifests: Sequence[Manifest], now: int) -> Self:
+        return cls(
+            version=contract.version,
+            state=contract.state_at(now),
+            is_decision_due=contract.decision_time is not None and contract.decision_time <= now,
+            deleted_at=last_deletion(manifests),
+            gap_count=sum(len(manifest.gaps) for manifest in manifests),
+        )
+
+
 @dataclass(frozen=True, slots=True)
 class ReadoutInputs:
     """A summary of the data from which a flag's readout is computed."""
 
     at: int
-    state: Hashable
-    """Changes with the flag's file, dates, signals, rollbacks, plan or gates, or the lake's losses or health."""
-    records: Mapping[Hashable, int]
+    basis: ComparisonBasis
+    records: Mapping[str, int]
     """Approximate record counts; see `_count_records`."""
+    present: object = None
+    """Changes with the flag's signals, rollbacks, steps or gates, or the pipeline's health."""
+
+    @property
+    def state(self) -> object:
+        """All that a page must show at once."""
+        return self.basis, self.present
 
     def outdate(self, used: "ReadoutInputs | None", growth: float = MAX_DATA_GROWTH) -> bool:
-        """Return whether a readout that was computed from the inputs `used` must be computed again.
+        """Return whether any part of a readout that was computed from the inputs `used` must be computed again."""
+        return used is None or self.state != used.state or self.has_new_data(used, growth)
 
-        It must if the state has changed, an hour has passed, or any record count has grown by more than `growth`.
-        """
-        if used is None or self.state != used.state or self.at - used.at >= MAX_AGE:
-            return True
-        return any(count > used.records.get(category, 0) * (1 + growth) for category, count in self.records.items())
+    def has_new_data(self, used: "ReadoutInputs", growth: float = MAX_DATA_GROWTH) -> bool:
+        """Return whether an hour has passed, or any record count has grown by more than `growth`."""
+        has_grown = any(count > used.records.get(name, 0) * (1 + growth) for name, count in self.records.items())
+        return has_grown or self.at - used.at >= MAX_AGE
+
+
+def last_deletion(manifests: Sequence[Manifest]) -> int:
+    """Return when rows were last deleted on purpose; 0 if none were."""
+    return max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
 
 
 class ReadoutInputsReader:
@@ -70,8 +102,6 @@ class ReadoutInputsReader:
         manifests = newest_manifests(self._storage)
         self.manifests = manifests
         drop_unlisted(self._lake, manifests)
-        deleted_at = max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
-        gap_count = sum(len(manifest.gaps) for manifest in manifests)
         records = _count_records(manifests)
         whole_lake_records = records[None]
         signals = self._read_signals(now)
@@ -85,19 +115,15 @@ class ReadoutInputsReader:
             flag = contract.flag_key
             gate_count = sum(name.startswith(gate_directory(flag)) for name in gate_results)
             guard = health.guard_of(flag)
-            state = (
-                contract.version,
-                contract.state_at(now),
-                contract.decision_time is not None and contract.decision_time <= now,
+            present = (
                 frozenset(signals[flag]),
                 gate_count if contract.offline_gate else 0,
                 plans.get(flag),
-                deleted_at,
-                gap_count,
                 guard.problem and guard.problem.title,
                 guard.is_active,
             )
-            inputs[flag] = ReadoutInputs(now, state, records[flag] + whole_lake_records)
+            basis = ComparisonBasis.of(contract, manifests, now)
+            inputs[flag] = ReadoutInputs(now, basis, records[flag] + whole_lake_records, present)
         return inputs
 
     def _read_plans(self, now: int) -> dict[str, Hashable]:
@@ -134,17 +160,17 @@ class ReadoutInputsReader:
         return by_flag
 
 
-def _count_records(manifests: Sequence[Manifest]) -> defaultdict[str | None, Counter[Hashable]]:
+def _count_records(manifests: Sequence[Manifest]) -> defaultdict[str | None, Counter[str]]:
     """Estimate each flag's number of records from the offset ranges in which its contract versions were used.
 
     The key None has the record counts of the whole lake, by fate.
     """
-    counts = defaultdict[str | None, Counter[Hashable]](Counter)
+    counts = defaultdict[str | None, Counter[str]](Counter)
     for manifest in manifests:
         for fate, count in manifest.totals.items():
             main_fate, _, _ = fate.partition(".")  # `refused.not_json` counts as `refused`
             counts[None][main_fate] += count
         for version, use in manifest.contracts.items():
             for topic, (first, last) in use.offsets.items():
-                counts[use.flag_key][version, topic] += last - first + 1
+                counts[use.flag_key][f"{version} {topic}"] += last - first + 1
     return counts

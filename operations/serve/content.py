@@ -9,8 +9,10 @@ import msgspec
 
 from contracts.errors import DamagedFile
 from contracts.flags import Contract
-from operations.readouts.compute import compute_readout
+from contracts.times import to_datetime
+from operations.readouts.compute import recent_readout
 from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
+from operations.readouts.stored import ComparisonStamp, read_stored
 from pipeline.flags.in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
@@ -136,6 +138,8 @@ class RenderedReadout:
     source: "ReadoutSource | None" = None
     awaits_units: bool = False
     """Whether a live stage has had no unit yet, which the first events make wrong."""
+    stamp: ComparisonStamp | None = None
+    """Set if the responder has computed the comparison."""
 
     def corrected_source(self, guard: FlagGuard) -> "ReadoutSource | None":
         """Return the source with the flag's present problem, if this readout was computed without any.
@@ -184,15 +188,19 @@ class ReadoutSource:
 
 
 def render_readout(settings: Settings, flag_key: str, experiment: str | None) -> RenderedReadout:
-    """Compute and render the readout of a flag's current or named experiment."""
+    """Render the readout of a flag's current or named experiment, from its stored comparison if possible."""
     began = time.monotonic()
-    result = compute_readout(settings, flag_key, experiment=experiment)
+    storage = open_storage(settings.lake)
+    now = to_datetime(Clock().now())
+    stored = read_stored(storage, flag_key)
+    result = recent_readout(settings, flag_key, now, experiment=experiment, may_be_outdated=True)
 
     kept = []
     if result.release:
-        kept = read_release_readouts(open_storage(settings.lake), result.release.releases)
+        kept = read_release_readouts(storage, result.release.releases)
     rendered = ReadoutSource(result, kept, settings.trace_url, compares=experiment is not None).render()
-    return replace(rendered, duration_s=time.monotonic() - began)
+    stamp = stored.stamp if stored and result.refreshed_at else None
+    return replace(rendered, duration_s=time.monotonic() - began, stamp=stamp)
 
 
 def render_unit(settings: Settings, unit_id: str, *, in_full: bool) -> str:

@@ -5,10 +5,12 @@ import time
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
 from contracts.errors import ReadoutAborted
+from contracts.times import to_datetime
 from operations.readouts.fingerprint import ReadoutFingerprint
 from operations.readouts.inputs import ReadoutInputs
 from operations.readouts.isolation.processes import ReadoutProcesses
@@ -48,6 +50,11 @@ class CachedReadout(CachedResult[RenderedReadout]):
         """Whether its first computation has yet to end."""
         return self.value is None and self.error is None
 
+    @property
+    def compared_at(self) -> datetime:
+        """When the value's comparison began, in this server or in the responder."""
+        return to_datetime(self.value.stamp.inputs.at) if self.value and self.value.stamp else self.computed_at
+
     def has_old_state(self, inputs: ReadoutInputs | None) -> bool:
         """Return whether more than the flag's data has changed since the value was computed, such as its signals."""
         return bool(inputs and self._inputs_of_value and inputs.state != self._inputs_of_value.state)
@@ -55,9 +62,10 @@ class CachedReadout(CachedResult[RenderedReadout]):
     def is_overtaken(self, inputs: ReadoutInputs | None) -> bool:
         """Return whether the value says that no unit has come, although records have come since its computation.
 
-        After a failed refresh it is not, so that the usual pause applies, and the page shows the error.
+        After a failed refresh it is not, so that the usual pause applies, and the page shows the error. Nor is a stored
+        comparison, which only the responder replaces.
         """
-        awaits_units = self.value is not None and self.value.awaits_units and self.error is None
+        awaits_units = self.value is not None and self.value.awaits_units and not (self.error or self.value.stamp)
         return awaits_units and inputs is not None and inputs.outdate(self._inputs_of_value)
 
     def is_stale(self, fresh_s: float) -> bool:
@@ -71,7 +79,8 @@ class CachedReadout(CachedResult[RenderedReadout]):
         if self.is_overtaken(inputs):
             return True
         lacks_result = self.error is not None or self.value is None
-        may_have_changed = inputs is None or inputs.outdate(self.inputs)
+        stamp = self.value.stamp if self.value else None
+        may_have_changed = inputs is None or inputs.outdate(self.inputs) or bool(stamp and stamp.is_due(inputs))
         return (lacks_result or may_have_changed) and self.is_stale(fresh_s)
 
     def _render_if_changed(self) -> RenderedReadout:

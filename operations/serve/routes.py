@@ -91,7 +91,7 @@ class SiteRoutes:
             "dead_letters_without_flag": letters,
             "pipeline_problem": self._site.health().problem,
         }
-        return _json_response(msgspec.json.encode(overview), catalog)
+        return _json_response(msgspec.json.encode(overview), catalog.computed_at)
 
     async def _overview_rows(self) -> tuple[list[FlagRow], int | None]:
         """Return each flag's row, the most urgent first, and how many dead letters name no known flag, if counted."""
@@ -113,7 +113,7 @@ class SiteRoutes:
 
     async def _pipeline_json(self, _: web.Request) -> web.Response:
         status = await self._site.pipeline_status()
-        return _json_response(msgspec.json.encode(status), self._site.catalog)
+        return _json_response(msgspec.json.encode(status), self._site.catalog.computed_at)
 
     async def _readout(self, request: web.Request) -> web.Response:
         """Serve a flag's cached readout, with the last hour's requests brought up to date.
@@ -152,7 +152,7 @@ class SiteRoutes:
     async def _readout_json(self, request: web.Request) -> web.Response:
         entry = await self._site.readout(request.match_info["flag"], request.query.get("experiment") or None)
         rendered = await self._site.as_it_is_now(entry)
-        return _json_response(rendered.json, entry)
+        return _json_response(rendered.json, entry.compared_at)
 
     async def _incidents(self, _: web.Request) -> web.Response:
         """Serve the list of all incidents, first those that need attention."""
@@ -273,7 +273,7 @@ def _cached_html(page: str, entry: CachedResult[Any]) -> web.Response:
     return response
 
 
-def _json_response(body: bytes, entry: CachedResult[Any]) -> web.Response:
+def _json_response(body: bytes, computed_at: datetime) -> web.Response:
     """Return cached JSON, with its age in seconds in the header `Age`."""
-    age = max((datetime.now(UTC) - entry.computed_at).total_seconds(), 0)
+    age = max((datetime.now(UTC) - computed_at).total_seconds(), 0)
     return web.Response(body=body, content_type="application/json", headers={"Age": f"{age:.0f}"})

@@ -38,6 +38,8 @@ def build_outline(contract: Contract, observed: ObservedRelease) -> BaseReadout:
         experiment_key=contract.experiment_key,
         epoch=observed.epoch,
         as_of=to_second(observed.as_of),
+        refreshed_at=observed.refreshed_at and to_second(observed.refreshed_at),
+        is_outdated=observed.is_outdated,
         units=observed.units,
         unit=contract.assignment_unit,
         signals=signals,

@@ -18,7 +18,7 @@ from readout.decide.assessment import CandidateAssessment, assess, state_of
 from readout.decide.canary import CanarySize
 from readout.decide.checks import check_rows, grade_evidence
 from readout.decide.decision import advise, most_urgent, prove, with_steps
-from readout.decide.explain.explanation import DELETED
+from readout.decide.explain.explanation import DELETED, OUTDATED
 from readout.decide.gate.first_step import FirstStep, first_step
 from readout.decide.outline import (
     build_outline,
@@ -49,6 +49,8 @@ def readout(observed: ObservedRelease) -> BaseReadout:
     result = _readout(observed)
     if observed.lacks_deciding_data:
         result = _after_deletion(result, observed)
+    if observed.is_outdated:
+        result = _without_advice(result)
     return with_release(result, observed.plan, observed.early_traffic) if observed.plan else result
 
 
@@ -87,6 +89,19 @@ def _after_deletion(result: BaseReadout, observed: ObservedRelease) -> BaseReado
         ]
         return msgspec.structs.replace(unknown, reasons=reasons, proofs=proofs)
     return msgspec.structs.replace(unknown, why_no_comparison=DELETED)
+
+
+def _without_advice(result: BaseReadout) -> BaseReadout:
+    """Withhold the next steps of an outdated comparison. Signals are current, so they still pause a candidate."""
+    signalled = {signal.variation for signal in result.signals if signal.holds_release and signal.severity == "severe"}
+    steps: dict[str, NextStep | None] = {
+        name: "pause" if signalled & {name, None} else None for name in result.next_steps
+    }
+    result = with_steps(result, "pause" if "pause" in steps.values() else None, steps)
+    if not isinstance(result, FullReadout):
+        return msgspec.structs.replace(result, why_no_comparison=OUTDATED)
+    reasons = [ReasonRow(name, "outdated", None, OUTDATED) for name in steps]
+    return msgspec.structs.replace(result, reasons=reasons, exclude=None)
 
 
 def _tested_contract(observed: ObservedRelease) -> Contract:

@@ -9,6 +9,7 @@ from contracts.times import to_datetime, to_microseconds
 from readout.observed import EarlyTraffic
 from sinks.sql_text import literal
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import covering
 from unit_metrics.kernel.eligibility import is_excluded_sql
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
@@ -70,4 +71,5 @@ def has_eligible_users(reader: SnapshotReader, history: ExperimentHistory, varia
         since=span.since,
         until=span.until,
     )
-    return bool(reader.query(query))
+    with covering(reader, span) as days:
+        return bool(days.query(query))

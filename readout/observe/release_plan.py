@@ -24,8 +24,9 @@ from sinks.responder_presence import read_presences, running_responders
 from sinks.sql_text import literal
 from sinks.storage import open_storage
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import covering
 from unit_metrics.kernel.eligibility import is_excluded_sql
-from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.tasks.summaries import Extent, merge
 
@@ -60,23 +61,25 @@ _UNITS_OF_STAGE: Final = """
 """
 
 
-def observe_plan(
+def observe_plan(  # noqa: PLR0913 - one argument for each source
     reader: SnapshotReader,
     history: ExperimentHistory,
     flag: PlannedFlag,
     signals: Sequence[Signal],
     now: datetime,
+    *,
+    earlier: ObservedPlan | None,
 ) -> ObservedPlan:
-    """Return a release plan's steps so far, and whether the traffic shows the current and the pending step."""
+    """Return a release plan's steps so far, and whether the traffic shows the current and the pending step.
+
+    `earlier` is the plan of a stored comparison. If that shows the current step, its days are not read again.
+    """
     storage = open_storage(reader.whole.location)
     responders = running_responders(read_presences(storage), now)
     expected = flag.contract()
     workers_have_plan = (expected.flag, expected.experiment) == (history.contract.flag, history.contract.experiment)
-    last_call = int(history.traffic.last.max(initial=0))
-    current, pending = (
-        _read_traffic(reader, flag, step, last_call) if step else None
-        for step in (flag.history.current, flag.history.pending)
-    )
+    current = _shown_before(flag, earlier) or _read_traffic(reader, history, flag, flag.history.current)
+    pending = _read_traffic(reader, history, flag, flag.history.pending)
     check = read_check(storage, flag.file.flag_key)
     is_checked = check.version == flag.file.version and any(responder.mode == "rolls_back" for responder in responders)
     outage = find_outage(flag, signals)
@@ -102,6 +105,14 @@ def observe_plan(
         is_return=flag.history.is_return,
         first_stage=flag.plan.stages[0],
     )
+
+
+def _shown_before(flag: PlannedFlag, earlier: ObservedPlan | None) -> SplitTraffic | None:
+    """Return the traffic of an earlier observation, if it has shown the step that is still the current step."""
+    if earlier is None or earlier.traffic is None or earlier.traffic.status != "shown":
+        return None
+    earlier_step = PlannedFlag(flag.file, tuple(earlier.records)).history.current
+    return earlier.traffic if earlier_step == flag.history.current else None
 
 
 def _from_first_failure(outage: OutageRecord, history: ExperimentHistory, candidate: str) -> OutageRecord:
@@ -132,7 +143,8 @@ def _count_replaced_units(reader: SnapshotReader, flag: PlannedFlag) -> int:
         until=until,
         is_paused=" OR ".join(f"epoch_us(event_time) BETWEEN {start} AND {end}" for start, end in pauses) or "false",
     )
-    return sum(count for (count,) in reader.query(query))
+    with covering(reader, TimeSpan(stage.since_us, until)) as days:
+        return sum(count for (count,) in days.query(query))
 
 
 def _candidate_seen_at(reader: SnapshotReader, history: ExperimentHistory, flag: PlannedFlag) -> datetime | None:
@@ -158,12 +170,18 @@ def _signalled_segments(flag: PlannedFlag, signals: Iterable[Signal]) -> Iterato
                 yield watched[signal.segment]
 
 
-def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: int) -> SplitTraffic:
-    """Return whether the traffic shows a step's split.
+def _read_traffic(
+    reader: SnapshotReader, history: ExperimentHistory, flag: PlannedFlag, step: Step | None
+) -> SplitTraffic | None:
+    """Return whether the traffic shows a step's split; None without a step.
 
     A service may keep the variation of a conversation that began earlier. So new units alone can show the split too.
     Only new units can show that a reduction has failed, or contradict a verified step to all users or to nobody.
     """
+    if step is None:
+        return None
+
+    last_call = int(history.traffic.last.max(initial=0))
     traffic = _judge_units(reader, flag, step, last_call, only_new=False)
     if traffic.status != "differs":
         return traffic
@@ -172,11 +190,12 @@ def _read_traffic(reader: SnapshotReader, flag: PlannedFlag, step: Step, last_ca
     is_settled = step.split.share in {0, 1} and (step.status == "verified" or step.kind == "finish")
     is_reduction = flag.candidate in flag.reduced_variations and all(group.is_above_plan for group in off_plan)
     if not (is_settled or is_reduction):
-        of_new_units = _judge_units(reader, flag, step, last_call, only_new=True)
+        with covering(reader, history.covered) as days:
+            of_new_units = _judge_units(days, flag, step, last_call, only_new=True)
         return of_new_units if of_new_units.status == "shown" else traffic
 
-    for selection in earlier_days(reader, flag, step):
-        with reader.reopen(selection) as with_past:
+    for span in earlier_days(reader, flag, step):
+        with covering(reader, span) as with_past:
             traffic = _judge_units(with_past, flag, step, last_call, only_new=True)
         if traffic.status != "differs":
             break
@@ -210,7 +229,9 @@ def _judge_units(
         is_left_out=is_excluded_sql(replace(flag.file, exclusions=outside_split)),
         span=max(last_call - since, 0) // _SPANS + 1,
     )
-    return judge_traffic(before, step.split, _merge_counts(reader.query(query), [None, *segments]))
+    with covering(reader, TimeSpan(since, ALL_TIME.until)) as days:
+        counts = _merge_counts(days.query(query), [None, *segments])
+    return judge_traffic(before, step.split, counts)
 
 
 def _merge_counts(rows: Iterable[tuple[int, ...]], segments: Sequence[AttributeValue | None]) -> list[UnitCount]:

@@ -12,12 +12,12 @@ from readout.decide.release.excess import MAX_UNITS, UnitExposure, find_excess, 
 from readout.decide.release.traffic import is_off_plan
 from readout.observe.early_traffic import PROPAGATION
 from sinks.sql_text import literal
-from sinks.time_selection import TimeSelection
 from unit_metrics.history.calendar import look_back
+from unit_metrics.history.selection import covering
 from unit_metrics.history.traffic import TrafficCounts
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.eligibility import is_excluded_sql, matches_sql
-from unit_metrics.kernel.spans import ALL_TIME
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.reader import SnapshotReader
 
 _LATEST_UNITS: Final = """
@@ -74,15 +74,16 @@ def find_resumed(
     return resumed
 
 
-def earlier_days(reader: SnapshotReader, flag: PlannedFlag, step: Step) -> Iterator[TimeSelection | None]:
-    """Yield where to look for exposures from before a step: first its last weeks, then all days.
+def earlier_days(reader: SnapshotReader, flag: PlannedFlag, step: Step) -> Iterator[TimeSpan]:
+    """Yield where to look for exposures from before a step: first its last hour, then its last weeks, then all days.
 
-    All days are slow to read, so use them only if the result is an alarm otherwise.
+    Long spans are slow to read, so go on only if the result is an alarm otherwise.
     """
-    since = step.since_us - look_back(flag.file)
-    yield TimeSelection([(since, ALL_TIME.until)])
-    if reader.flag.snapshot.time_limits[0] < since:
-        yield None
+    first_event, _ = reader.flag.snapshot.time_limits
+    for since in (step.since_us - HOUR, step.since_us - look_back(flag.file), ALL_TIME.since):
+        yield TimeSpan(since, ALL_TIME.until)
+        if since <= first_event:
+            return
 
 
 def segment_number_sql(segments: Sequence[AttributeValue]) -> str:
@@ -109,8 +110,8 @@ class _RecentUsers:
             return False  # there is nothing to explain, so the past need not be read
 
         allowed = self.flag.allowed.get(self.variation, NOBODY)
-        for selection in earlier_days(reader, self.flag, step):
-            with reader.reopen(selection) as with_past:
+        for span in earlier_days(reader, self.flag, step):
+            with covering(reader, span) as with_past:
                 units = self._read(with_past, 0)
             has_old_units = any(unit.assigned_at <= step.since_us for unit in units)
             others = [unit.last for unit in units if unit.assigned_at > step.since_us + PROPAGATION]

@@ -59,7 +59,7 @@ def ongoing_harm(readout: BaseReadout) -> OngoingHarm | None:
     stopped = _stopped(readout)
     outages = readout.right_now.outages if readout.right_now else {}
     if failing := {name: outage for name, outage in outages.items() if name not in stopped}:
-        return describe_outages(failing, readout.as_of, partial(_name, readout))
+        return describe_outages(failing, readout.now, partial(_name, readout))
 
     verdict = health_verdict(readout)
     if verdict and verdict.status == "unusual" and readout.model_health:

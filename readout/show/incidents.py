@@ -50,6 +50,6 @@ def ongoing_incidents(readout: BaseReadout) -> list[ReadoutIncident]:
 
     def is_ongoing(signal: SignalRow) -> bool:
         ended = to_microseconds(signal.ended) if signal.ended else None
-        return signal.holds_release or not is_gap(ended, to_microseconds(readout.as_of))
+        return signal.holds_release or not is_gap(ended, to_microseconds(readout.now))
 
     return [incident for incident in incidents_in(readout) if any(map(is_ongoing, incident.signals))]

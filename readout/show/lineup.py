@@ -44,7 +44,7 @@ def _observed_shares(readout: BaseReadout) -> tuple[dict[str, float], str]:
     counts = {name: summary.requests for name, summary in last_hour.items()}
     requests = count_of(sum(counts.values()), "request")
     since = readout.right_now.since if readout.right_now else None
-    total_name = f"{requests} since {clock_time(since, readout.as_of)}" if since else f"the last hour's {requests}"
+    total_name = f"{requests} since {clock_time(since, readout.now)}" if since else f"the last hour's {requests}"
     if not any(counts.values()):
         counts = dict(readout.units)
         total_name = unit_name(readout.unit)

@@ -177,5 +177,14 @@ def format_cost(cost: float | None) -> str:
     return "–" if cost is None else f"${amount(cost)}"
 
 
+def describe_age(readout: BaseReadout) -> str:
+    """Say which parts of a readout with a stored comparison are how old."""
+    return f"The comparison is from {comparison_time(readout)}. Signals, steps and the last hour are current."
+
+
+def comparison_time(readout: BaseReadout) -> str:
+    return f"{clock_time(readout.as_of, readout.now)} UTC, {ago(readout.as_of, readout.now)}"
+
+
 def ago(time: datetime, now: datetime) -> str:
     return f"{duration((now - time) // timedelta(microseconds=1))} ago"

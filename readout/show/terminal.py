@@ -75,6 +75,8 @@ def _signal_alerts(readout: BaseReadout) -> Iterator[Text]:
 def _heading(readout: BaseReadout, paragraph: str) -> Iterator[Text]:
     """Yield the flag's name, the headline, the next step with its paragraph, and any commands to run next."""
     yield Text.assemble((readout.flag_key, "bold"), f"  {words.extent(readout)}")
+    if readout.refreshed_at:
+        yield Text(live_words.describe_age(readout), "dim")
     title, step, harm = headline(readout), step_headline(readout), ongoing_harm(readout)
     style = "bold underline red" if harm else "bold underline"
     if title == step:
@@ -112,7 +114,7 @@ def _right_now(readout: BaseReadout) -> Iterator[Table]:
     if readout.right_now and readout.right_now.variations:
         columns = live_words.activity_table(readout.right_now.variations)
         since = readout.right_now.since
-        span = f"since {clock_time(since, readout.as_of)} UTC" if since else "the last hour"
+        span = f"since {clock_time(since, readout.now)} UTC" if since else "the last hour"
         table = make_table(f"Right now: {span}", *columns)
         for name, *cells in zip(readout.right_now.variations, *columns.values(), strict=True):
             table.add_row(Text(name), *(_with_note(cell.text, cell.share) for cell in cells))
@@ -249,7 +251,7 @@ def _footer(readout: BaseReadout) -> Table:
         rows["Health"] = safe_text(f"{verdict.headline}. {verdict.reason}")
     if readout.protection:
         rows["Watched"] = safe_text(
-            live_words.describe_protection(readout.protection, readout.as_of, readout.pipeline_problem)
+            live_words.describe_protection(readout.protection, readout.now, readout.pipeline_problem)
         )
     if readout.gates:
         rows["Offline gate"] = "; ".join(f"{gate.variation}: {gate.status}, {day(gate.at)}" for gate in readout.gates)

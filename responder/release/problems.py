@@ -20,9 +20,6 @@ from readout.release_result import ReleaseProblem
 from readout.show import release_words as words
 from responder.release.situation import ReleaseSituation
 
-STAGE_DEADLINE: Final = 15 * MINUTE
-"""How long a stage may be pending. It waits for a checkpoint and a readout, which take minutes for a large flag."""
-
 REDUCTION_DEADLINE: Final = MINUTE
 """How long a stop or an exclusion may be pending."""
 
@@ -169,7 +166,7 @@ def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
     if step is None or since is None:
         return None
 
-    deadline = REDUCTION_DEADLINE if step.kind in REDUCTIONS else STAGE_DEADLINE
+    deadline = REDUCTION_DEADLINE if step.kind in REDUCTIONS else situation.stage_deadline
     if situation.now < since + deadline:
         return None
     text = f"Step {step.position}, {step.kind}, was approved on {moment(step.approved_at)} UTC, and is not applied yet."
@@ -194,6 +191,8 @@ def _stalled_stage(situation: ReleaseSituation) -> ReleaseProblem | None:
     progress = situation.progress
     deadline = flag.stage_deadline
     if deadline is None or situation.timestamp < deadline or progress is None or progress.ready or progress.pending:
+        return None
+    if progress.is_outdated:
         return None
     if progress.stage == "ab" and situation.recommendation == "continue":  # it only waits for its last values
         return None

@@ -20,7 +20,10 @@ from responder.flag_services.splits import ServiceSplit, Targeting
 from responder.release.traffic import ReleaseTraffic
 
 MAX_LAKE_LAG: Final = 30 * MINUTE
-"""How old the evidence for a stage may be. It must also be newer than the approval."""
+"""How old the evidence for a stage may be, without the time to compute it. It must also be newer than the approval."""
+
+STAGE_DEADLINE: Final = 15 * MINUTE
+"""How long a stage may be pending, without the time of its readout."""
 
 RESUMPTION_WAIT: Final = 75_000_000
 """How long exposures of a reduced variation wait for a readout, which tells old conversations from new users."""
@@ -159,11 +162,16 @@ class ReleaseSituation:
         is_due = finish and finish.status == "ready" and finish.due_at and finish.due_at <= self.timestamp
         return finish if is_due and not progress.pending else None
 
+    @property
+    def stage_deadline(self) -> int:
+        """How long a stage may be pending. It may wait for a running comparison, and then for its own."""
+        return STAGE_DEADLINE + 2 * (self.readout.duration if self.readout else 0)
+
     def progress_through(self, step: Step) -> ReleaseProgress | None:
         """Return the release's progress, if its readout is recent and has all records up to a step's approval."""
         progress = self.progress
-        is_up_to_date = self.readout and self.readout.read_through >= evidence_needed_through(step, self.now)
-        return progress if is_up_to_date and progress and progress.is_current else None
+        is_up_to_date = self.readout and self.readout.covers(step.approved_us, self.now - MAX_LAKE_LAG)
+        return progress if is_up_to_date and progress and progress.is_current and not progress.is_outdated else None
 
     def describe_takeover(self, next_split: Split | None) -> str | None:
         """Say how a person has changed the split since the release set it; None if nobody has, or if that is unknown.
@@ -209,8 +217,3 @@ class ReleaseSituation:
         # A variation that the flag file lacks may only switch the feature off. Then it has no exposures.
         has_segment = variation in flag.file.variations and not {*audience.included} <= {*flag.exclusions}
         return has_segment or variation in self.traffic.seen
-
-
-def evidence_needed_through(step: Step, now: int) -> int:
-    """Return the time up to which a readout must include all records before a stage may be applied."""
-    return max(step.approved_us, now - MAX_LAKE_LAG)

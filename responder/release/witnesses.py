@@ -19,7 +19,7 @@ from responder.flag_services.rollback import (
 )
 from responder.flag_services.splits import SplitService, UnfitTargeting
 from responder.policy import ResponsePolicy
-from responder.release.situation import ReleaseSituation, ServiceReport, evidence_needed_through
+from responder.release.situation import MAX_LAKE_LAG, ReleaseSituation, ServiceReport
 from responder.release.tracker import ReleaseTracker
 from responder.release.traffic import ReleaseTraffic
 from responder.rollbacks.signal_feed import SignalFeed
@@ -153,14 +153,20 @@ class ReleaseWitnesses:
         excess_since = traffic.excess_since if traffic else {}
         needed = [since for name, since in excess_since.items() if name in flag.reduced_variations]
 
+        current_at = 0
         step = flag.history.pending or flag.history.current
         if step and step.is_pending and step.stage:
-            needed.append(evidence_needed_through(step, now))
+            needed.append(step.approved_us)
+            current_at = now - MAX_LAKE_LAG
 
         is_unverified = step is not None and step.status != "verified"
         awaits_traffic = bool(needed) or is_unverified or _awaits_last_values(contract, now)
         return ReadoutDemand(
-            contract, has_plan=True, awaits_traffic=awaits_traffic, read_through=max(needed, default=0)
+            contract,
+            has_plan=True,
+            awaits_traffic=awaits_traffic,
+            read_through=max(needed, default=0),
+            current_at=current_at,
         )
 
     def _read_lake(self, now: int) -> None:

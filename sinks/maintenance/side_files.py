@@ -24,7 +24,10 @@ _NOT_FREE_TEXT: Final = "it is in a field that cannot be changed; edit or delete
 
 
 def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bool) -> int:
-    """Replace the IDs in histories such as signals, and delete the caches that have an ID. Count these files."""
+    """Replace the IDs in histories such as signals, and delete the caches that have an ID. Count these files.
+
+    Stored readouts are deleted too, whether they have an ID or not.
+    """
 
     def erase_file(name: str) -> bool:
         text = _read_text(storage, name)
@@ -34,8 +37,9 @@ def erase_in_histories(storage: Storage, mentions: MentionEraser, *, dry_run: bo
         return erased != text
 
     caches = [name for name in _files(storage, "cached") if any(map(mentions.in_text, bundled_texts(storage, name)))]
-    if caches and not dry_run:
-        storage.delete(*caches)
+    obsolete = [*caches, *_files(storage, "derived")]
+    if obsolete and not dry_run:
+        storage.delete(*obsolete)
     return len(caches) + sum(parallel_map(erase_file, _files(storage, "erased")))
 
 

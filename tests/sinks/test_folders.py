@@ -18,6 +18,7 @@ UNIT_IDS = {
     "fixed": "reported",
     "mirrored": "reported",
     "cached": "deleted",
+    "derived": "deleted",
     "in_journal": "deleted",
 }
 RECOVERIES = {"topics": "rebuilt", "automatic": "rewritten", "repeated": "repeated", "copied": "copied"}

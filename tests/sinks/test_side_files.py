@@ -42,6 +42,14 @@ def test_an_id_in_free_text_is_replaced_but_not_by_a_dry_run(folder, text):
     assert storage.read(f"{folder}/a").decode() == text.format("forgotten-1")
 
 
+@pytest.mark.parametrize("dry_run", [True, False])
+def test_stored_readouts_are_deleted_whatever_they_contain(dry_run):
+    storage = MemoryStorage()
+    storage.create_once("readouts/a", b"a trace")
+    erase_in_histories(storage, ANN, dry_run=dry_run)
+    assert storage.exists("readouts/a") == dry_run
+
+
 def test_a_number_in_a_history_is_not_taken_for_an_id():
     storage = MemoryStorage()
     storage.create_once("signals/a.json", json.dumps({"first": 123456}).encode())

@@ -99,6 +99,7 @@ class Process(ResponderProcess):
             release_service=service,
             publish=lambda signal: release.publish("rollback_signals", signal.to_bytes()),
             compute=release.compute,
+            refresh=getattr(release, "refresh", None),
             notifier=release.inbox,
             show=self.lines.append,
             clock=release.clock,
@@ -117,6 +118,7 @@ class Process(ResponderProcess):
         self.tracker.refresh()
         self.update_traffic()
         self.update_readouts()
+        self.refresh_readouts()
         self.conductor.step(self.clock)
         self.rollbacks.step(self.clock)
 

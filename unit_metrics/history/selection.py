@@ -76,6 +76,13 @@ def open_present(
         yield reader, ExperimentHistory.of(survey, flag.snapshot, calendar, contract, covered)
 
 
+def count_experiment_rows(flag: LakePart) -> int:
+    """Estimate from the manifests how many rows a readout of the newest experiment reads."""
+    calendar = _read_calendar(flag, None)
+    days = _ExperimentDays(calendar, newest_contract(calendar.versions, None), flag.snapshot, FIRST_MARGIN)
+    return flag.snapshot.during(days.selection).rows
+
+
 def covering(reader: SnapshotReader, span: TimeSpan) -> AbstractContextManager[SnapshotReader]:
     """Return a reader that has the records of a span. It is the same reader if that has them already."""
     selection = reader.whole.snapshot.selection

@@ -48,6 +48,10 @@ _HEADLINES: Final[Mapping[NextStep, str]] = {
 }
 
 DELETED: Final = "The result is unknown, because retention has deleted data of this test."
+OUTDATED: Final = (
+    "The figures predate a new stage, an edit of the flag file or a deletion, so they decide nothing. "
+    "The responder is computing new figures."
+)
 
 _CONTINUED: Final = {"internal": "with internal traffic", "canary": "the canary", "ab": "the test"}
 
@@ -62,7 +66,7 @@ def headline(readout: BaseReadout) -> str:
     if decided := decided_release(readout):
         return f"Finished: {describe_result(decided)}" if decided.is_finished else f"{decided.candidate} has all users"
     if rollback := leading_rollback(readout):
-        return rollback_headline(rollback, readout.as_of)
+        return rollback_headline(rollback, readout.now)
     if stop := manual_stop(readout):
         return stop_headline(stop)
 
@@ -98,6 +102,8 @@ def is_deleted(readout: BaseReadout) -> bool:
 def _explain_next_step(readout: BaseReadout) -> str:
     if is_deleted(readout):
         return DELETED
+    if readout.is_outdated:
+        return OUTDATED
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
@@ -181,7 +187,7 @@ def _describe_next_step(readout: BaseReadout) -> str:
     if not isinstance(readout, FullReadout):
         return _describe_step_without_comparison(readout)
     if readout.next_step is None:
-        return "No recommendation yet" if readout.imported else "The experiment is offline"
+        return "No recommendation yet" if readout.imported or readout.is_outdated else "The experiment is offline"
     if readout.next_step == "keep_control":
         no_winner = "The imported test shows no winner" if readout.imported else f"Keep {readout.control}"
         return _describe_choice(readout) or no_winner

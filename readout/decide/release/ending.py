@@ -27,6 +27,7 @@ def propose_finish(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
     is_shown = traffic == "shown" or (traffic == "too_few" and expansion.status == "verified")
     obstacles = {
         WITHDRAWN: observed.is_withdrawn,
+        explanation.OUTDATED: readout.is_outdated,
         "The traffic does not show yet that all users have the candidate.": not is_shown,
         f"{explanation.headline(readout)}. {explanation.brief(readout)}": has_new_harm and not has_signal,
         "A signal blocks the release: see evidence signals.": has_signal,

@@ -37,7 +37,9 @@ def find_obstacles(flag: PlannedFlag, readout: BaseReadout, observed: ObservedPl
             "blocked", f"The {noun_for(len(open_signals), 'signal')} {join_names(open_signals)} must end first."
         )
 
-    if not flag.history.split.serves_candidate or flag.history.is_stopped:
+    if readout.is_outdated:
+        yield Obstacle("blocked", explanation.OUTDATED)
+    elif not flag.history.split.serves_candidate or flag.history.is_stopped:
         yield from _before_start(flag, readout)
     elif flag.next_stage:
         yield from _before_growth(flag, flag.next_stage, readout, observed.traffic)

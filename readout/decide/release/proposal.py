@@ -74,6 +74,8 @@ def release_progress(
         next_stage=next_stage,
         harmed_segments=harmed,
         is_current=observed.is_current,
+        compared_at=readout.as_of if readout.refreshed_at else None,
+        is_outdated=readout.is_outdated,
         has_responder=observed.has_responder,
         resume=None if observed.is_withdrawn else _propose_undoing(flag, observed, obstacles, next_stage),
         restart=planned if resumption else None,

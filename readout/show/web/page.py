@@ -106,9 +106,9 @@ def _live_sections(readout: BaseReadout, *, shows_test: bool) -> dict[str, objec
     activity, incident = readout.right_now, readout.before_rollback
     sections: dict[str, object] = {"right_now": "", "before_rollback": "", "shows_rollback": is_stopped(readout)}
     if activity and readout.model_health and health_verdict(readout) and not shows_test:
-        sections["right_now"] = health_section(readout.model_health, activity, readout.as_of)
+        sections["right_now"] = health_section(readout.model_health, activity, readout.now)
     elif activity:
-        sections["right_now"] = right_now_section(activity, readout.as_of, readout.units)
+        sections["right_now"] = right_now_section(activity, readout.now, readout.units)
 
     if incident and incident.last_request:
         sections["before_rollback"] = right_now_section(incident, incident.last_request, readout.units, is_live=False)

@@ -1,0 +1,112 @@
+"""Reads the part of a readout that changes within minutes: steps, rollbacks, the guard chain and the last hour."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from contracts.release_steps import Step
+from contracts.release_summaries import summarize_releases
+from contracts.times import to_microseconds
+from readout.observe.early_traffic import find_early_traffic
+from readout.observe.gate_results import current_results
+from readout.observe.live.activity import ActivityReader
+from readout.observe.live.model_health import read_model_health
+from readout.observe.live.protection import protection_of, rollbacks_in_effect
+from readout.observe.metadata import FlagMetadata
+from readout.observe.release_plan import observe_plan
+from readout.observed import (
+    ObservedRelease,
+)
+from signals.responses import RollbackReader, RollbackRecord
+from sinks.committing.contract_store import ContractStore, planned_flag
+from sinks.health_reader import HealthReader
+from sinks.pipeline_health import FlagGuard
+from sinks.responder_presence import read_presences
+from sinks.retention_record import recorded_policy
+from sinks.storage import open_storage
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.retention_needs import find_shortfalls
+from unit_metrics.tasks.reader import SnapshotReader
+
+_TESTING_STATES: Final = frozenset({"internal", "canary", "ab"})
+
+
+def add_present(
+    observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory, metadata: FlagMetadata
+) -> ObservedRelease:
+    """Return a comparison with the present of its flag. The reader may have only the latest records."""
+    storage = open_storage(reader.whole.location)
+    now = observed.refreshed_at or observed.as_of
+    gates = current_results(storage, history.contract)
+    early_traffic = [*find_early_traffic(reader, history)]
+    guard = HealthReader(storage).read(to_microseconds(now)).guard_of(observed.flag_key)
+    observed = replace(observed, gates=gates, early_traffic=early_traffic, pipeline_problem=guard.problem)
+
+    if observed.is_superseded:
+        releases = summarize_releases(ContractStore(storage).steps.read(observed.flag_key), None)
+        by_key = {release.experiment_key: release for release in releases}
+        return replace(observed, ended=by_key.get(history.contract.experiment_key))
+    if observed.imported:
+        return observed
+    return _add_running_state(observed, reader, history, metadata, guard)
+
+
+def _add_running_state(
+    observed: ObservedRelease,
+    reader: SnapshotReader,
+    history: ExperimentHistory,
+    metadata: FlagMetadata,
+    guard: FlagGuard,
+) -> ObservedRelease:
+    """Add what only a running experiment has: its release plan, the last hour, rollbacks and retention warnings."""
+    storage = open_storage(reader.whole.location)
+    contract = history.contract
+    now = observed.refreshed_at or observed.as_of
+    now_us = to_microseconds(now)
+    presences = read_presences(storage)
+    plan = None
+    winner = None
+    last_step = None
+    file = contract
+    if metadata.releases and (planned := planned_flag(storage, metadata.releases[-1])):
+        winner = planned.winner
+        last_step = planned.history.last_taken
+        file = planned.file
+        plan = observe_plan(reader, history, planned, metadata.signals, now, earlier=observed.plan)
+        early_traffic = [*find_early_traffic(reader, history, planned.history.last_taken)]
+        observed = replace(observed, early_traffic=early_traffic)
+
+    manifests = reader.whole.snapshot.manifests
+    shortfalls = find_shortfalls(recorded_policy(storage), [file], ContractStore(storage), manifests, now_us)
+
+    rollback_records = RollbackReader(storage).read() if observed.signals else {}
+    rollbacks = rollbacks_in_effect(observed.signals, rollback_records, history.traffic)
+    stopped_at = _rollback_time(rollbacks, last_step)
+    activity = ActivityReader(storage, contract).read(now_us)
+    health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
+    has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
+    is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
+    if health and (winner or not is_testing):
+        has_control = False
+    traffic = history.traffic if is_testing and not stopped_at else None
+    protection = protection_of(
+        contract, presences, now, activity=activity, has_control=has_control, health=health, traffic=traffic
+    )
+    return replace(
+        observed,
+        plan=plan,
+        retention_warnings=[*map(str, shortfalls)],
+        right_now=activity,
+        before_rollback=ActivityReader(storage, contract, until=stopped_at).read(stopped_at) if stopped_at else None,
+        model_health=health,
+        rollbacks=rollbacks,
+        protection=protection.under(guard),
+    )
+
+
+def _rollback_time(rollbacks: Sequence[RollbackRecord], last_step: Step | None) -> int | None:
+    """Return when the responder or a plan's last step rolled the flag back, in µs; None if that is over."""
+    if last_step and last_step.kind == "stop":
+        return to_microseconds(last_step.since or last_step.approved_at)
+    is_finished = last_step is not None and last_step.kind == "finish"
+    return to_microseconds(rollbacks[0].changed_at) if rollbacks and not is_finished else None

@@ -1,0 +1,75 @@
+"""Brings the present of an earlier comparison up to date. It reads the records since, and not the whole test."""
+
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Final, Self
+
+import pyarrow as pa
+
+from contracts.comparison import ControlAndCandidate
+from contracts.durations import HOUR
+from contracts.times import to_microseconds
+from readout.observe.metadata import FlagMetadata
+from readout.observe.present import add_present
+from readout.observe.signals import observe_signals
+from readout.observed import CandidateStats, ObservedRelease
+from sinks.snapshot import list_snapshot
+from sinks.storage import location_of, open_storage
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import open_present
+from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.retries import retry_on_compaction
+from unit_metrics.tasks.reader import LakePart
+
+_OVERLAP: Final = HOUR
+"""Traffic is counted again from this long before a comparison's last call, since requests are published as they end."""
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedComparison:
+    """The statistics of a readout, with the part of its history that the present builds on."""
+
+    release: ObservedRelease
+    traffic: bytes
+    """`TrafficCounts.rows`, as an Arrow stream."""
+    covered: TimeSpan
+    last_call: int
+
+    @classmethod
+    def of(cls, release: ObservedRelease, history: ExperimentHistory) -> Self:
+        rows = history.traffic.rows
+        buffer = pa.BufferOutputStream()
+        with pa.ipc.new_stream(buffer, rows.schema) as stream:
+            stream.write_table(rows)
+        return cls(release, buffer.getvalue().to_pybytes(), history.covered, int(history.traffic.last.max(initial=0)))
+
+
+def refresh_present(lake: str, comparison: ObservedComparison, now: datetime) -> ObservedRelease:
+    """Return the statistics of a comparison, with the signals, steps, rollbacks and traffic of now."""
+    storage = open_storage(lake)
+    earlier = comparison.release
+    traffic = pa.ipc.open_stream(comparison.traffic).read_all()
+    since = min(comparison.last_call, to_microseconds(earlier.as_of)) - _OVERLAP
+
+    def attempt() -> ObservedRelease:
+        flag = LakePart(location_of(lake), list_snapshot(storage, earlier.flag_key))
+        with open_present(flag, traffic, comparison.covered, since) as (reader, history):
+            metadata = FlagMetadata.read(storage, earlier.flag_key)
+            observed = replace(
+                earlier,
+                refreshed_at=now.astimezone(UTC),
+                is_outdated=earlier.is_outdated or history.contract.text != earlier.contract,
+                signals=[*observe_signals(reader, history, metadata.signals, metadata.reviews, to_microseconds(now))],
+                candidates={name: _with_present_traffic(earlier, name, history) for name in earlier.candidates},
+            )
+            return add_present(observed, reader, history, metadata)
+
+    return retry_on_compaction(attempt)
+
+
+def _with_present_traffic(earlier: ObservedRelease, candidate: str, history: ExperimentHistory) -> CandidateStats:
+    """Return a candidate's statistics, with whether it and control get traffic now."""
+    stats = earlier.candidates[candidate]
+    names = (str(history.contract.control), candidate)
+    is_running = ControlAndCandidate(*(history.is_running(name, earlier.phase, stats.calls.burst) for name in names))
+    return replace(stats, calls=replace(stats.calls, is_running=is_running))
