@@ -147,7 +147,7 @@ def test_the_server_uses_it_and_the_command_readout_only_on_request(release, mon
 @pytest.mark.parametrize(("model", "status"), [("new", "applied"), ("another", "dropped")])
 def test_an_approval_is_checked_against_the_records_since_the_comparison(release, model, status):
     release.models["candidate"] = model
-    release.serve(0.2, 900)
+    release.serve(0.02, 900)
     assert "Approved step 2" in release.run("advance", "--yes")
     release.respond(1)
     assert (release.steps[-1], release.comparisons) == (("ab", status), 2)
@@ -156,7 +156,7 @@ def test_an_approval_is_checked_against_the_records_since_the_comparison(release
 def test_the_command_itself_checks_a_step_that_a_person_applies(release):
     shutil.rmtree(release.storage.root / "responders")
     release.models["candidate"] = "another"
-    release.serve(0.2, 900)
+    release.serve(0.02, 900)
     assert release.stored().release.ready
     assert "error: Start the A/B test: not proposed yet" in release.run("advance", "--yes")
 
