@@ -29,8 +29,9 @@ spec:
           env:
             - name: EVIDENCE_WEB_HOST
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            # Aborts a readout before a full volume evicts the pod. The cache of the bucket takes up to 4Gi more.
-            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 3GiB}
+            # At 200 events per second, a readout of four weeks then reads each partition once. A lower limit is slower.
+            # The cache of the bucket takes up to 4Gi more.
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 8GiB}
           ports:
             - {name: web, containerPort: 6064}
           startupProbe:
@@ -45,8 +46,8 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 200m, memory: 512Mi, ephemeral-storage: 8Gi}
-            limits: {memory: 3Gi} # a readout that needs more is aborted, and rollbacks go on; 512Mi without readouts
+            requests: {cpu: 200m, memory: 512Mi, ephemeral-storage: 13Gi}
+            limits: {memory: 3Gi} # with less, a readout uses fewer threads; 512Mi without readouts
           volumeMounts:
             - {name: flags, mountPath: /flags}
             - {name: scratch, mountPath: /tmp}
@@ -54,4 +55,4 @@ spec:
         - name: flags
           configMap: {name: evidence-flags}
         - name: scratch
-          emptyDir: {sizeLimit: 8Gi}
+          emptyDir: {sizeLimit: 13Gi}

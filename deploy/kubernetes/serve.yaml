@@ -28,7 +28,7 @@ spec:
             - name: EVIDENCE_SERVE_PASSWORD # the pod does not start without this secret
               valueFrom: {secretKeyRef: {name: evidence-serve, key: password}}
             - {name: EVIDENCE_LOG_FORMAT, value: json}
-            # Aborts a readout before a full volume evicts the pod: two readouts, and up to 4Gi of cache.
+            # A full volume would evict the pod. It holds two readouts, and up to 4Gi of cache.
             - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 3GiB}
           ports:
             - {name: http, containerPort: 8080}

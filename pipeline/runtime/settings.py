@@ -27,14 +27,13 @@ from contracts.durations import DAY, Duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.records import MAX_VALUE_BYTES
+from contracts.sizes import parse_size
 from pipeline.runtime.tokens import TokenCache, TokenSource, tokens_for
 from signals.signal import SIGNALS_TOPIC
 from sinks.storage import is_bucket
 
 PREFIX: Final = "EVIDENCE_"
 
-_UNITS: Final = {"": 1, "B": 1, "KB": 10**3, "MB": 10**6, "GB": 10**9, "KIB": 2**10, "MIB": 2**20, "GIB": 2**30}
-_SIZE: Final = re.compile(r"(\d+)\s*([KMG]i?B|B)?", re.IGNORECASE | re.ASCII)
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,245}", re.ASCII)  # Kafka's 249 less ".dlq"
 _HOST_AND_PORT: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})", re.ASCII)
 _MAX_PORT: Final = 65_535
@@ -47,12 +46,7 @@ It equals the request timeout, because a request to join the group may wait for 
 
 
 def _parse_size(value: object) -> object:
-    if not isinstance(value, str):
-        return value
-    match = _SIZE.fullmatch(value.strip())
-    if match is None:
-        raise ValueError("not a size; write bytes, or 64KiB, 1MiB, 512MB")
-    return int(match[1]) * _UNITS[(match[2] or "").upper()]
+    return parse_size(value) if isinstance(value, str) else value
 
 
 def _validate_topic(value: str) -> str:
@@ -176,7 +170,7 @@ class Settings(BaseModel):
     )
 
     readout_disk_limit: Size | None = _setting(
-        None, "Size of temporary files at which `evidence respond` and `evidence serve` abort a readout, such as `3GB`"
+        None, "Size of the temporary files of a readout, such as `3GB`; a lower limit makes large readouts slower"
     )
 
     serve_password: SecretStr | None = _setting(None, "Password that `evidence serve` asks for, with any user name")

@@ -1,6 +1,9 @@
 """A readout is the same, however its units are divided among tasks."""
 
 import json
+import os
+from contextlib import contextmanager
+from tempfile import TemporaryFile
 
 import pytest
 from msgspec import to_builtins
@@ -33,6 +36,39 @@ def test_a_ramp_with_every_kind_of_metric_gives_the_same_statistics(tmp_path, mo
     assert len(stats.periods) > 1
     assert all(stats.metrics[name].overall.candidate.summary for name in METRICS)
     assert min(slice_counts) > 3  # partitions and hashes for assigned units, and only hashes for customers
+
+
+def test_a_disk_limit_shrinks_the_scratch_files_and_changes_no_figure(tmp_path, monkeypatch):
+    play = PartitionedPlay(tmp_path, partitions=1)
+    play.traffic(0, 3, 1_500)
+    play.work()
+    monkeypatch.setattr("unit_metrics.entries.entry_tasks.CALLS_PER_CHUNK", 200)
+    sizes = []
+
+    @contextmanager
+    def measured_file():
+        with TemporaryFile() as file, os.fdopen(os.dup(file.fileno()), "rb") as same_file:
+            try:
+                yield file
+            finally:
+                sizes.append(same_file.seek(0, os.SEEK_END))
+
+    def read(limit):
+        sizes.clear()
+        monkeypatch.setenv("EVIDENCE_READOUT_DISK_LIMIT", str(limit))
+        return to_builtins(observe(play.root, "route", at(play.now)))
+
+    monkeypatch.setattr("unit_metrics.entries.chunks.TemporaryFile", measured_file)
+    expected = read("1GB")
+    largest = max(sizes)
+    file_count = len(sizes)
+
+    assert read(largest * 3 // 2) == expected
+    assert max(sizes) < 0.75 * largest
+
+    monkeypatch.setattr("unit_metrics.entries.entry_tasks.estimate_bytes", lambda *_: 1)  # passes must start again
+    assert read(largest) == expected
+    assert len(sizes) > file_count
 
 
 def test_a_customer_and_a_script_are_found_across_partitions(tmp_path, monkeypatch):

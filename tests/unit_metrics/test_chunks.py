@@ -7,6 +7,7 @@ import pyarrow as pa
 import pytest
 
 from unit_metrics.entries.chunks import UnitChunks, mark_duplicates
+from unit_metrics.entries.unit_slice import UnitSlice
 
 
 def events(count, units):
@@ -19,7 +20,7 @@ def events(count, units):
 @pytest.mark.parametrize(("rows", "units"), [(0, 1), (1, 1), (500, 1), (500, 200)])
 def test_all_rows_of_a_unit_are_in_exactly_one_chunk(count, rows, units):
     table = events(rows, units)
-    with closing(UnitChunks(table.schema, count)) as divided:
+    with closing(UnitChunks(table.schema, UnitSlice(0, 1, None, count, range(count)))) as divided:
         for batch in table.to_batches(max_chunksize=64):
             divided.add(batch)
         chunks = [*divided]

@@ -18,7 +18,7 @@ from unit_metrics.entries.profiles import encode_attributes, encode_segments
 from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.call_reports import REPORT_COLUMNS, encode_reports
-from unit_metrics.kernel.arrays import hash_rows, hash_texts
+from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.calls import NO_KEY, CallMark, request_keys
 from unit_metrics.kernel.eligibility import exclusion_columns, is_excluded, is_other_unit
 from unit_metrics.kernel.spans import TimeSpan, is_during
@@ -153,7 +153,7 @@ class CallConverter:
             "copy": hash_rows(units, exposures["copy"].to_numpy()).view(np.uint64),
             "bytes": exposures["checksum"].fill_null(0),
             "is_dropped": np.zeros(len(time), bool),
-            "call_id": hash_texts(exposures["event_id"]),
+            "call_id": hash_ids(exposures["event_id"]).view(np.int64),
             "request_key": request_keys(request_ids, traces),
             "trace": traces.astype(np.int32),
             "variation": variation,

@@ -17,30 +17,39 @@ import pyarrow.compute as pc
 
 from sinks.formats.arrays import Booleans
 from sinks.formats.parquet import BUFFER_BYTES
+from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.kernel.arrays import is_set
 from unit_metrics.kernel.duplicates import find_duplicates
 
 CALLS_PER_CHUNK: Final = 150_000
 """Larger chunks do not fit into the CPU cache, and smaller chunks are no faster."""
 
+_TEXT_BITS: Final = 8 * 32
+
 
 class UnitChunks:
-    """Divides rows into `count` chunks by their column `unit`, which is a hash. Close it after use.
+    """Divides rows into the chunks of a slice by their column `unit`, which is a hash. Close it after use.
 
     Add all rows, and then iterate over the chunks. Several chunks are kept in a scratch file.
     """
 
-    def __init__(self, schema: pa.Schema, count: int) -> None:
+    def __init__(self, schema: pa.Schema, units: UnitSlice) -> None:
         self._schema = schema
-        self._count = count
+        self._units = units
+        self._count = len(units.chunks)
         self._only_chunk: list[pa.RecordBatch] = []
         self._scratch = ExitStack()
+
+    @property
+    def size(self) -> int:
+        """The bytes in the scratch file."""
+        return self._buffer.tell() if self._count > 1 else 0
 
     def add(self, batch: pa.RecordBatch) -> None:
         if self._count == 1:
             self._only_chunk.append(batch)
             return
-        for piece in _divide(batch, self._count):
+        for piece in _divide(batch, self._units):
             self._writer.write_batch(piece)
 
     def __iter__(self) -> Iterator[pa.Table]:
@@ -76,6 +85,12 @@ class UnitChunks:
         return pa.ipc.new_file(self._buffer, self._schema)
 
 
+def estimate_bytes(schema: pa.Schema, row_count: int) -> int:
+    """Return about how many bytes some rows take in a scratch file."""
+    row_bits = sum(kind.bit_width if pa.types.is_primitive(kind) else _TEXT_BITS for kind in schema.types)
+    return row_count * row_bits // 8
+
+
 def mark_duplicates(rows: pa.Table, order: Sequence[str], within: int) -> Booleans:
     """Return which rows are duplicates. Among rows with the same `copy`, the first row by the `order` columns is kept.
 
@@ -96,10 +111,10 @@ def mark_duplicates(rows: pa.Table, order: Sequence[str], within: int) -> Boolea
     return is_duplicate
 
 
-def _divide(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
-    """Split a batch into `count` batches by the hash of each row's unit."""
-    numbers = ((batch["unit"].to_numpy() >> 32) * count >> 32).astype(np.min_scalar_type(count))
+def _divide(batch: pa.RecordBatch, units: UnitSlice) -> list[pa.RecordBatch]:
+    """Split a batch into a batch for each chunk of a slice."""
+    numbers = units.chunk_of(batch["unit"].to_numpy()).astype(np.min_scalar_type(units.chunk_count))
     order = np.argsort(numbers, kind="stable")
     ordered = pc.take(batch, order, boundscheck=False)
-    starts = np.searchsorted(numbers, np.arange(count, dtype=numbers.dtype), sorter=order)
+    starts = np.searchsorted(numbers, np.array(units.chunks, numbers.dtype), sorter=order)
     return [ordered[start:end] for start, end in pairwise([*starts, len(batch)])]

@@ -2,9 +2,12 @@
 
 A slice is a part of the snapshot, which has whole partitions. A part with too many calls is divided further by the hash
 of the unit. Each of its slices then scans the whole part, so a large flag is read fastest from many partitions.
+
+A task that gets too little disk reads its slice in several passes, with some chunks in each. The chunks are the same
+for any limit, and so is the result.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import cached_property
@@ -18,7 +21,7 @@ from contracts.errors import StorageUnavailable
 from contracts.windows import MetricWindow
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks, estimate_bytes
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
@@ -34,12 +37,17 @@ from unit_metrics.kernel.ranges import sort_by_unit
 from unit_metrics.lake.metrics import MetricGroup, group_by_source
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.warehouse_views import errors_by_metric
+from unit_metrics.tasks.limits import DISK, DiskReservation
 from unit_metrics.tasks.scratch import ScratchBlocks
 
-CALLS_PER_SLICE: Final = 8_000_000
-"""The events of this many calls take 1 GB in the scratch file of a running task."""
+CALLS_PER_SLICE: Final = 20_000_000
+"""The events of this many calls take up to 4 GB in the scratch file of a running task."""
 
 _SPANS: Final = pa.list_(pa.list_(pa.int64()))
+
+
+class _ChunksTooLarge(Exception):
+    """The chunks of a pass far exceed their estimate, as with long attributes or a large warehouse table."""
 
 
 @dataclass(frozen=True)
@@ -53,31 +61,56 @@ class EntryTask:
     windows: Sequence[MetricWindow]
     counted_routes: Sequence[tuple[int, MetricWindow]]
     """The variation index and the metric window of each `ran_…` column, which says how often a route ran."""
-    chunk_count: int
+    chunk_bytes: int
+    """An estimate of a chunk's size in the scratch files."""
 
     def __call__(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
-        with (
-            closing(UnitChunks(self.calls.schema, self.chunk_count)) as calls,
-            closing(UnitChunks(self.readings.schema, self.chunk_count)) as readings,
-        ):
-            self._read_rows(records, calls, readings)
-            self._check_tables_were_read(records)
-            return ScratchBlocks(into_blocks(map(self._compute_entries, calls, readings), self.layout))
+        with closing(self._read_in_passes(records)) as entries:
+            return ScratchBlocks(into_blocks(entries, self.layout))
 
-    def _read_rows(self, records: LakeRecords, calls: UnitChunks, readings: UnitChunks) -> None:
-        """Add the calls and the readings of the slice to their chunks."""
-        convert_exposures = self.calls.for_slice(records, self.units)
+    def _read_in_passes(self, records: LakeRecords) -> Generator[pa.Table, None, None]:
+        """Yield the entries of each chunk. A pass with a single chunk needs no disk."""
+        remaining = self.units.chunks
+        chunk_bytes = self.chunk_bytes
+        while remaining:
+            with DISK.reserve(len(remaining) * chunk_bytes) as reservation:
+                count = max(reservation.size // chunk_bytes, 1)
+                units = self.units._replace(chunks=remaining[:count])
+                try:
+                    yield from self._read_pass(records, units, reservation)
+                except _ChunksTooLarge:
+                    chunk_bytes = max(2 * chunk_bytes, reservation.written // count)
+                else:
+                    remaining = remaining[count:]
+
+    def _read_pass(self, records: LakeRecords, units: UnitSlice, reservation: DiskReservation) -> Iterator[pa.Table]:
+        """Yield the entries of some chunks, or raise _ChunksTooLarge before the first."""
+        with (
+            closing(UnitChunks(self.calls.schema, units)) as calls,
+            closing(UnitChunks(self.readings.schema, units)) as readings,
+        ):
+            for is_call, rows in self._read_rows(records, units):
+                chunks = calls if is_call else readings
+                chunks.add(rows)
+                reservation.written = calls.size + readings.size
+                if DISK.must_give_up(reservation):
+                    raise _ChunksTooLarge
+            self._check_tables_were_read(records)
+            yield from map(self._compute_entries, calls, readings)
+
+    def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[tuple[bool, pa.RecordBatch]]:
+        """Yield the calls and the readings of some units, each batch with whether it has calls."""
+        convert_exposures = self.calls.for_slice(records, units)
         for read, is_dropped in ((records.read, False), (records.read_duplicates, True)):
             for selection, rows in read(self.calls.selection, self.readings.selection):
                 is_exposure = "exposure" in selection.kinds
-                converted = convert_exposures(rows) if is_exposure else self.readings.convert_events(rows, self.units)
-                chunks = calls if is_exposure else readings
-                chunks.add(_as_dropped(converted) if is_dropped else converted)
+                converted = convert_exposures(rows) if is_exposure else self.readings.convert_events(rows, units)
+                yield is_exposure, _as_dropped(converted) if is_dropped else converted
 
         for exposures in self.calls.read_facts(records):
-            calls.add(convert_exposures(exposures))
-        for rows in self.readings.read_other_sources(records, self.units):
-            readings.add(rows)
+            yield True, convert_exposures(exposures)
+        for rows in self.readings.read_other_sources(records, units):
+            yield False, rows
 
     def _check_tables_were_read(self, records: LakeRecords) -> None:
         """Raise StorageUnavailable if a table failed only in this task. The slice would seem to have no rows in it."""
@@ -142,6 +175,7 @@ class EntryPlan:
     def tasks_for(self, call_count: int) -> Iterator[EntryTask]:
         """Yield a task for each slice of a part of the snapshot that has this many calls."""
         slice_count = call_count // CALLS_PER_SLICE + 1
+        chunk_count = call_count // slice_count // CALLS_PER_CHUNK + 1
         control_route = (0, self.history.contract.window)  # it is counted only in the flag's overall metric window
         candidate_routes = product(range(1, len(self.query.variations)), self._windows)
         counted_routes = [control_route, *candidate_routes]
@@ -149,13 +183,21 @@ class EntryPlan:
         for remainder in range(slice_count):
             yield EntryTask(
                 layout=self.layout,
-                units=UnitSlice(remainder, slice_count, self.query.only),
+                units=UnitSlice(remainder, slice_count, self.query.only, chunk_count, range(chunk_count)),
                 calls=self._call_converter,
                 readings=self._reading_converter,
                 windows=self._windows,
                 counted_routes=counted_routes,
-                chunk_count=call_count // slice_count // CALLS_PER_CHUNK + 1,
+                chunk_bytes=self._estimate_bytes(call_count // slice_count // chunk_count + 1),
             )
+
+    def _estimate_bytes(self, call_count: int) -> int:
+        """Return the size of some calls in the scratch files, with their share of the flag's other events."""
+        survey = self.history.survey
+        event_count = sum(sum(counts.by_day.values()) for counts in survey.events.values())
+        reading_count = call_count * event_count // max(sum(survey.part_calls), 1)
+        call_bytes = estimate_bytes(self._call_converter.schema, call_count)
+        return call_bytes + estimate_bytes(self._reading_converter.schema, reading_count)
 
     @cached_property
     def _call_converter(self) -> CallConverter:

@@ -88,7 +88,7 @@ class ReadingConverter:
 
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
         """Return the readings of some units among events with a flag."""
-        if units.only is not None:  # converting the events of all other units would take most of the time
+        if not units.is_whole_part:  # converting the events of all other units would take most of the time
             rows = filter_batch(rows, units.contains(hash_ids(rows["unit_id"])))
         events = NamedEvents(rows)
         columns = {name: rows[name] for name in ("unit_id", "event_time", "copy", "event_id")} | {
@@ -97,7 +97,7 @@ class ReadingConverter:
             "bytes": rows["checksum"].fill_null(0),
             "named": rows["variation"],
             "is_outcome": events.is_outcome,
-            **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event)),
+            **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event), hash_ids),
         }
         for column in self.sources[0].columns:
             columns[column.name] = events.readings(column.metric)

@@ -11,20 +11,37 @@ from unit_metrics.lake.hashing import Hashes, hash_ids
 
 
 class UnitSlice(NamedTuple):
-    """The units whose hash leaves this remainder when it is divided by `divisor`."""
+    """The units whose hash leaves this remainder when it is divided by `divisor`.
+
+    The high bits of the hash divide them into `chunk_count` chunks.
+    """
 
     remainder: int
     divisor: int
     only: str | None = None
     """If set, the slice has only the unit with this ID."""
+    chunk_count: int = 1
+    chunks: range = range(1)
+    """The slice has only the units of these chunks."""
+
+    @property
+    def is_whole_part(self) -> bool:
+        return self.only is None and self.divisor == 1 and len(self.chunks) == self.chunk_count
+
+    def chunk_of(self, units: Hashes) -> Hashes:
+        return np.asarray((units >> 32) * self.chunk_count >> 32, np.uint64)
 
     def contains(self, units: Hashes) -> Booleans:
         if self.only is not None:
             return np.asarray(units == hash_ids(pa.array([self.only])))
-        return units % self.divisor == self.remainder if self.divisor > 1 else np.ones(len(units), bool)
+        if self.is_whole_part:
+            return np.ones(len(units), bool)
+        chunk = self.chunk_of(units)
+        is_in_chunks = (chunk >= self.chunks.start) & (chunk < self.chunks.stop)
+        return np.asarray(is_in_chunks & (units % self.divisor == self.remainder))
 
     def contains_sql(self, unit_id: str) -> str:
-        """Return `contains` as a condition on an SQL expression of the unit's ID."""
+        """Return `contains` as a condition on an SQL expression of the unit's ID. It admits all chunks."""
         if self.only is not None:
             return f"{unit_id} = {literal(self.only)}"
         return f"hash({unit_id}) % {self.divisor} = {self.remainder}" if self.divisor > 1 else "true"

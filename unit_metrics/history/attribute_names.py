@@ -22,7 +22,7 @@ _LOWEST_HASHES: Final = f"""
         SELECT unnest(map_entries(attributes)) AS entry FROM source.facts WHERE flag_key = $flag_key
         UNION ALL
         SELECT unnest(attributes) FROM source.records
-        WHERE flag_key = $flag_key AND kind = 'exposure' AND window_start IS NULL
+        WHERE flag_key = $flag_key AND kind = 'exposure' AND fate <> 'joined'
     ),
     buckets AS (
         SELECT entry.key, hash(entry.value) % {_BUCKETS} AS bucket, count(*) AS uses, min(hash(entry.value)) AS lowest

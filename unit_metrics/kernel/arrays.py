@@ -5,6 +5,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.partitioners import unit_hashes
 from sinks.formats.arrays import Booleans, Integers, as_array, expand_ranges, to_mask
@@ -37,6 +38,25 @@ def hash_texts(texts: pa.ChunkedArray | pa.Array) -> Integers:
     else:
         hashes = unit_hashes(array).view(np.int64)
     return np.where(array.is_valid(), hashes, 0) if array.null_count else hashes
+
+
+def find_hashes(wanted: Integers, hashes: Integers) -> Integers:
+    """Return the first row of `hashes` that has each wanted hash, or -1. `hashes` must not be empty.
+
+    A table with one row per slot finds most hashes in a fraction of the time of Arrow's `index_in`.
+    """
+    slot_bits = len(hashes).bit_length() + 1
+    slots = hashes >> 64 - slot_bits  # a negative slot counts from the end
+    own_rows = np.arange(len(hashes), dtype=np.int32)
+    row_in_slot = np.zeros(1 << slot_bits, np.int32)
+    row_in_slot[slots[::-1]] = own_rows[::-1]  # the last assignment to an element stays
+    rows: Integers = row_in_slot[wanted >> 64 - slot_bits].astype(np.int64)
+
+    missed = np.flatnonzero(hashes.take(rows) != wanted)
+    displaced = np.flatnonzero(row_in_slot[slots] != own_rows)
+    among_displaced = pc.index_in(wanted[missed], pa.array(hashes[displaced]))
+    rows[missed] = pa.array(displaced).take(among_displaced).fill_null(-1).to_numpy()
+    return rows
 
 
 def is_set(column: pa.ChunkedArray | pa.Array) -> Booleans:

@@ -5,7 +5,7 @@ the most preferred outcomes that have it at all. For example, `latencyMs` of `ta
 `ai_model_call` has that field.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final
@@ -20,7 +20,7 @@ from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
 from contracts.spellings import call_field
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, number_lookup
-from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts, is_set, unit_time_keys
+from unit_metrics.kernel.arrays import NEVER, Floats, find_hashes, hash_rows, hash_texts, is_set, unit_time_keys
 from unit_metrics.kernel.calls import Attempts, Codes
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import UNIT_HASH_COUNT, EventRows
@@ -37,6 +37,9 @@ TIMED_COLUMNS: Final = frozenset({"event", "event_id", "values"})
 """The columns of outcomes that `TimedOutcomes` are made from, besides their time, unit and variation."""
 
 _CLIENT_SUFFIX: Final = ".call"
+
+HashTexts = Callable[[pa.Array], Codes]
+"""Returns 64 bits for each text, and 0 for null. Attempts and their outcomes need the same function."""
 
 
 class OutcomePreference(IntEnum):
@@ -75,8 +78,7 @@ class TimedOutcomes(EventRows):
             return np.full(len(self), -1)
 
         own_keys, attempt_keys = (hash_rows(_owners(events), events.call_id) for events in (self, attempts))
-        by_id = pc.index_in(own_keys, pa.array(attempt_keys)).fill_null(-1).to_numpy()
-        rows = np.where(self.call_id != 0, by_id.astype(np.int64), -1)
+        rows = np.where(self.call_id != 0, find_hashes(own_keys, attempt_keys), -1)
         if (is_unnamed := (rows < 0) & ~self.is_from_client).any():
             rows[is_unnamed] = _find_nearest(self.at(is_unnamed), attempts)
         return rows
@@ -120,7 +122,9 @@ def outcome_preferences(contract: Contract, call_event: str) -> dict[str, Outcom
     }
 
 
-def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, OutcomePreference]) -> dict[str, Any]:
+def read_outcome_columns(
+    events: NamedEvents, preferences: Mapping[str, OutcomePreference], hash_ids: HashTexts = hash_texts
+) -> dict[str, Any]:
     """Return the columns that `CallOutcomes` adds to `EventRows`, for events of any kind."""
     preference = events.names.map_to_integers(lambda name: preferences.get(name, OutcomePreference.OTHER_NAME), np.int8)
     faults = np.zeros(len(preference), np.int8)
@@ -132,42 +136,53 @@ def read_outcome_columns(events: NamedEvents, preferences: Mapping[str, OutcomeP
     latency = events.numbers(LATENCY_FIELD)
     cost = events.numbers(COST_FIELD)
     describes_call = (preference == OutcomePreference.CALL_EVENT) | (faults > 0) | ~np.isnan(latency) | ~np.isnan(cost)
-    call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome)
+    call_id, is_from_client = hash_call_ids(events.rows["event_id"], events.names, events.is_outcome, hash_ids)
     return {
         "call_id": call_id,
         "is_from_client": is_from_client,
         "preference": preference * (events.is_outcome & describes_call),
         "faults": faults,
-        "latency": latency,
-        "cost": cost,
+        "latency": latency.copy(),  # a view would keep all fields in memory
+        "cost": cost.copy(),
         "is_cached": events.numbers("modelCalls") == 0,
         "is_hedged": events.numbers("hedged") > 0,
     }
 
 
-def hash_call_ids(event_ids: pa.Array, names: DictionaryColumn, is_outcome: Booleans) -> tuple[Integers, Booleans]:
-    """Return `hash_texts` of the call ID in each event's ID, and which outcomes have the clients' suffix.
+def hash_call_ids(
+    event_ids: pa.Array, names: DictionaryColumn, is_outcome: Booleans, hash_ids: HashTexts = hash_texts
+) -> tuple[Integers, Booleans]:
+    """Return a hash of the call ID in each event's ID, and which outcomes have the clients' suffix.
 
     The call `7` has the outcome `7.call` from a client, and the outcome `7#llm_call` from the relay.
     """
     ids = as_array(event_ids).cast(pa.string())
     is_from_client = is_outcome & is_set(pc.ends_with(ids, _CLIENT_SUFFIX))
     if is_from_client.any():
-        without_suffix = pc.binary_slice(ids.view(pa.binary()), 0, -len(_CLIENT_SUFFIX)).view(pa.string())
-        ids = pc.if_else(is_from_client, without_suffix, ids)
+        ids = _drop_last_bytes(ids, is_from_client * len(_CLIENT_SUFFIX))
+    hashes = hash_ids(ids).astype(np.int64)
 
     others = np.flatnonzero(is_outcome & ~is_from_client)
     relayed = others[is_set(pc.match_substring(ids.take(others), "#"))]
-    hashes = hash_texts(ids)
     for code in np.unique(names.codes[relayed]):
         rows = relayed[names.codes[relayed] == code]
-        hashes[rows] = hash_texts(pc.replace_substring(ids.take(rows), f"#{names.values[code]}", ""))
+        hashes[rows] = hash_ids(pc.replace_substring(ids.take(rows), f"#{names.values[code]}", ""))
     return hashes, is_from_client
 
 
 def durations(latency: Floats) -> Integers:
     """Convert latencies to µs; 0 if unknown."""
     return (np.fmin(np.fmax(latency, 0), MAX_DURATION / 1_000) * 1_000).astype(np.int64)
+
+
+def _drop_last_bytes(texts: pa.StringArray, counts: Integers) -> pa.StringArray:
+    """Shorten each text. Further offsets divide it into its start and its end, and every second piece is kept."""
+    _, offset_buffer, data = texts.buffers()
+    offsets = np.frombuffer(offset_buffer, np.int32, len(texts) + 1, 4 * texts.offset).repeat(2)[1:]
+    offsets[1::2] -= counts
+    pieces = pa.StringArray.from_buffers(2 * len(texts), pa.py_buffer(offsets), data)
+    is_null = is_set(texts.is_null()) if texts.null_count else None
+    return pieces.take(pa.array(np.arange(0, len(pieces), 2), mask=is_null))
 
 
 def _find_nearest(outcomes: TimedOutcomes, attempts: Attempts) -> Integers:

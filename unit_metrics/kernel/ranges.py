@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
-from unit_metrics.kernel.arrays import NEVER, min_by_group, unit_time_keys
+from unit_metrics.kernel.arrays import NEVER, is_set, min_by_group, unit_time_keys
 
 Counts = npt.NDArray[np.int32]
 
@@ -42,12 +42,13 @@ class UnitEvents:
     def has_value(self, name: str) -> Booleans:
         """Return in which events a column is not null."""
         column = self.table[name]
-        return column.is_valid().to_numpy()[self.rows] if column.null_count else np.ones(len(self.rows), bool)
+        return is_set(column.is_valid()).take(self.rows) if column.null_count else np.ones(len(self.rows), bool)
 
     def without(self, is_dropped: Booleans) -> "UnitEvents":
         if not is_dropped.any():
             return self
-        return UnitEvents(self.table, self.rows[~is_dropped], self.unit[~is_dropped], self.unit_count)
+        kept = np.flatnonzero(~is_dropped)
+        return UnitEvents(self.table, self.rows.take(kept), self.unit.take(kept), self.unit_count)
 
     def find(self, unit: Integers, time: Integers) -> Integers:
         """Return the position of each unit's first event at or after a time."""
@@ -158,7 +159,7 @@ def _sort(table: pa.Table, unit: Integers, unit_count: int, tie_breakers: Sequen
     """Sort events by one 63-bit key, which takes a tenth of the time of `lexsort`.
 
     A key consists of the unit, as many of the time's highest bits as fit, and the row number. With 200,000 rows of
-    10,000 units in 14 days, it tells times apart that differ by a millisecond. Only closer events need `lexsort`.
+    10,000 units in 14 days, it tells times apart that differ by a millisecond. Only closer events are sorted again.
     """
     time = table["time"].to_numpy()
     row_bits = len(time).bit_length()
@@ -172,6 +173,7 @@ def _sort(table: pa.Table, unit: Integers, unit_count: int, tie_breakers: Sequen
 
     close = np.flatnonzero(equals_neighbour(keys))
     close_rows = rows[close]
-    exact_keys = [table[name].to_numpy()[close_rows] for name in ("time", *tie_breakers)]
-    rows[close] = close_rows[np.lexsort([*reversed(exact_keys), keys[close]])]  # the last key comes first
+    exact_keys = table.select(["time", *tie_breakers]).take(close_rows).add_column(0, "key", pa.array(keys[close]))
+    order = pc.sort_indices(exact_keys, [(name, "ascending") for name in exact_keys.column_names])
+    rows[close] = close_rows[order.to_numpy()]
     return UnitEvents(table, rows, keys >> time_bits, unit_count)

@@ -69,6 +69,9 @@ def _is_any_of(column: pa.Array, texts: Collection[str]) -> Booleans:
 def _copy_keys(events: pa.RecordBatch) -> Hashes:
     """Return a hash that all copies of an event share: of its kind and ID, or else of its kind, time and checksum."""
     kind = DictionaryColumn.encode(events["kind"]).map_to_integers(KINDS.index)
+    if not events["event_id"].null_count:
+        return hash_rows(kind, hash_ids(events["event_id"])).view(np.uint64)
+
     keys = hash_rows(kind, to_microseconds(events["event_time"]), events["checksum"].to_numpy().astype(np.int64))
     if events["event_id"].null_count < len(events):
         keys = np.where(events["event_id"].is_valid(), hash_rows(kind, hash_ids(events["event_id"])), keys)

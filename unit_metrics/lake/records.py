@@ -18,7 +18,9 @@ from sinks.formats.positions import POSITION_COLUMNS
 from sinks.query_streams import stream_batches
 from sinks.sql_text import quote_identifier
 from sinks.storage import open_storage
+from sinks.time_selection import TimeSelection
 from unit_metrics.files.session import configure_for_entries
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.batches import BATCH_ROWS, combine_batches, filter_batch
 from unit_metrics.lake.connection import LakeSource, connect_to_tables, create_views, table_query
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
@@ -169,9 +171,10 @@ class LakeRecords(LakeSource):
 
     def _read_table(self, table: str, by_kind: ColumnsByKind, since: int = 0) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a table. They may include other flags, other kinds of event, and events before `since`."""
-        files = [
-            file for file in self.snapshot.files if file.table == table and (file.max_event_time or since) >= since
-        ]
+        files = [file for file in self.snapshot.files if file.table == table]
+        if since:
+            recent = TimeSelection([(since, NEVER)])
+            files = [file for file in files if recent.has_file(file, self.snapshot.fact_window)]
         small = [file for file in files if file.rows < SMALL_FILE_ROWS]
         if len(small) > MAX_SMALL_FILES:
             query = table_query(self.location, table, replace(self.snapshot, files=small))

@@ -5,12 +5,13 @@ from dataclasses import dataclass
 from functools import cache, cached_property
 from typing import TYPE_CHECKING, Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
 from contracts.columns import EVENT, Kind
 from sinks.committing.manifest import FileRef
-from sinks.formats.parquet import leaf_paths
+from sinks.formats.parquet import FILTER_COLUMNS, leaf_paths
 from sinks.formats.positions import POSITION_COLUMNS, is_before_ends
 from sinks.formats.tables import TABLES, absent_column
 from sinks.snapshot import LakeSnapshot
@@ -30,6 +31,8 @@ _DICTIONARY_LEAVES: Final = frozenset(
         *("values.key_value.key", "attributes.key_value.key", "attributes.key_value.value", "segments.list.element"),
     }
 )
+
+_OFTEN_SHARED: Final = _DICTIONARY_LEAVES & FILTER_COLUMNS
 
 
 @dataclass(frozen=True)
@@ -90,15 +93,35 @@ class _RowGroup:
         """Return whether a text is between the lowest and the highest text of a column. None matches any text."""
         if text is None:
             return True
-        position = self.source.reader.column_name_idx(column)
-        statistics = self.source.metadata.row_group(self.number).column(position).statistics
+        statistics = self._statistics(column)
         return not (statistics and statistics.has_min_max) or statistics.min <= text <= statistics.max
 
     def read(self, columns: list[str]) -> pa.Table:
-        rows = self.source.read_row_group(self.number, columns, use_threads=False)
-        for name in {*columns}.difference(rows.column_names):
-            rows = rows.append_column(name, absent_column(self.schema.field(name), len(rows)))
-        return rows.select(columns)
+        """Return some columns. A text that all rows share, such as the flag key, is taken from the statistics."""
+        shared = {name: text for name in _OFTEN_SHARED.intersection(columns) if (text := self._only_text(name))}
+        stored = [name for name in columns if name not in shared]
+        rows = self.source.read_row_group(self.number, stored, use_threads=False)
+
+        arrays = dict(zip(rows.column_names, rows.columns, strict=True))
+        codes = pa.array(np.zeros(len(rows), np.int32))
+        for name, text in shared.items():
+            arrays[name] = pa.DictionaryArray.from_arrays(codes, pa.array([text], pa.string()), safe=False)
+        for name in {*columns}.difference(arrays):
+            arrays[name] = absent_column(self.schema.field(name), len(rows))
+        return pa.table([arrays[name] for name in columns], columns)
+
+    def _only_text(self, column: str) -> str | None:
+        statistics = self._statistics(column)
+        if statistics is None or not statistics.has_min_max or statistics.null_count != 0:
+            return None
+        return statistics.min if statistics.min == statistics.max else None
+
+    def _statistics(self, column: str) -> pq.Statistics | None:
+        try:
+            position = self.source.reader.column_name_idx(column)
+        except KeyError:
+            return None
+        return self.source.metadata.row_group(self.number).column(position).statistics
 
 
 @cache

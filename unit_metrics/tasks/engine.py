@@ -7,7 +7,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any, Final, Protocol, Self, TypeVar
 
-_MAX_THREADS: Final = 4  # each running task takes about 200 MB
+from unit_metrics.tasks.limits import usable_memory
+
+_MEMORY_PER_THREAD: Final = 500_000_000
+_MAX_THREADS: Final = 4
 _MAX_SUBMITTED: Final = 2 * _MAX_THREADS
 
 
@@ -44,7 +47,7 @@ class LocalEngine:
     """Runs tasks in threads, which work in parallel because DuckDB and NumPy release the GIL."""
 
     def __init__(self) -> None:
-        self._pool = ThreadPoolExecutor(min(_usable_cores(), _MAX_THREADS), thread_name_prefix="readout")
+        self._pool = ThreadPoolExecutor(count_threads(), thread_name_prefix="readout")
         self._kept = ExitStack()
 
     def __enter__(self) -> Self:
@@ -72,6 +75,12 @@ class LocalEngine:
         for result in self.run(function, inputs):
             self._kept.callback(result.close)
             yield result
+
+
+def count_threads() -> int:
+    """Return how many tasks run at a time: one per core, as far as memory allows."""
+    fitting = max(usable_memory() // _MEMORY_PER_THREAD, 1)
+    return min(_usable_cores(), fitting, _MAX_THREADS)
 
 
 def _usable_cores() -> int:

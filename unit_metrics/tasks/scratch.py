@@ -8,6 +8,7 @@ from tempfile import TemporaryFile
 from typing import IO, Any, Final, Generic, NamedTuple, TypeVar
 
 from sinks.storage.temporary import translate_temporary_file_errors
+from unit_metrics.tasks.limits import DISK
 
 _Block = TypeVar("_Block")
 
@@ -37,7 +38,10 @@ class ScratchBlocks(Generic[_Block]):
         """Store the blocks. Raises TemporaryFilesFailed."""
         with ExitStack() as resources:
             writer = _BlockWriter(resources)
-            stored = [*map(writer.store, blocks)]
+            stored = []
+            for block in map(writer.store, blocks):
+                stored.append(block)
+                DISK.keep(self, writer.size)
             self._mapped = writer.map()
 
         file = memoryview(self._mapped or b"")
@@ -63,6 +67,7 @@ class ScratchBlocks(Generic[_Block]):
         """Drop the blocks. The file disappears once no array refers to it."""
         self._blocks = []
         self._mapped = None
+        DISK.keep(self, 0)
 
 
 class _BlockWriter:
@@ -71,6 +76,10 @@ class _BlockWriter:
     def __init__(self, resources: ExitStack) -> None:
         self._resources = resources
         self._file: IO[bytes] | None = None
+
+    @property
+    def size(self) -> int:
+        return self._file.tell() if self._file else 0
 
     def store(self, block: _Block) -> _Block | _StoredBlock:
         buffers: list[pickle.PickleBuffer] = []

@@ -2,7 +2,8 @@
 
 A readout must fail before its command does. On a machine, the kernel kills the child first when memory runs out.
 Kubernetes kills the whole container instead, and evicts a pod whose volume is full. So the parent watches the child's
-memory and temporary files, and kills it before either happens.
+memory and temporary files, and kills it before either happens. The child adapts its tasks to the same limits, so this
+is the last resort; see `unit_metrics.tasks.limits`.
 """
 
 import logging
@@ -23,10 +24,11 @@ from typing import Final, TypeVar
 
 from contracts.errors import EvidenceError, ReadoutAborted
 from operations.readouts.isolation.child import MODULE, Reply
-from operations.readouts.isolation.usage import CONTAINER, memory_left_in, memory_of, temporary_files_of
+from operations.readouts.isolation.usage import memory_of, temporary_files_of
 from sinks.storage.file_cache import sharing_environment
 from sinks.storage.shared_reads import current_scope
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
+from unit_metrics.tasks.limits import CONTAINER, DISK_LIMIT_VARIABLE, memory_left_in
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +39,7 @@ MAX_IDLE_MEMORY: Final = 300_000_000
 """A child that keeps more bytes after a readout is ended. Such a readout takes much longer than starting a child."""
 
 _CHECK_S: Final = 0.05
-_TIMEOUT_S: Final = 3_600
+_MAX_STALL_S: Final = 3_600
 _LOW_PRIORITY: Final = 10
 _STOPPING: Final = "the command is stopping"
 
@@ -124,16 +126,16 @@ class ReadoutProcesses:
     def _start(self) -> "_Child":
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
-        return _Child(self._niceness)
+        return _Child(self._niceness, self._disk_limit)
 
     def _await_reply(self, child: "_Child", function: Callable[[], object]) -> Reply:
         """Send a function to a child, and return its reply. Raises ReadoutAborted if it dies or exceeds a limit."""
-        deadline = time.monotonic() + _TIMEOUT_S
+        child.progressed_at = time.monotonic()
         self._busy.add(child)
         try:
             child.connection.send(function)
             while not child.connection.poll(_CHECK_S):
-                self._check_limits(child, deadline)
+                self._check_limits(child)
             fields, cpu_s = child.connection.recv()
         except (EOFError, OSError):
             raise ReadoutAborted(child.describe_death()) from None
@@ -141,7 +143,7 @@ class ReadoutProcesses:
         child.cpu_s = cpu_s
         return Reply(*fields)
 
-    def _check_limits(self, child: "_Child", deadline: float) -> None:
+    def _check_limits(self, child: "_Child") -> None:
         """Raise ReadoutAborted if a child must be killed. When memory is short, that is the largest busy child."""
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
@@ -151,13 +153,14 @@ class ReadoutProcesses:
                 raise ReadoutAborted(
                     "the readout needs more memory than the container has; raise the container's memory limit"
                 )
-        if self._disk_limit and temporary_files_of(child.id, child.directory) > self._disk_limit:
+        child.measure_files()
+        if self._disk_limit and child.file_bytes > self._disk_limit:
             limit = f"{self._disk_limit / 1e6:,.0f} MB"
             raise ReadoutAborted(
                 f"the readout needs over {limit} of temporary files; raise EVIDENCE_READOUT_DISK_LIMIT"
             )
-        if time.monotonic() > deadline:
-            raise ReadoutAborted("the readout has not ended within an hour")
+        if time.monotonic() > child.progressed_at + _MAX_STALL_S:
+            raise ReadoutAborted("the readout has made no progress for an hour")
 
     def _end(self, child: "_Child") -> None:
         self.cpu_s += child.close() - child.cpu_s
@@ -166,11 +169,12 @@ class ReadoutProcesses:
 class _Child:
     """A process that runs `child.py`, with its own temporary directory, and with the file cache of this process."""
 
-    def __init__(self, niceness: int) -> None:
+    def __init__(self, niceness: int, disk_limit: int | None) -> None:
         """Start the process. Raises ReadoutAborted or TemporaryFilesFailed."""
         with translate_temporary_file_errors():
             self.directory = Path(mkdtemp(prefix="readout-", dir=process_directory())).resolve()
         environment = sharing_environment() | {"TMPDIR": str(self.directory)}
+        environment[DISK_LIMIT_VARIABLE] = str(disk_limit or "")
         try:
             self.connection, other_end = Pipe()
             with other_end:
@@ -190,6 +194,8 @@ class _Child:
         self.cpu_s = 0.0
         """Its CPU time up to its last reply."""
         self._cpu_s_at_exit = 0.0
+        self.file_bytes = 0
+        self.progressed_at = time.monotonic()
         with suppress(OSError):
             Path(f"/proc/{self.id}/oom_score_adj").write_text("1000")  # the kernel kills it first if memory runs out
         with suppress(OSError):
@@ -200,6 +206,13 @@ class _Child:
         """Return whether an idle child is alive and still has its directory. Some systems clean TMPDIR."""
         has_died = self.connection.poll()  # an idle child sends nothing, so only a closed connection is readable
         return not has_died and self.directory.is_dir()
+
+    def measure_files(self) -> None:
+        """Update `file_bytes`. A change counts as progress, since a long readout keeps writing and deleting files."""
+        file_bytes = temporary_files_of(self.id, self.directory)
+        if file_bytes != self.file_bytes:
+            self.file_bytes = file_bytes
+            self.progressed_at = time.monotonic()
 
     def describe_death(self) -> str:
         """Return why the process has closed its connection."""

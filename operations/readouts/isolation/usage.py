@@ -2,12 +2,8 @@
 
 import os
 import stat
-import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
-
-CONTAINER: Final = Path("/sys/fs/cgroup")
 
 
 def memory_of(process_id: int) -> int:
@@ -18,20 +14,6 @@ def memory_of(process_id: int) -> int:
         kibibytes, _unit = fields["RssAnon"].split()
         return int(kibibytes) * 1024
     return 0
-
-
-def memory_left_in(container: Path) -> int:
-    """Return how much more memory a container (cgroup v2) can take before the kernel kills it.
-
-    All cached files count as free, because the kernel drops them first.
-    """
-    with suppress(OSError, ValueError, KeyError):  # the limit is "max" if there is none
-        limit = int((container / "memory.max").read_text())
-        fields = dict(line.split() for line in (container / "memory.stat").read_text().splitlines())
-        cached = int(fields["active_file"]) + int(fields["inactive_file"])
-        used = int((container / "memory.current").read_text())
-        return limit - used + cached
-    return sys.maxsize
 
 
 def temporary_files_of(process_id: int, directory: Path) -> int:

@@ -15,9 +15,9 @@ import pytest
 
 from contracts.errors import ContractError, EvidenceError, ReadoutAborted
 from operations.readouts.isolation.processes import MAX_IDLE_MEMORY, MEMORY_RESERVE, ReadoutProcesses
-from operations.readouts.isolation.usage import memory_left_in
 from tests.support import ROOT
 from tests.support.waiting import until
+from unit_metrics.tasks.limits import memory_left_in
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
@@ -118,6 +118,24 @@ def test_a_readout_is_killed_when_its_temporary_files_exceed_the_limit(processes
     with pytest.raises(ReadoutAborted, match="over 5 MB of temporary files"):
         processes.run("a", partial(write_file, opener, 5_000_001, 60))
     assert not Path(directory).exists()
+
+
+def test_a_child_plans_its_tasks_with_the_limit_that_its_parent_enforces(processes):
+    assert processes.run("a", partial(os.getenv, "EVIDENCE_READOUT_DISK_LIMIT")) == "5000000"
+
+
+def write_files(count):
+    for size in range(count):
+        write_file(tempfile.TemporaryFile, size, 0.1)
+    return count
+
+
+def test_a_long_readout_is_killed_only_if_it_makes_no_progress(processes, monkeypatch):
+    processes.run("a", partial(write_files, 0))
+    monkeypatch.setattr("operations.readouts.isolation.processes._MAX_STALL_S", 2)
+    assert processes.run("a", partial(write_files, 25)) == 25
+    with pytest.raises(ReadoutAborted, match="has made no progress"):
+        processes.run("a", hang)
 
 
 def test_a_child_that_keeps_much_memory_is_replaced(processes):
