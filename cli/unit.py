@@ -39,12 +39,13 @@ def unit(
     as_json: JsonOption = False,
 ) -> None:
     """Show all records of a unit, how each was processed, and whether the unit counts in the readout."""
+    from operations.live_facts import create_live_facts  # noqa: PLC0415
     from readout.observe.unit.path import UnitLookup  # noqa: PLC0415 - loads DuckDB
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
     with delayed_progress() as progress:
-        lookup = UnitLookup.read(settings.lake, decode_argument(unit_id), progress)
+        lookup = UnitLookup.read(settings.lake, decode_argument(unit_id), create_live_facts, progress)
     preview = None if as_json else lookup.preview()
     if preview:
         print_table(Group(*_render_preview(preview, settings.trace_url)))

@@ -1,13 +1,14 @@
-"""The view `live_facts`: all facts, and a provisional fact for each fact window that is still open.
+"""The views `live_facts` and `open_units`, which have a provisional fact for each fact window that is still open.
 
 A query runs the worker's own join on the open events, one partition at a time, and writes nothing. So a provisional
 fact is the fact that its window gets if no further event arrives. Units are independent, so a query of one unit
 joins only that unit's events.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
+from pathlib import Path
 from typing import Final
 
 import duckdb
@@ -18,20 +19,22 @@ from contracts.columns import TIMESTAMP
 from pipeline.join.close import close
 from pipeline.join.open_events import CloseInput
 from pipeline.runtime.settings import Settings, load
+from sinks.committing.contract_store import stored_contracts
 from sinks.committing.manifest import Manifest
 from sinks.formats.segments import RESIDUE, SEGMENT, SegmentReader, in_memory_segment, open_segment
 from sinks.formats.tables import FACTS
 from sinks.snapshot import manifests_of_unit
 from sinks.storage import open_storage, parallel_map
 from sinks.storage.protocol import StoredFile
+from unit_metrics import views
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.lake.lazy import dataset_by_unit
 from unit_metrics.tasks.reader import LakePart
 
 _SCHEMA: Final = FACTS.append(pa.field("final_at", TIMESTAMP))
 
-_VIEW: Final = """
-    CREATE VIEW live_facts WITH (defer_binding) AS
+_VIEWS: Final = """
+    CREATE OR REPLACE VIEW live_facts WITH (defer_binding) AS
     SELECT *, true AS is_final FROM facts
     UNION ALL BY NAME
     SELECT
@@ -42,16 +45,55 @@ _VIEW: Final = """
         ),
         window_start::DATE AS dt, epoch, false AS is_final
     FROM source.provisional_facts AS provisional
-    LEFT JOIN source.contracts USING (contract_version)
+    LEFT JOIN source.contracts USING (contract_version);
+
+    CREATE OR REPLACE VIEW open_units WITH (defer_binding) AS
+    SELECT
+        flag_key, unit_id, variation, state, window_start, exposures, fallbacks, failures, flags, attributes,
+        contract_version, partition, watermark
+    FROM source.provisional_facts
+    LEFT JOIN manifests USING (partition)
+    QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id ORDER BY window_start, variation);
 """
 
 
+def connect(  # noqa: PLR0913 - options that narrow what is read
+    lake: str | Path,
+    checkpoints: Mapping[int, int] | None = None,
+    *,
+    flag: str | None = None,
+    flag_views: bool = True,
+    longest_window: int = 0,
+    since: int = 0,
+    add_views: views.AddViews | None = None,
+) -> duckdb.DuckDBPyConnection:
+    """Return an in-memory DuckDB connection with all views of the lake, a directory or a URL; close it after use.
+
+    It has the options and errors of `unit_metrics.views.connect`, and adds the views that need the join.
+    """
+
+    def add_all_views(connection: duckdb.DuckDBPyConnection, whole: LakePart) -> None:
+        create_live_facts(connection, whole)
+        if add_views:
+            add_views(connection, whole)
+
+    return views.connect(
+        lake,
+        checkpoints,
+        flag=flag,
+        flag_views=flag_views,
+        longest_window=longest_window,
+        since=since,
+        add_views=add_all_views,
+    )
+
+
 def create_live_facts(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
-    """Create the view; pass this function to `connect`."""
+    """Create both views; pass this function as `add_views`."""
     connection.execute("USE source")
     connection.from_arrow(dataset_by_unit(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
     connection.execute("USE memory.main")
-    connection.execute(_VIEW)
+    connection.execute(_VIEWS)
 
 
 def _provisional_facts(lake: LakePart, unit_id: str | None) -> Iterator[pa.RecordBatch]:
@@ -75,7 +117,9 @@ def _join_open_events(
     # An analyst's machine may not have the workers' settings.
     lateness = manifest.closes[-1].allowed_lateness if manifest.closes else settings.allowed_lateness
     delay = pa.scalar(lateness + settings.out_of_orderness, pa.duration("us"))
-    contracts = {contract.version: contract for contract in lake.snapshot.contracts}
+    flag = lake.snapshot.flag
+    of_all_flags = lake.snapshot.contracts if flag is None else stored_contracts(storage, [manifest])
+    contracts = {contract.version: contract for contract in of_all_flags}
     inputs = CloseInput(
         partition=manifest.partition,
         checkpoint=manifest.seq,
@@ -99,7 +143,7 @@ def _join_open_events(
             batches.extend(rows.append_column("final_at", pc.add(rows["window_end"], delay)).cast(_SCHEMA).to_batches())
 
     close(inputs, keep_facts, settings.memory_limit)
-    return batches
+    return batches if flag is None else [rows.filter(pc.equal(rows["flag_key"], flag)) for rows in batches]
 
 
 def _only_unit(sources: Sequence[SegmentReader], unit_id: str, schema: pa.Schema) -> list[SegmentReader]:

@@ -1,5 +1,5 @@
 """Keeps `sinks.views.connect`, which released programs import. Our own code imports `unit_metrics.views`."""
 
-from unit_metrics.views import connect
+from operations.live_facts import connect
 
 __all__ = ["connect"]

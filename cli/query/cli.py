@@ -3,13 +3,15 @@
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import chain, islice
 from shutil import get_terminal_size
-from typing import Annotated
+from typing import Annotated, Final
 
 import duckdb
 import typer
 
 from cli.console import JsonOption, decode_argument, enable_lossless_output, print_result
+from cli.progress import delayed_progress
 from cli.query.formats import OutputFormat, format_result
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
@@ -21,7 +23,10 @@ from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.read_only import check_read_only, lock_settings
 from unit_metrics.lake.retries import CompactionRetries
 from unit_metrics.lake.warehouse_views import table_errors
+from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import connect
+
+_HINT: Final = "faster: units.parquet of `evidence export results`"
 
 
 def query(
@@ -35,11 +40,21 @@ def query(
     if as_csv:
         enable_lossless_output()
     width = get_terminal_size().columns if sys.stdout.isatty() else None
-    for piece in run_query(load(), decode_argument(sql), "json" if as_json else "csv" if as_csv else "text", width):
+    form: OutputFormat = "json" if as_json else "csv" if as_csv else "text"
+    with delayed_progress(hint=_HINT) as progress:  # the line is erased before the first row is printed
+        pieces = run_query(load(), decode_argument(sql), form, width, progress)
+        first = [*islice(pieces, 1)]
+    for piece in chain(first, pieces):
         print_result(piece)
 
 
-def run_query(settings: Settings, sql: str, form: OutputFormat = "text", width: int | None = None) -> Iterator[str]:
+def run_query(
+    settings: Settings,
+    sql: str,
+    form: OutputFormat = "text",
+    width: int | None = None,
+    progress: Progress = no_progress,
+) -> Iterator[str]:
     """Run the SQL statement and yield its formatted result in chunks. The caller adds a newline to each chunk.
 
     `width` is the terminal's width, or None for a file or a pipe. Raises EvidenceError for a statement that
@@ -49,7 +64,7 @@ def run_query(settings: Settings, sql: str, form: OutputFormat = "text", width: 
     while True:
         printed = False
         try:
-            for piece in _run_once(settings, sql, form, width):
+            for piece in _run_once(settings, sql, form, width, progress):
                 printed = True
                 yield piece
         except FilesReplaced as error:
@@ -60,11 +75,12 @@ def run_query(settings: Settings, sql: str, form: OutputFormat = "text", width: 
             return
 
 
-def _run_once(settings: Settings, sql: str, form: OutputFormat, width: int | None) -> Iterator[str]:
-    with closing(connect(settings.lake, add_views=create_live_facts)) as connection:
+def _run_once(settings: Settings, sql: str, form: OutputFormat, width: int | None, progress: Progress) -> Iterator[str]:
+    with closing(connect(settings.lake, add_views=create_live_facts, progress=progress)) as connection:
         try:
             lock_settings(connection)
             check_read_only(connection, sql, settings.lake)
+            progress("Running the query", None)
             pieces = format_result(connection.sql(sql), form, width)
             first = next(pieces, None)
             if first is not None:

@@ -10,6 +10,7 @@ import msgspec
 from contracts.errors import DamagedFile
 from contracts.flags import Contract
 from contracts.times import to_datetime
+from operations.live_facts import create_live_facts
 from operations.readouts.compute import recent_readout
 from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
 from operations.readouts.stored import ComparisonStamp, read_stored
@@ -208,7 +209,7 @@ def render_unit(settings: Settings, unit_id: str, *, in_full: bool) -> str:
 
     In a large lake, the page has only the unit's records, and links to the page `in_full`.
     """
-    lookup = UnitLookup.read(settings.lake, unit_id)
+    lookup = UnitLookup.read(settings.lake, unit_id, create_live_facts)
     if not in_full and (preview := lookup.preview()):
         return unit_page(preview, settings.trace_url, is_preview=True)
     return unit_page(lookup.judge(open_engine=engine_for(settings.dask_scheduler)), settings.trace_url)

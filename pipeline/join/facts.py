@@ -26,6 +26,7 @@ from sinks.formats.arrays import (
     to_microseconds,
 )
 from sinks.formats.tables import FACTS
+from unit_metrics.kernel.calls import has_route_drift
 from unit_metrics.kernel.eligibility import find_excluded, is_other_unit
 
 _ROUTE: Final = ("assignment_unit", *ROUTE_COLUMNS)
@@ -97,7 +98,7 @@ class FactBuilder:
         contract = self._contract.take(fact)
         route = contract.zip_with(*(DictionaryColumn.encode(exposures[name]) for name in ("variation", *ROUTE_COLUMNS)))
         # A fallback runs another route on purpose, and a call without an answer may not know its route.
-        self._count("route_drift", fact[route.where(_has_route_drift) & ~fell_back & ~failed & ~cancelled])
+        self._count("route_drift", fact[route.where(has_route_drift) & ~fell_back & ~failed & ~cancelled])
 
         unit = contract.zip_with(DictionaryColumn.encode(exposures["assignment_unit"]))
         self._count("assignment_unit_mismatch", fact[unit.where(is_other_unit)])
@@ -134,12 +135,6 @@ class FactBuilder:
 
 
 # ── Rules, called once for each combination of values ─────────────────────────────────────────────────────────────────
-
-
-def _has_route_drift(contract: Contract, variation: str, *reported: str | None) -> bool:
-    """Return whether an exposure ran something other than the contract names for its variation."""
-    route = contract.variations.get(variation)
-    return route is not None and bool(route.drift(*reported))
 
 
 def _latest_state_changes(contracts: Sequence[Contract], time: Integers) -> DictionaryColumn:

@@ -10,9 +10,10 @@ from contracts.flags import load_contract
 from sinks.committing.contract_store import ContractRelease, ContractStore, stored_contracts
 from sinks.committing.lineage import Lineage, newest_manifests
 from sinks.storage import LocalStorage
+from sinks.views import connect
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, FLAG, Unit, joined
-from unit_metrics.views import connect, count_unaccounted, read_with_retries
+from unit_metrics.views import count_unaccounted, read_with_retries
 
 DAY = 24 * 60
 CONTRACTS = (load_contract(FLAG, "a.yaml"), load_contract(FLAG.replace("answers", "other"), "b.yaml"))

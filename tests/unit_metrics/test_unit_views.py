@@ -13,8 +13,8 @@ from contracts.flags import load_contract
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
+from sinks.views import connect
 from tests.support.pipeline.lab import Lab, exposure, outcome, unit_event
-from unit_metrics.views import connect
 
 
 def metric(name, aggregate, window="24h", **more):

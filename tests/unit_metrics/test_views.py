@@ -3,7 +3,7 @@
 import hashlib
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -14,9 +14,10 @@ import pytest
 
 from contracts.errors import DamagedFile, LakeError, StorageUnavailable
 from contracts.fates import MARKS
+from contracts.times import format_time
 from operations.live_facts import create_live_facts
 from sinks.committing.lineage import Lineage, open_lake
-from sinks.committing.manifest import FileRef
+from sinks.committing.manifest import FileRef, Horizon
 from sinks.formats.tables import TABLES
 from sinks.maintenance.rewriting import record_removal
 from sinks.snapshot import take_snapshot
@@ -425,20 +426,25 @@ def test_metric_names_that_differ_only_in_case_get_distinct_columns(lake: _Lake)
         assert list(described(connection, "metrics_f"))[-2:] == ["Resolved_x5be3c2c8", "resolved_xdc676b42"]
 
 
-def test_a_flag_without_metrics_has_views_too(lake: _Lake) -> None:
-    lake.storage.create_once("contracts/1.yaml", flag_file("f"))
-    lake.publish("facts", {"flag_key": "f"})
+def store_flag(lake: _Lake, *metrics: str, more: str = "", model: str = "n") -> Callable[..., dict[str, Any]]:
+    """Store a file of the flag `f`, and return a function that makes its facts."""
+    version = keep(lake, flag_file("f", *metrics).replace(b"{a: m}", f"{{a: m, b: {model}}}".encode()) + more.encode())
+
+    def unit(name: str, variation: str, start: int, **row: object) -> dict[str, Any]:
+        window = {"window_start": start, "window_end": start + HOUR}
+        return {"flag_key": "f", "unit_id": name, "variation": variation, "contract_version": version, **window, **row}
+
+    return unit
+
+
+def test_a_flag_without_metrics_and_states_has_views_too(lake: _Lake) -> None:
+    lake.publish("facts", store_flag(lake)("u", "a", NOON))
     assert lake.ask("SELECT (SELECT count(*) FROM metrics_f), (SELECT count(*) FROM units_f)") == [(1, 1)]
 
 
-def unit(name: str, variation: str, start: int, **row: object) -> dict[str, Any]:
-    """Return a fact of the A/B test of flag `f`."""
-    window = {"window_start": start, "window_end": start + HOUR}
-    return {"flag_key": "f", "unit_id": name, "variation": variation, **window, "state": "ab", **row}
-
-
-def test_a_returning_unit_counts_once_with_its_first_window(lake: _Lake) -> None:
-    lake.storage.create_once("contracts/1.yaml", flag_file("f", "m"))
+def test_a_returning_unit_counts_once_with_its_first_window_when_only_facts_are_left(lake: _Lake) -> None:
+    unit = store_flag(lake, "m")
+    lake.commit(0, horizons={"f": Horizon(longest_window=HOUR, events_since=NOON + 2 * DAY)})
     lake.publish("facts", unit("u", "a", NOON + DAY, metrics=[("m", 9.0)], outcomes=1), seq=1)
     lake.publish("facts", unit("u", "a", NOON, metrics=[("m", 1.0)], partition=3, checkpoint=7), seq=2)
     found = lake.ask(
@@ -448,27 +454,29 @@ def test_a_returning_unit_counts_once_with_its_first_window(lake: _Lake) -> None
 
 
 def test_a_unit_that_saw_both_variations_counts_in_its_first_variation(lake: _Lake) -> None:
-    lake.storage.create_once("contracts/1.yaml", flag_file("f"))
+    unit = store_flag(lake)
     lake.publish("facts", unit("u", "a", NOON + 1, flags=["crossover"]), unit("u", "b", NOON, flags=["crossover"]))
     assert lake.ask("SELECT variation, crossover FROM units_f") == [("b", True)]
 
 
-def test_the_variation_of_a_unit_in_the_canary_does_not_count(lake: _Lake) -> None:
-    lake.storage.create_once("contracts/1.yaml", flag_file("f"))
-    lake.publish("facts", unit("u", "a", NOON, state="canary"), unit("u", "b", NOON + DAY), unit("v", "a", NOON + DAY))
+def test_windows_before_the_first_state_and_in_the_canary_do_not_count(lake: _Lake) -> None:
+    states = [{"state": "canary", "from": format_time(NOON)}, {"state": "ab", "from": format_time(NOON + DAY)}]
+    unit = store_flag(lake, "m", more=f"  states: {json.dumps(states)}\n")
+    earlier = unit("w", "b", NOON - HOUR, flags=["wrong_state"]), unit("u", "a", NOON)
+    lake.publish("facts", *earlier, unit("u", "b", NOON + DAY), unit("v", "a", NOON + DAY))
     assert lake.ask("SELECT unit_id, variation FROM units_f ORDER BY ALL") == [("u", "b"), ("v", "a")]
 
 
 def test_a_unit_counts_in_each_epoch_that_it_took_part_in(lake: _Lake) -> None:
-    first, second = keep(lake, route_file("m")), keep(lake, route_file("n"))
-    for seq, (version, variation) in enumerate([(first, "a"), (first, "b"), (second, "b")], 1):
-        lake.publish("facts", unit("u", variation, NOON + seq * DAY, contract_version=version), seq=seq)
+    first, second = store_flag(lake), store_flag(lake, model="o")
+    for seq, (unit, variation) in enumerate([(first, "a"), (first, "b"), (second, "b")], 1):
+        lake.publish("facts", unit("u", variation, NOON + seq * DAY), seq=seq)
     assert lake.ask("SELECT epoch, variation FROM units_f ORDER BY ALL") == [(1, "a"), (2, "b")]
 
 
-@pytest.mark.parametrize("mark", MARKS)
+@pytest.mark.parametrize("mark", [mark for mark in MARKS if mark != "wrong_state"])
 def test_only_units_that_should_not_have_been_assigned_are_left_out(lake: _Lake, mark: str) -> None:
-    lake.storage.create_once("contracts/1.yaml", flag_file("f"))
+    unit = store_flag(lake)
     lake.publish("facts", unit("u", "a", NOON, flags=[mark], fallbacks=int(mark == "fallback_contaminated")))
     columns = "fallback, route_drift, crossover, variation_mismatch"
     marks = ["fallback_contaminated", "route_drift", "crossover", "variation_mismatch"]
@@ -478,21 +486,14 @@ def test_only_units_that_should_not_have_been_assigned_are_left_out(lake: _Lake,
 
 
 def test_a_unit_with_a_failed_call_is_marked(lake: _Lake) -> None:
-    lake.storage.create_once("contracts/1.yaml", flag_file("f"))
+    unit = store_flag(lake)
     lake.publish("facts", unit("u", "a", NOON, failures=1), unit("v", "a", NOON))
     assert lake.ask("SELECT unit_id, failed FROM units_f ORDER BY ALL") == [("u", True), ("v", False)]
 
 
-def test_all_units_of_a_flag_without_states_count(lake: _Lake) -> None:
-    lake.storage.create_once("contracts/1.yaml", flag_file("f"))
-    lake.publish("facts", unit("u", "a", NOON, state=None), unit("v", "a", NOON, state=None, flags=["wrong_state"]))
-    assert lake.ask("SELECT unit_id FROM units_f") == [("u",)]
-
-
 def test_counts_of_a_unit_without_events_are_zero_and_other_metrics_null(lake: _Lake) -> None:
     mean = "    x: {event: e, field: x, kind: mean, aggregate: mean, window: 1h, goal: increase}\n"
-    keep(lake, flag_file("f", "n") + mean.encode())
-    lake.publish("facts", unit("u", "a", NOON))
+    lake.publish("facts", store_flag(lake, "n", more=mean)("u", "a", NOON))
     assert lake.ask("SELECT n, x FROM units_f") == [(0, None)]
 
 

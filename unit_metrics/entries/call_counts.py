@@ -43,7 +43,7 @@ class CallRoles:
         self.is_attempt = ~CallMark.EVALUATION.is_in(calls["marks"])
         attempts = as_attempts(calls.without(~self.is_attempt))
         may_have_steps = len(find_shared_keys(attempts)) > 0
-        self.steps = _find_steps(attempts, readings) if may_have_steps else None
+        self.steps = find_steps(attempts, readings) if may_have_steps else None
         """For each reading; None if every request has one attempt."""
 
         # Entries need the outcomes of requests only for faults, and to divide traces.
@@ -133,7 +133,7 @@ def as_outcomes(readings: UnitEvents) -> CallOutcomes:
     return CallOutcomes(unit=readings.unit, variation=readings["named"].astype(np.int64), **columns)
 
 
-def _find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
+def find_steps(attempts: Attempts, readings: UnitEvents) -> Steps:
     """Return for each reading which request it is a step of."""
     is_call = np.equal(readings["preference"], OutcomePreference.CALL_EVENT)
     return Steps.of(attempts, as_outcomes(readings.without(~is_call))).spread(is_call)

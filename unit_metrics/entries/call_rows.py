@@ -161,7 +161,7 @@ class CallConverter:
             "routes": routes,
             "scopes": query.scopes_at(time) * ~self._is_excluded(exposures),
             "partition": exposures["partition"],
-            "segment_bits": _bits_of_names(exposures["segments"], query.segments),
+            "segment_bits": bits_of_names(exposures["segments"], query.segments),
         }
         if "unit_id" in self.schema.names:
             columns["unit_id"] = owners.cast(pa.string())
@@ -205,7 +205,7 @@ def _encode_profiles(exposures: pa.RecordBatch) -> dict[str, pa.Array]:
     return {"attributes": encode_attributes(exposures["attributes"]), "segments": segments}
 
 
-def _bits_of_names(lists: pa.ListArray, names: Sequence[str]) -> npt.NDArray[np.uint8]:
+def bits_of_names(lists: pa.ListArray, names: Sequence[str]) -> npt.NDArray[np.uint8]:
     """Return for each list a bit for each of the names that it contains."""
     bits = np.zeros(len(lists), np.uint8)
     if names:

@@ -24,6 +24,9 @@ from unit_metrics.kernel.duplicates import find_duplicates
 CALLS_PER_CHUNK: Final = 150_000
 """Larger chunks do not fit into the CPU cache, and smaller chunks are no faster."""
 
+CALL_ORDER: Final = ("time", "bytes", "variation")
+"""The columns that decide which copy of an exposure counts. The lake formats 1 and 2 had no `bytes`."""
+
 _TEXT_BITS: Final = 8 * 32
 
 

@@ -2,15 +2,12 @@
 
 A slice is a part of the snapshot, which has whole partitions. A part with too many calls is divided further by the hash
 of the unit. Each of its slices then scans the whole part, so a large flag is read fastest from many partitions.
-
-A task that gets too little disk reads its slice in several passes, with some chunks in each. The chunks are the same
-for any limit, and so is the result.
 """
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import product
 from typing import Final
 
@@ -21,10 +18,11 @@ from contracts.errors import StorageUnavailable
 from contracts.windows import MetricWindow
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, UnitChunks, estimate_bytes
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
+from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
 from unit_metrics.entries.recount import CheckedEvents, CheckedRequests, count_doubted_ids, mark_doubted_units
 from unit_metrics.entries.routes import CallClassifier
@@ -37,17 +35,12 @@ from unit_metrics.kernel.ranges import sort_by_unit
 from unit_metrics.lake.metrics import MetricGroup, group_by_source
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.warehouse_views import errors_by_metric
-from unit_metrics.tasks.limits import DISK, DiskReservation
 from unit_metrics.tasks.scratch import ScratchBlocks
 
 CALLS_PER_SLICE: Final = 20_000_000
 """The events of this many calls take up to 4 GB in the scratch file of a running task."""
 
 _SPANS: Final = pa.list_(pa.list_(pa.int64()))
-
-
-class _ChunksTooLarge(Exception):
-    """The chunks of a pass far exceed their estimate, as with long attributes or a large warehouse table."""
 
 
 @dataclass(frozen=True)
@@ -65,52 +58,23 @@ class EntryTask:
     """An estimate of a chunk's size in the scratch files."""
 
     def __call__(self, records: LakeRecords) -> ScratchBlocks[EntryTable]:
-        with closing(self._read_in_passes(records)) as entries:
+        read_rows = partial(self._read_rows, records)
+        passes = ChunkPasses(self.calls.schema, self.readings.schema, read_rows, self._compute_entries)
+        with closing(passes.run(self.units, self.chunk_bytes)) as entries:
             return ScratchBlocks(into_blocks(entries, self.layout))
 
-    def _read_in_passes(self, records: LakeRecords) -> Generator[pa.Table, None, None]:
-        """Yield the entries of each chunk. A pass with a single chunk needs no disk."""
-        remaining = self.units.chunks
-        chunk_bytes = self.chunk_bytes
-        while remaining:
-            with DISK.reserve(len(remaining) * chunk_bytes) as reservation:
-                count = max(reservation.size // chunk_bytes, 1)
-                units = self.units._replace(chunks=remaining[:count])
-                try:
-                    yield from self._read_pass(records, units, reservation)
-                except _ChunksTooLarge:
-                    chunk_bytes = max(2 * chunk_bytes, reservation.written // count)
-                else:
-                    remaining = remaining[count:]
-
-    def _read_pass(self, records: LakeRecords, units: UnitSlice, reservation: DiskReservation) -> Iterator[pa.Table]:
-        """Yield the entries of some chunks, or raise _ChunksTooLarge before the first."""
-        with (
-            closing(UnitChunks(self.calls.schema, units)) as calls,
-            closing(UnitChunks(self.readings.schema, units)) as readings,
-        ):
-            for is_call, rows in self._read_rows(records, units):
-                chunks = calls if is_call else readings
-                chunks.add(rows)
-                reservation.written = calls.size + readings.size
-                if DISK.must_give_up(reservation):
-                    raise _ChunksTooLarge
-            self._check_tables_were_read(records)
-            yield from map(self._compute_entries, calls, readings)
-
-    def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[tuple[bool, pa.RecordBatch]]:
-        """Yield the calls and the readings of some units, each batch with whether it has calls."""
+    def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
+        """Yield the calls and the readings of some units."""
         convert_exposures = self.calls.for_slice(records, units)
         for read, is_dropped in ((records.read, False), (records.read_duplicates, True)):
             for selection, rows in read(self.calls.selection, self.readings.selection):
                 is_exposure = "exposure" in selection.kinds
                 converted = convert_exposures(rows) if is_exposure else self.readings.convert_events(rows, units)
-                yield is_exposure, _as_dropped(converted) if is_dropped else converted
+                yield _as_dropped(converted) if is_dropped else converted
 
-        for exposures in self.calls.read_facts(records):
-            yield True, convert_exposures(exposures)
-        for rows in self.readings.read_other_sources(records, units):
-            yield False, rows
+        yield from map(convert_exposures, self.calls.read_facts(records))
+        yield from self.readings.read_other_sources(records, units)
+        self._check_tables_were_read(records)
 
     def _check_tables_were_read(self, records: LakeRecords) -> None:
         """Raise StorageUnavailable if a table failed only in this task. The slice would seem to have no rows in it."""

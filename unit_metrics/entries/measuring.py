@@ -14,7 +14,7 @@ from contracts.metric_traits import may_ignore_zeros
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Integers, filter_array, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
-from unit_metrics.kernel.arrays import Floats, list_ranges, min_by_group
+from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.ranges import EntryWindows, EventRanges, UnitEvents
 from unit_metrics.kernel.steps import Steps
@@ -80,6 +80,19 @@ def measure(  # noqa: PLR0913 - options of the query
         for part, values in _summarise(column, matched, with_calls=with_calls):
             measured[column.name + part] = values
     return measured
+
+
+def measure_means(entering: UnitEvents, readings: UnitEvents, sources: Sequence[MetricGroup]) -> dict[str, Floats]:
+    """Return one value of each metric for the calls at which units enter, with `missing` applied; NaN for no value."""
+    windows = EntryWindows(readings, entering.unit, entering["time"], NEVER)
+    means = {}
+    for column in (column for source in sources for column in source.columns):
+        parts = dict(_summarise(column, windows, with_calls=False))
+        values = parts[""] / np.maximum(parts.get("_size", 1), 1)
+        if column.metric.missing is not None:
+            values[np.isnan(values)] = column.metric.missing
+        means[column.name] = np.where(values == ONLY_UNREADABLE, np.nan, values)
+    return means
 
 
 def _first_exposure_to_named(calls: UnitEvents, readings: UnitEvents) -> Integers:

@@ -77,7 +77,7 @@ class ReadingConverter:
 
     def read_other_sources(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         """Yield the readings of some units from events without a flag, from warehouse tables, and from facts."""
-        has_tables = len(self.sources) > 1
+        has_tables = any(source.table for source in self.sources)
         if not (records.has_files("unit_events") or has_tables or self.events_since):
             return
         variables = {"flag_key": self.contract.flag_key, "events_since": self.events_since, "slice": units}

@@ -17,7 +17,7 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.call_counts import as_attempts, as_outcomes
-from unit_metrics.entries.chunks import mark_duplicates
+from unit_metrics.entries.chunks import CALL_ORDER, mark_duplicates
 from unit_metrics.kernel.arrays import hash_rows, is_set
 from unit_metrics.kernel.call_outcomes import OutcomePreference
 from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark
@@ -45,7 +45,7 @@ class CheckedEvents:
 
     @classmethod
     def of_calls(cls, calls: pa.Table, within: int) -> Self:
-        return cls._of(calls, mark_duplicates(calls, ["time", "variation"], within), _CALL_CONTENT)
+        return cls._of(calls, mark_duplicates(calls, CALL_ORDER, within), _CALL_CONTENT)
 
     @classmethod
     def of_readings(cls, readings: pa.Table, within: int) -> Self:

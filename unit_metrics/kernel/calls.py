@@ -180,6 +180,12 @@ def mark_other_models(marks: Codes, time: Integers, planned_since: Integers) -> 
     return np.where(is_other, marks | CallMark.OTHER_MODEL.value, marks)
 
 
+def has_route_drift(contract: Contract, variation: str, *reported: str | None) -> bool:
+    """Return whether an exposure ran something other than the contract names for its variation."""
+    route = contract.variations.get(variation)
+    return route is not None and bool(route.drift(*reported))
+
+
 def routes_with_model(contract: Contract) -> list[Route]:
     return [route for route in contract.variations.values() if route.model_pattern]
 

@@ -31,7 +31,7 @@ from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
 from unit_metrics.lake.templates import render
-from unit_metrics.lake.view_tables import contract_rows, manifest_tables, range_table, variation_tables
+from unit_metrics.lake.view_tables import contract_rows, manifest_tables, range_table
 from unit_metrics.lake.warehouse_views import add_tables
 
 _T = TypeVar("_T")
@@ -188,11 +188,6 @@ def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapsh
         if rows:
             schema = connection.table(name).to_arrow_table().schema
             _insert(connection, name, pa.Table.from_pylist(rows, schema))
-
-    connection.execute("USE source")
-    for name, table in variation_tables(snapshot.contracts).items():
-        connection.from_arrow(table).create_view(name)
-    connection.execute("USE memory.main")
 
     connection.execute(f"SET VARIABLE unaccounted = {snapshot.unaccounted}::BIGINT")
     connection.execute(f"SET VARIABLE generation = {snapshot.generation}")

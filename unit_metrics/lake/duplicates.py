@@ -1,9 +1,14 @@
-"""Identifies duplicates among events without a flag. These events bypass the join, so readers deduplicate them."""
+"""Defines in SQL which copy of an event counts. `tests/one_meaning/test_copies.py` compares that with the kernel."""
 
 from typing import Final
 
 import duckdb
 import pyarrow as pa
+
+COPY_ORDER: Final = """
+    source.value_of("values", 'evidence.version') DESC NULLS LAST, event_time, checksum, generation, "offset"
+""".strip()
+"""Among a unit's rows of `source.records` with the same `copy`, the first in this order counts."""
 
 UNIT_EVENT_KEY: Final = """
     CASE
@@ -11,11 +16,14 @@ UNIT_EVENT_KEY: Final = """
         ELSE hash(kind, event, guardrail, event_id)
     END
 """
-"""The duplicate key in SQL. Among a unit's events with the same key, only the first to arrive counts."""
+"""The duplicate key of events without a flag. They bypass the join, so readers deduplicate them."""
+
+UNIT_EVENT_ORDER: Final = '''(generation::BIGINT << 48) + "offset"'''
+"""Among a unit's events with the same `UNIT_EVENT_KEY`, the first to arrive counts: it has the lowest number."""
 
 _IS_DUPLICATE: Final = f"""
-    SELECT row_number() OVER (PARTITION BY unit_id, {UNIT_EVENT_KEY} ORDER BY record_time, "offset") > 1
-    FROM unit_events
+    SELECT row_number() OVER (PARTITION BY unit_id, {UNIT_EVENT_KEY} ORDER BY {UNIT_EVENT_ORDER}) > 1
+    FROM (SELECT *, 1 AS generation FROM unit_events)
     ORDER BY number
 """  # noqa: S608 - our own text
 

@@ -1,5 +1,5 @@
 {#
-Which rows count for a metric, for the views units_… and for readouts: `is_read` selects events, `in_window` says when
+Which rows count for a metric, for readouts and for the queries of signals: `is_read` selects events, `in_window` says when
 they count, and `readings` lists them with their values. metrics.py defines `source` and `column`.
 #}
 {% from "lake/steps.sql" import combined, find_steps %}
@@ -81,7 +81,7 @@ WITH steps AS MATERIALIZED (  -- the call outcomes of requests with several atte
 {% endif %}
 SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, {{ UNIT_EVENT_KEY }} AS copy,
-    (generation::BIGINT << 48) + "offset" AS arrival, (hash(unit_id, copy) >> 33)::INTEGER AS checksum
+    {{ UNIT_EVENT_ORDER }} AS arrival, (hash(unit_id, copy) >> 33)::INTEGER AS checksum
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
     {% if column.unreadable_mark %}
@@ -131,11 +131,6 @@ WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {# The events without a flag that the metrics of a source read. #}
 {% macro flagless_events(source) -%}
 FROM source.current_unit_events WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
-{%- endmacro %}
-
-{# The time before which a flag's events were deleted because of their age. Its facts may be kept for longer. #}
-{% macro events_since(flag_key) -%}
-(SELECT coalesce(max(greatest(events_since, facts_since)), '-infinity') FROM retention WHERE flag_key = {{ flag_key | literal }})
 {%- endmacro %}
 
 {# Whether a fact was computed as the metric is defined today. #}

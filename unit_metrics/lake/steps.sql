@@ -15,7 +15,7 @@ WITH units_with_steps AS (
   FROM source.records
   WHERE flag_key = {{ flag_key | literal }} AND unit_id IN (FROM units_with_steps)
     AND (kind = 'exposure' OR kind = 'outcome' AND event IN {{ call_events | texts }})
-  QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy ORDER BY source.value_of("values", 'evidence.version') DESC NULLS LAST, event_time)
+  QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy ORDER BY {{ COPY_ORDER }})
 ), found AS (
   SELECT unnest(source.steps(calls), recursive := true) FROM calls
 )

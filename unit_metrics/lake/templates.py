@@ -7,7 +7,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.sql_text import literal, quote_identifier, string_list
-from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
+from unit_metrics.lake.duplicates import COPY_ORDER, UNIT_EVENT_KEY, UNIT_EVENT_ORDER
 
 _ENVIRONMENT: Final = Environment(
     loader=FileSystemLoader(Path(__file__).parents[1]),
@@ -19,9 +19,14 @@ _ENVIRONMENT: Final = Environment(
     lstrip_blocks=True,
 )
 _ENVIRONMENT.filters |= {"literal": literal, "quoted": quote_identifier, "texts": string_list}
-_ENVIRONMENT.globals |= {"EARLINESS": ALLOWED_EARLINESS, "UNIT_EVENT_KEY": UNIT_EVENT_KEY}
+_ENVIRONMENT.globals |= {
+    "EARLINESS": ALLOWED_EARLINESS,
+    "UNIT_EVENT_KEY": UNIT_EVENT_KEY,
+    "COPY_ORDER": COPY_ORDER,
+    "UNIT_EVENT_ORDER": UNIT_EVENT_ORDER,
+}
 
 
 def render(template: str, **values: object) -> str:
-    """Return the SQL of a template, such as `lake/units.sql`."""
+    """Return the SQL of a template, such as `lake/views.sql`."""
     return _ENVIRONMENT.get_template(template).render(**values)

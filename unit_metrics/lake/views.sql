@@ -39,10 +39,9 @@ CREATE TABLE retention (flag_key VARCHAR, events_since TIMESTAMPTZ, facts_since 
 -- A row is the name of an event without a flag, if retention has deleted some events with that name.
 CREATE TABLE source.deleted_names (kind VARCHAR, name VARCHAR);
 
--- A row is a version of a contract, with its epoch and its eligibility rules. The newest version of a flag is its last row.
+-- A row is a version of a contract, with its epoch. The newest version of a flag is its last row.
 CREATE TABLE source.contracts (
-    flag_key VARCHAR, epoch BIGINT, contract_version VARCHAR, experiment_key VARCHAR, "text" VARCHAR,
-    unit VARCHAR, eligible_segment VARCHAR, excluded_segments VARCHAR[], excluded_values STRUCT(attribute VARCHAR, "value" VARCHAR)[]
+    flag_key VARCHAR, epoch BIGINT, contract_version VARCHAR, experiment_key VARCHAR, "text" VARCHAR
 );
 
 -- A row is a fact with the epoch of its contract.
@@ -158,31 +157,25 @@ FROM every_record;
 
 -- A row is a valid event, however often it was published. Of its copies, the row is the copy that readouts count.
 CREATE VIEW events_once WITH (defer_binding) AS
-WITH repeated AS (
-    -- A row is an event with several copies. Sorting only these is twice as fast as sorting all events.
-    SELECT flag_key, unit_id, copy FROM source.records GROUP BY ALL HAVING count(*) > 1
-),
-surplus AS (
-    -- A row is a copy that does not count.
-    SELECT flag_key, unit_id, generation, topic, "offset", true AS is_surplus
-    FROM source.records JOIN repeated USING (flag_key, unit_id, copy)
-    QUALIFY 1 < row_number() OVER (
-        PARTITION BY flag_key, unit_id, copy
-        ORDER BY source.value_of("values", 'evidence.version') DESC NULLS LAST, event_time, checksum, generation, "offset"
-    )
-),
-with_flag AS (
+WITH copies AS (
+    -- The rows of source.records. Converting the maps of joined events to lists and back would take most of the time.
+    SELECT *, 'joined' AS fate FROM events
+    UNION ALL BY NAME
     SELECT * REPLACE (
         coalesce(record_partition, partition) AS partition,
         map_from_entries(attributes) AS attributes, coalesce(map_from_entries("values"), MAP {}) AS "values"
     )
-    FROM source.records LEFT JOIN surplus USING (flag_key, unit_id, generation, topic, "offset")
-    WHERE is_surplus IS NULL  -- unlike an anti join, this passes a query's filters on to `surplus`
+    FROM source.records
+    WHERE fate <> 'joined'
+),
+with_flag AS (
+    FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
+    WHERE is_surplus IS NULL  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
 ),
 without_flag AS (
     SELECT *, 'by_unit' AS fate
     FROM source.current_unit_events
-    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, {{ UNIT_EVENT_KEY }} ORDER BY generation, "offset")
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, {{ UNIT_EVENT_KEY }} ORDER BY {{ UNIT_EVENT_ORDER }})
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,
@@ -198,11 +191,6 @@ SELECT
     user_request_id
 FROM open_events
 WHERE kind = 'exposure';
-
--- A row is a unit whose fact window is open.
-CREATE VIEW open_units WITH (defer_binding) AS
-SELECT * REPLACE (coalesce(map_from_entries(attributes), MAP {}) AS attributes)
-FROM ({% include "lake/open_units.sql" %});
 
 -- A row is a version of a contract: its epoch, and how many facts were computed under it.
 CREATE VIEW contracts WITH (defer_binding) AS

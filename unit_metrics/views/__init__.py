@@ -34,6 +34,7 @@ from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
 from unit_metrics.views.comparison import create_comparison_views
+from unit_metrics.views.surplus_copies import create_surplus_copies
 from unit_metrics.views.units import create_unit_views
 
 _T = TypeVar("_T")
@@ -51,6 +52,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     longest_window: int = 0,
     since: int = 0,
     add_views: AddViews | None = None,
+    progress: Progress = no_progress,
 ) -> duckdb.DuckDBPyConnection:
     """Return an in-memory DuckDB connection with the views of the lake, a directory or a URL; close it after use.
 
@@ -61,7 +63,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     `longest_window` (µs) for a longer window than the lake's contracts have, and `since` (µs) to leave out the flag's
     earlier days. There is no view `account` then; use `count_unaccounted`.
 
-    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views.
+    Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views. Slow views report to `progress`.
 
     The connection never writes to the lake. Raises `UnknownFlag` if the lake does not know the flag, `LakeError` if
     there is no lake at the path, `DamagedFile` if a file has changed, and `StorageUnavailable` if the lake cannot be
@@ -73,11 +75,12 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
         whole = LakePart(location, _take_snapshot(storage, flag, longest_window, since), checkpoints)
         connection = connect_to_snapshot(whole)
         with closed_on_error(connection, location):
+            create_surplus_copies(connection, whole, progress)
             if flag_views:
                 for statement in fact_views(whole.snapshot.versions_by_flag):
                     connection.execute(statement)
-                create_unit_views(connection, whole)
-                create_comparison_views(connection, whole)
+                create_unit_views(connection, whole, progress)
+                create_comparison_views(connection, whole, progress)
             if add_views:
                 add_views(connection, whole)
         return connection
@@ -150,7 +153,7 @@ def query_tables(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _
     )
 
 
-def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str) -> _T:
+def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T], unit: str, add_views: AddViews) -> _T:
     """Return the result of `read` on a connection that has all records of a unit, but few other records.
 
     Retries after a compaction.
@@ -158,8 +161,10 @@ def query_unit(lake: str | Path, read: Callable[[duckdb.DuckDBPyConnection], _T]
     location, storage = _open_lake(lake)
 
     def attempt() -> _T:
-        connection = connect_to_snapshot(LakePart(location, snapshot_of_unit(storage, unit)))
+        part = LakePart(location, snapshot_of_unit(storage, unit))
+        connection = connect_to_snapshot(part)
         with closing(connection), closed_on_error(connection, location):
+            add_views(connection, part)
             return read(connection)
 
     return retry_on_compaction(attempt)

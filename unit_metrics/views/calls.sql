@@ -5,7 +5,7 @@
 ) %}
 -- A row is an {{ kind }} of the flag, however late it came.
 CREATE OR REPLACE TEMP TABLE flag_{{ kind }}s AS
-SELECT kind, event, unit_id, variation, event_time, event_id, copy, checksum, window_start, {{ columns }}
+SELECT kind, event, unit_id, variation, event_time, event_id, copy, checksum, generation, "offset", window_start, {{ columns }}
 FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}'
     AND event_time >= make_timestamptz({{ outcomes_since if kind == "outcome" else 0 }});
@@ -13,12 +13,10 @@ WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}'
 -- Keep only the first copy of each event.
 DELETE FROM flag_{{ kind }}s WHERE rowid IN (
     SELECT rowid
-    FROM flag_{{ kind }}s
+    FROM flag_{{ kind }}s {% if kind == "exposure" %}, (SELECT NULL::STRUCT(key VARCHAR, value DOUBLE)[] AS "values"){% endif %}
+
     WHERE copy IN (SELECT copy FROM flag_{{ kind }}s GROUP BY copy HAVING count(*) > 1)
-    QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY
-        {% if kind == "outcome" %}source.value_of("values", 'evidence.version') DESC NULLS LAST,{% endif %}
-        window_start NULLS LAST, event_time
-    ) > 1
+    QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY {{ COPY_ORDER }}) > 1
 );
 {% endfor %}
 
@@ -41,7 +39,7 @@ WITH without_flag AS (
     SELECT unit_id, event, event_time, map_entries("values") AS "values"
     FROM source.current_unit_events
     WHERE kind = 'outcome' AND list_contains({{ metric_events | texts }}, event) AND event_time >= make_timestamptz({{ outcomes_since }})
-    QUALIFY row_number() OVER (PARTITION BY unit_id, {{ UNIT_EVENT_KEY }} ORDER BY record_time, "offset") = 1
+    QUALIFY row_number() OVER (PARTITION BY unit_id, {{ UNIT_EVENT_KEY }} ORDER BY {{ UNIT_EVENT_ORDER }}) = 1
 )
 SELECT without_flag.*, call_starts.variation
 FROM without_flag

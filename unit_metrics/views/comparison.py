@@ -28,6 +28,7 @@ from unit_metrics.history.selection import open_experiment
 from unit_metrics.lake.flag_views import added_columns, metric_columns, view_name
 from unit_metrics.lake.lazy import dataset_by_experiment
 from unit_metrics.tasks.distribution import WeightedDistribution
+from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
 _FIELDS: Final = pa.schema(
@@ -96,27 +97,28 @@ def comparison_schema(versions: Sequence[Contract]) -> pa.Schema:
     return pa.schema([*_FIELDS, *types.items()])
 
 
-def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
+def create_comparison_views(connection: duckdb.DuckDBPyConnection, lake: LakePart, progress: Progress) -> None:
     """Create the view of each flag. A query of a view reads the connection's snapshot again, in tasks."""
     numbers = duckdb.list_type("DOUBLE")
     connection.create_function("weighted_quantile", _quantile_of_lists, [numbers, numbers, "DOUBLE"], "DOUBLE")
     for flag_key, versions in lake.snapshot.versions_by_flag.items():
         keys = (version.experiment_key for version in versions if version.experiment_key)
-        rows = dataset_by_experiment(comparison_schema(versions), keys, partial(_read_rows, lake, flag_key))
+        rows = dataset_by_experiment(comparison_schema(versions), keys, partial(_read_rows, lake, flag_key, progress))
         connection.from_arrow(rows).create_view(view_name("comparison", flag_key))
 
 
 def read_comparison_rows(
-    reader: SnapshotReader, history: ExperimentHistory, *, with_profiles: bool = True
+    reader: SnapshotReader, history: ExperimentHistory, *, with_ids: bool = True, with_profiles: bool = True
 ) -> Iterator[pa.RecordBatch]:
     """Yield the view's rows of one experiment; none if the flag file has no experiment, or no control.
 
-    Without profiles, the attributes and segments are not read, and their columns are null.
+    Without profiles, the attributes and segments are not read, and their columns are null. Without IDs, so are
+    `unit_id` and `calls`.
     """
     if history.contract.experiment_key and (control := history.contract.control):
         phase = history.phase_at(time.time_ns() // 1_000)
         population = ExperimentPopulation(
-            reader, history, phase, control, with_ids=True, with_profiles=with_profiles, is_phase_only=True
+            reader, history, phase, control, with_ids=with_ids, with_profiles=with_profiles, is_phase_only=True
         )
         yield from comparison_rows(population)
 
@@ -177,14 +179,16 @@ class _RowBuilder:
     def _rows_of(self, group: UnitGroup) -> pa.RecordBatch:
         texts = {**self.texts, "variation": group.variation}
         rows = {name: pa.repeat(pa.scalar(text, pa.string()), len(group)) for name, text in texts.items()}
-        rows["unit_id"] = group["unit_id"]
+        with_ids = group.entries.layout.query.with_ids
+        if with_ids:
+            rows["unit_id"] = group["unit_id"]
         rows["entered_at"] = pa.array(group.entered_at, TIMESTAMP)
         rows["period"] = pa.array(np.searchsorted(self.period_starts, group.entered_at, "right"))
         rows["weight"] = pa.array(self.weights.of_units(group))
 
         metrics = {column: read_values(group) for column, read_values in self.values.items()}
         rows |= {column: _numbers(values) for column, values in metrics.items()}
-        if CALLS in self.schema.names:
+        if with_ids and CALLS in self.schema.names:
             lists = {
                 column: _lists(values.calls, values.is_due) for column, values in metrics.items() if values.is_per_call
             }
@@ -220,14 +224,15 @@ def _metrics(versions: Sequence[Contract]) -> list[Metric]:
 
 
 def _read_rows(
-    lake: LakePart, flag_key: str, keys: Sequence[str | None], names: Sequence[str]
+    lake: LakePart, flag_key: str, progress: Progress, keys: Sequence[str | None], names: Sequence[str]
 ) -> Iterator[pa.RecordBatch]:
     """Yield the rows of some experiments of a flag. Only the named columns are sure to have their values."""
     with_profiles = not _ViewColumns.of(lake.snapshot.versions_by_flag[flag_key]).of_profile.isdisjoint(names)
+    with_ids = "unit_id" in names or CALLS in names
     flag = replace(lake, snapshot=lake.snapshot.of_flag(flag_key))
     for key in keys:
-        with open_experiment(flag, key) as (reader, history):
-            yield from read_comparison_rows(reader, history, with_profiles=with_profiles)
+        with open_experiment(flag, key, progress=progress) as (reader, history):
+            yield from read_comparison_rows(reader, history, with_ids=with_ids, with_profiles=with_profiles)
 
 
 def _numbers(values: GroupValues) -> pa.Array:

@@ -1,37 +1,36 @@
 """The view `units_<flag key>`: units by epoch, and their metrics as they are defined today.
 
-Facts serve as a cache. A window is computed from its events if it has no fact, if a metric was changed since, or if
-its fact lacks some events: late events, or events without a flag.
-
-A query computes a few partitions at a time, which limits its memory.
+`unit_metrics.entries.epoch_entries` computes the entries, with only the metrics that a query reads.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from functools import cached_property
-from itertools import pairwise
-from typing import Final, NamedTuple
+from functools import cached_property, partial
+from typing import Any, Final
 
 import duckdb
+import numpy as np
 import pyarrow as pa
 
 from contracts.columns import TIMESTAMP
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric
-from contracts.times import MAX_TIME, to_datetime
-from sinks.query_streams import stream_batches
-from sinks.sql_text import quote_identifier
+from sinks.formats.arrays import DictionaryColumn
 from sinks.time_selection import TimeSelection
-from unit_metrics.kernel.eligibility import matches_sql
-from unit_metrics.lake.batches import BATCH_ROWS
+from unit_metrics.entries.epoch_entries import EpochTask
+from unit_metrics.entries.epoch_rows import EpochConverter, spans_of_tests
+from unit_metrics.entries.profiles import decode_attributes
+from unit_metrics.entries.reading_rows import ReadingConverter
+from unit_metrics.history.traffic import TrafficQuery
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.connection import connect_to_snapshot
 from unit_metrics.lake.flag_views import metric_columns, view_name
 from unit_metrics.lake.lazy import dataset_by_experiment
-from unit_metrics.lake.metrics import EventName, group_by_source
-from unit_metrics.lake.templates import render
+from unit_metrics.lake.metrics import EventName, MetricColumn, MetricGroup, group_by_source, is_stored_in_facts
 from unit_metrics.tasks.engine import LocalEngine
-from unit_metrics.tasks.reader import ROWS_PER_SQL_PART, LakePart, SnapshotReader
+from unit_metrics.tasks.progress import Progress, report_each
+from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
 _FIRST_COLUMNS: Final = {
     "epoch": pa.int64(),
@@ -52,23 +51,13 @@ _LAST_COLUMNS: Final = {
 _FLAGLESS_EVENT_NAMES: Final = (
     "SELECT DISTINCT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM unit_events"
 )
+_TABLE_END: Final = "SELECT coalesce(epoch_us(max(event_time)), 0) FROM {} WHERE event_time <= now()"
 
 
-class _Experiment(NamedTuple):
-    """An experiment as its newest flag file describes it. As in readouts, that also applies to its earlier units."""
-
-    key: str | None
-    versions: list[str]
-    tests: list[tuple[int, int]] | None
-    """The spans of the state `ab`, in µs; None if the file has no states. A restart drops the earlier spans."""
-    is_excluded: str | None
-    """The SQL for whether an attribute excludes a window. Facts do not keep the `segments` of their exposures."""
-
-
-def create_unit_views(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
+def create_unit_views(connection: duckdb.DuckDBPyConnection, lake: LakePart, progress: Progress) -> None:
     """Create the view of each flag. A query of a view reads the connection's snapshot again."""
     for flag_key, versions in lake.snapshot.versions_by_flag.items():
-        view = _UnitView(lake, flag_key, versions)
+        view = _UnitView(lake, flag_key, versions, progress)
         rows = dataset_by_experiment(view.schema, (version.experiment_key for version in versions), view.read)
         connection.from_arrow(rows).create_view(view_name("units", flag_key))
 
@@ -80,6 +69,7 @@ class _UnitView:
     lake: LakePart
     flag_key: str
     versions: Sequence[Contract]
+    progress: Progress
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -87,22 +77,29 @@ class _UnitView:
 
     def read(self, keys: Sequence[str | None], names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Yield some columns of some experiments."""
-        wanted = [experiment for experiment in _experiments(self.versions) if experiment.key in keys]
-        if not wanted:
+        tests = spans_of_tests([contract for contract in self.versions if contract.experiment_key in keys])
+        if not any(tests.values()):
             return
 
-        flag = replace(self.lake, snapshot=self.lake.snapshot.of_flag(self.flag_key))
-        selection = self._select_days(wanted)
-        schema = pa.schema(map(self.schema.field, names))
-        with SnapshotReader.open(flag, LocalEngine, selection=selection, rows_per_part=ROWS_PER_SQL_PART) as reader:
-            query = self._query(wanted, self._flagless_events(reader))
-            is_divisible = not (self._joins_units or reader.has_row_versions())
-            parts = reader.parts if is_divisible else [reader.whole]
+        flag = replace(self.lake, snapshot=self.lake.snapshot.of_flag(self.flag_key), checkpoints=None)
+        with SnapshotReader.open(flag, LocalEngine, selection=self._select_days(tests)) as divided:
+            reader = divided.undivided if self._joins_units or divided.has_row_versions() else divided
+            metrics = {title: metric for title, metric in self._metrics.items() if title in names}
+            sources = group_by_source(metrics, self.versions, self._flagless_events(reader))
+            task = self._plan_task(reader, sources, tests, names)
+            table_ends = _read_table_ends(reader.whole, sources)
 
-            for part in parts:
-                with closing(connect_to_snapshot(part.select(None))) as connection:
-                    rows = connection.sql(query).select(*map(quote_identifier, names))
-                    yield from (batch.cast(schema) for batch in stream_batches(rows, BATCH_ROWS))
+            for part in report_each(reader.stream(task), len(reader.parts), self.progress, "Reading events"):
+                entries = part
+                for unit in task.calls.owners:
+                    converter = replace(task.readings, sources=[source for source in sources if source.unit == unit])
+                    [entries] = reader.map(partial(task.measure_owners, entries, converter))
+
+                rows = self._describe(entries, task.calls)
+                for source in sources:
+                    known_until = table_ends[source.table] if source.table else rows["known_until"]
+                    rows |= {column.title: _due_values(entries, column, known_until, task) for column in source.columns}
+                yield from pa.table(rows).select(names).cast(pa.schema(map(self.schema.field, names))).to_batches()
 
     @cached_property
     def _metrics(self) -> Mapping[str, Metric]:
@@ -115,13 +112,18 @@ class _UnitView:
         """Whether a metric is about customers or traces, whose exposures may be of any unit and any day."""
         return any(metric.unit or (metric.table and metric.table.traces_of) for metric in self._metrics.values())
 
-    def _select_days(self, wanted: Sequence[_Experiment]) -> TimeSelection | None:
-        """Return the days of these experiments' tests and metric windows; None if any day may count."""
-        if self._joins_units or any(experiment.tests is None for experiment in wanted):
+    @property
+    def _longest_window(self) -> int:
+        """The longest window of the metrics that read events; 0 without such a metric."""
+        return max((metric.window_us for metric in self._metrics.values() if not metric.table), default=0)
+
+    def _select_days(self, tests: Mapping[str, Sequence[TimeSpan]]) -> TimeSelection | None:
+        """Return the days of these tests and their metric windows; None if any day may count."""
+        spans = set[TimeSpan]().union(*tests.values())
+        if self._joins_units or ALL_TIME in spans:
             return None
         window = max((metric.window_us for metric in self._metrics.values()), default=DAY)
-        spans = [(since - DAY, until + window) for since, until in _tests_of(wanted)]
-        return TimeSelection(spans, with_later_versions=True)
+        return TimeSelection([(since - DAY, until + window) for since, until in spans], with_later_versions=True)
 
     def _flagless_events(self, reader: SnapshotReader) -> Collection[EventName]:
         """Return the events that have come without a flag. A read of earlier checkpoints leaves their rows out."""
@@ -130,45 +132,84 @@ class _UnitView:
             names.update(reader.metadata.sql(_FLAGLESS_EVENT_NAMES).fetchall())
         return names
 
-    def _days_before_tests(self, wanted: Sequence[_Experiment]) -> list[str]:
-        """Return the dates on which a window may have begun that was still open at the start of a test."""
-        fact_window = max(contract.window_us for contract in self.versions)
-        days = set[int]()
-        for start, _ in _tests_of(wanted):
-            first_day = (start - fact_window) // DAY
-            days.update(range(first_day, start // DAY + 1))
-        return [str(to_datetime(day * DAY).date()) for day in sorted(days)]
-
-    def _query(self, wanted: Sequence[_Experiment], flagless_events: Collection[EventName]) -> str:
-        sources = group_by_source(self._metrics, self.versions, flagless_events)
-        keys = {experiment.key for experiment in wanted}
-        by_title = {column.title: (column, source) for source in sources for column in source.columns}
-        event_sources = [source for source in sources if source.columns and not source.table]
-        return render(
-            "lake/units.sql",
-            flag_key=self.flag_key,
-            sources=sources,
-            columns=[by_title[title] for title in self._metrics],
-            experiments=[*_experiments(self.versions)],
-            days_before_tests=self._days_before_tests(wanted),
-            skipped_versions=[version.version for version in self.versions if version.experiment_key not in keys],
-            longest_window=max((source.window.maximum for source in event_sources), default=0),
+    def _plan_task(
+        self,
+        reader: SnapshotReader,
+        sources: Sequence[MetricGroup],
+        tests: Mapping[str, Sequence[TimeSpan]],
+        names: Sequence[str],
+    ) -> EpochTask:
+        snapshot = reader.whole.snapshot
+        events_since = TrafficQuery.of(reader.metadata, self.flag_key, ()).events_since
+        variations = sorted({name for contract in self.versions for name in contract.variations})
+        owners = sorted({source.unit for source in sources if source.unit})
+        calls = EpochConverter(
+            versions=self.versions,
+            variations=variations,
+            tests=tests,
+            texts=[name for name in ("unit_id", "attributes") if name in names or owners],
+            owners=owners,
+            stored_metrics=sources[0].columns if events_since else (),
+            checkpoints=self.lake.checkpoints,
+        )
+        own_sources = [source for source in sources if not source.unit]
+        return EpochTask(
+            calls=calls,
+            readings=ReadingConverter(self.versions[-1], own_sources, variations, (), events_since, is_recount=False),
+            epochs=np.array([snapshot.epochs[contract.version] for contract in self.versions]),
+            fact_window=snapshot.fact_window,
+            longest_window=self._longest_window or snapshot.fact_window,
         )
 
+    def _describe(self, entries: pa.Table, calls: EpochConverter) -> dict[str, Any]:
+        """Return the view's columns, except for the metrics."""
+        contract = DictionaryColumn(entries["version"].to_numpy(), self.versions)
+        is_fact = entries["is_fact"].to_numpy()
 
-def _tests_of(experiments: Sequence[_Experiment]) -> list[tuple[int, int]]:
-    return [test for experiment in experiments for test in experiment.tests or ()]
+        # After a move to fewer partitions, the remaining partitions have the units of the removed partitions.
+        watermarks = {manifest.partition: manifest.watermark for manifest in self.lake.snapshot.manifests}
+        slowest = min(filter(None, watermarks.values()), default=0)
+        partition = DictionaryColumn.encode(entries["partition"])
+        watermark = partition.map_to_integers(lambda number: watermarks.get(number) or slowest)
+        # A metric may outlast its fact, because of `factWindow`.
+        metrics_known_until = np.minimum(entries["time"].to_numpy() + self._longest_window, watermark)
+        known_until = np.where(is_fact, np.maximum(entries["window_end"].to_numpy(), metrics_known_until), watermark)
+
+        rows = {name: entries[name] for name in _FIRST_COLUMNS | _LAST_COLUMNS if name in entries.column_names}
+        if "attributes" in rows:
+            rows["attributes"] = decode_attributes(entries["attributes"].combine_chunks(), None)
+        return rows | {
+            "epoch": contract.map_to_integers(lambda contract: self.lake.snapshot.epochs[contract.version]),
+            "experiment_key": contract.map_to_strings(lambda contract: contract.experiment_key),
+            "variation": pa.array(calls.variations).take(entries["variation"]),
+            "window_start": entries["time"],
+            "checkpoint": pa.array(entries["checkpoint"].to_numpy(), mask=~is_fact),
+            "known_until": pa.array(known_until, mask=known_until == 0),
+        }
 
 
-def _experiments(versions: Sequence[Contract]) -> Iterator[_Experiment]:
-    newest_versions = {version.experiment_key: version for version in versions}
-    for key, newest in newest_versions.items():
-        states = pairwise([*newest.states, (None, MAX_TIME)])
-        tests = [(since, until) for (state, since), (_, until) in states if state == "ab"]
-        excluded = newest.excluded_values
-        yield _Experiment(
-            key=key,
-            versions=[version.version for version in versions if version.experiment_key == key],
-            tests=tests if newest.states else None,
-            is_excluded=matches_sql(excluded, "map_entries(attributes)") if excluded else None,
-        )
+def _read_table_ends(lake: LakePart, sources: Sequence[MetricGroup]) -> dict[str, int]:
+    """Return the time of each warehouse table's newest row, which may be from last night; 0 if it is unreadable."""
+    tables = {source.table for source in sources if source.table}
+    if not tables:
+        return {}
+    with closing(connect_to_snapshot(lake)) as connection:
+        return {table: connection.sql(_TABLE_END.format(table)).fetchall()[0][0] for table in tables}
+
+
+def _due_values(entries: pa.Table, column: MetricColumn, known_until: pa.Array | int, task: EpochTask) -> pa.Array:
+    """Return a metric, with null until its (minimum) window has ended, because early outcomes are a biased sample."""
+    metric = column.metric
+    entered_at = entries["time"].to_numpy()
+    values = entries[column.name].to_numpy()
+    is_due = entered_at + metric.window.minimum <= np.asarray(known_until)
+
+    lacks_events = entered_at < task.readings.events_since
+    if lacks_events.any() and not metric.table:
+        contract = DictionaryColumn(entries["version"].to_numpy(), task.calls.versions)
+        is_stored = contract.where(partial(is_stored_in_facts, metric)) & (not column.is_by_unit)
+        is_due &= ~lacks_events | is_stored
+        if is_stored.any():
+            stored = entries[f"stored_{column.name}"].fill_null(pa.scalar(metric.missing, pa.float64()))
+            values = np.where(lacks_events, stored.to_numpy(), values)
+    return pa.array(values, mask=~is_due | np.isnan(values))

@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
+from string import Template
 from typing import Final, NamedTuple
 
 import duckdb
@@ -20,16 +21,18 @@ from sinks.committing.contract_store import contract_name, stored_contract
 from sinks.committing.lineage import newest_manifests
 from sinks.storage import open_storage
 from unit_metrics.history.history import flag_keys
-from unit_metrics.lake.duplicates import UNIT_EVENT_KEY
+from unit_metrics.lake.duplicates import COPY_ORDER, UNIT_EVENT_KEY, UNIT_EVENT_ORDER
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
-from unit_metrics.views import query_unit, read_experiment, read_with_retries
+from unit_metrics.views import AddViews, query_unit, read_experiment, read_with_retries
 
 MAX_QUICK_RECORDS: Final = 500_000
 """In a lake with up to this many records, judging a unit takes a few seconds at most."""
 
 _HERE: Final = Path(__file__).parent
-_RECORDS: Final = (_HERE / "records.sql").read_text(encoding="utf-8").replace("$unit_event_key", UNIT_EVENT_KEY)
+_RECORDS: Final = Template((_HERE / "records.sql").read_text(encoding="utf-8")).safe_substitute(
+    copy_order=COPY_ORDER, unit_event_key=UNIT_EVENT_KEY, unit_event_order=UNIT_EVENT_ORDER
+)
 _WINDOWS: Final = (_HERE / "windows.sql").read_text(encoding="utf-8")
 _SIMILAR_IDS: Final = """
     WITH units AS (
@@ -63,10 +66,10 @@ class UnitLookup(NamedTuple):
     """How many records the lake has read."""
 
     @classmethod
-    def read(cls, lake: str | Path, unit: str, progress: Progress = no_progress) -> "UnitLookup":
-        """Find the rows of an ID. Raises the errors of `connect`."""
+    def read(cls, lake: str | Path, unit: str, add_views: AddViews, progress: Progress = no_progress) -> "UnitLookup":
+        """Find the rows of an ID. `add_views` must create `open_units`. Raises the errors of `connect`."""
         progress("Finding records", None)
-        return query_unit(lake, partial(_find_unit, lake, unit), unit)
+        return query_unit(lake, partial(_find_unit, lake, unit), unit, add_views)
 
     def preview(self) -> PathOfUnit | None:
         """Return the records and windows to show before `judge`; None if there are none, or if the lake is small."""

@@ -1,7 +1,14 @@
 -- A row is a record of the unit $unit, from the table that has it.
-WITH unit_records AS (
+WITH counted AS (
+    -- A row is the copy that counts of an event with a flag.
+    SELECT hash(generation, topic, "offset")
+    FROM source.records
+    WHERE unit_id = $unit
+    QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, copy ORDER BY $copy_order)
+),
+unit_records AS (
     SELECT
-        'joined' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
+        'joined' AS fate, generation, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event,
         fact_variation, window_start, mismatched, "values", model_route, prompt_version, retrieval_profile, settings,
         fallback_used, failed, guardrail, severity, confirmed, trace_id, user_request_id, event_id, checksum, attributes,
         segments, assignment_unit
@@ -9,14 +16,14 @@ WITH unit_records AS (
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
-        'open' AS fate, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event, "values",
+        'open' AS fate, generation, topic, partition, "offset", event_time AS time, flag_key, variation, kind, event, "values",
         model_route, prompt_version, retrieval_profile, settings, fallback_used, failed, guardrail, severity, confirmed, trace_id, event_id, checksum,
         user_request_id, attributes, segments, assignment_unit
     FROM open_events
     WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT
-        'unjoined' AS fate, reason, topic, partition, "offset", event_time AS time, flag_key, variation,
+        'unjoined' AS fate, generation, reason, topic, partition, "offset", event_time AS time, flag_key, variation,
         -- Older rows have these fields only in the raw value. They are NULL if that value is in an envelope.
         coalesce(event, TRY(json_extract_string(value, '$.event'))) AS event,
         coalesce(trace_id, TRY(json_extract_string(value, '$.traceId'))) AS trace_id,
@@ -28,7 +35,7 @@ WITH unit_records AS (
     SELECT
         'by_unit' AS fate, topic, partition, "offset", event_time AS time, kind, event, "values", guardrail, severity,
         confirmed, attributes,
-        NOT is_current OR row_number() OVER (PARTITION BY is_current, $unit_event_key ORDER BY record_time, "offset") > 1 AS is_copy,
+        NOT is_current OR row_number() OVER (PARTITION BY is_current, $unit_event_key ORDER BY $unit_event_order) > 1 AS is_copy,
         (hash(unit_id, $unit_event_key) >> 33)::INTEGER AS flagless_checksum
     FROM (
         SELECT *, hash(generation, topic, "offset") IN (
@@ -47,13 +54,7 @@ judged AS (
     SELECT
         *,
         coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in unit_metrics/lake/metrics.sql
-        fate <> 'refused' AND (reason IS DISTINCT FROM 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND NOT coalesce(
-            is_copy,
-            coalesce(event_id, checksum::VARCHAR) IS NOT NULL AND row_number() OVER (
-                PARTITION BY flag_key, kind, coalesce(event_id, time || ' ' || checksum)
-                ORDER BY "values"['evidence.version'] DESC NULLS LAST, time, reason NULLS FIRST, "offset"
-            ) > 1
-        ) AS is_counted
+        coalesce(NOT is_copy, hash(generation, topic, "offset") IN (FROM counted)) AS is_counted
     FROM unit_records
 )
 SELECT judged.* REPLACE (coalesce(judged.kind, topics.kind) AS kind)

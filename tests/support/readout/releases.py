@@ -15,9 +15,9 @@ from readout.show import words
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
+from sinks.views import connect
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN
-from unit_metrics.views import connect
 
 MINUTE = 1 / 1440
 MODELS = {"control": "gpt-4o", "candidate": "gpt-4.1", "third": "gpt-5"}

@@ -1,0 +1,111 @@
+"""The relation `source.surplus_copies`: the copies of events that `events_once` leaves out.
+
+A copy may be on any day, so a query reads the IDs of all events, one part of the lake at a time. It keeps eight bytes
+of each event. Only the few events whose hash repeats are read again and ranked, and only on their days.
+"""
+
+# ruff: noqa: S608 - SQL is composed of numbers, and of texts that `literal` escaped
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.dataset as ds
+
+from contracts.durations import DAY
+from sinks.formats.arrays import equals_neighbour
+from sinks.query_streams import stream_batches
+from sinks.snapshot import group_partitions
+from sinks.sql_text import literal
+from unit_metrics.files.session import configure_for_entries
+from unit_metrics.lake.batches import BATCH_ROWS
+from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
+from unit_metrics.lake.duplicates import COPY_ORDER
+from unit_metrics.lake.hashing import Hashes
+from unit_metrics.lake.lazy import LazyDataset
+from unit_metrics.tasks.progress import Progress
+from unit_metrics.tasks.reader import LakePart
+
+ROWS_PER_PART: Final = 10_000_000
+ROWS_PER_PASS: Final = 50_000_000
+"""Their keys take 400 MB. A larger part is read several times, for a share of its units each time."""
+
+_SCHEMA: Final = pa.schema(
+    dict.fromkeys(["flag_key", "unit_id", "topic"], pa.string())
+    | {"generation": pa.int32(), "offset": pa.int64(), "is_surplus": pa.bool_()}
+)
+
+_DAY_BITS: Final = 8
+"""A key is the hash of an event, followed by this many of the last bits of its day's number."""
+_DAY_MASK: Final = 2**_DAY_BITS - 1
+_HASH: Final = f"hash(flag_key, unit_id, copy) >> {_DAY_BITS}"
+
+
+def create_surplus_copies(connection: duckdb.DuckDBPyConnection, lake: LakePart, progress: Progress) -> None:
+    connection.execute("USE source")
+    connection.from_arrow(LazyDataset(_SCHEMA, partial(_read, lake, progress))).create_view("surplus_copies")
+    connection.execute("USE memory.main")
+
+
+def _read(lake: LakePart, progress: Progress, _: Sequence[str], condition: pc.Expression) -> Iterator[pa.RecordBatch]:
+    """Yield the surplus copies; only those of one flag or unit if the query's filter names one."""
+    named = ds.get_partition_keys(condition)
+    filters = [f"{name} = {literal(named[name])}" for name in ("flag_key", "unit_id") if named.get(name)]
+    # After a change of the topics, a unit's events are in several partitions.
+    parts = group_partitions(lake.snapshot, ROWS_PER_PART) if lake.snapshot.generation == 1 else [lake.snapshot]
+
+    for number, part in enumerate(parts):
+        progress("Finding copies", number / len(parts) if len(parts) > 1 else None)
+        with translated_errors(lake.location), closing(connect_to_snapshot(replace(lake, snapshot=part))) as connection:
+            configure_for_entries(connection, 1)
+            lacks_keys = connection.sql("SELECT 1 FROM source.records WHERE checksum IS NULL LIMIT 1").fetchall()
+            connection.execute(f"CREATE OR REPLACE MACRO source.may_lack_keys() AS {bool(lacks_keys)}")
+
+            pass_count = part.rows // ROWS_PER_PASS + 1
+            for remainder in range(pass_count):
+                share = f"hash(unit_id) % {pass_count} = {remainder}" if pass_count > 1 else "true"
+                yield from _find_surplus(connection, " AND ".join([*filters, share]))
+    progress("Running the query", None)
+
+
+def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iterator[pa.RecordBatch]:
+    hashes, days = _find_repeated(connection, condition)
+    if not days:
+        return
+
+    connection.register("repeated", pa.table({"key": hashes}))
+    is_on_day = (
+        f"dated_at >= make_timestamptz({day * DAY}) AND dated_at < make_timestamptz({(day + 1) * DAY})" for day in days
+    )
+    surplus = connection.sql(f"""
+        SELECT flag_key, unit_id, topic, generation, "offset", true AS is_surplus
+        FROM source.records
+        WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({_HASH}) IN (FROM repeated)
+        QUALIFY 1 < row_number() OVER (PARTITION BY flag_key, unit_id, copy ORDER BY {COPY_ORDER})
+    """)
+    yield from (rows.cast(_SCHEMA) for rows in stream_batches(surplus, BATCH_ROWS))
+
+
+def _find_repeated(connection: duckdb.DuckDBPyConnection, condition: str) -> tuple[Hashes, list[int]]:
+    """Return the hashes that several records have, and the days since 1970 on which these records may be."""
+    records = connection.sql(f"SELECT {_HASH}, epoch_us(dated_at) // {DAY} FROM source.records WHERE {condition}")
+    stored = bytearray()  # grows and is sorted in place
+    all_days = set[int]()
+    for rows in stream_batches(records, BATCH_ROWS):
+        hashes, days = rows.columns
+        stored.extend((hashes.to_numpy() << _DAY_BITS | days.to_numpy().view(np.uint64) & _DAY_MASK).data)
+        all_days.update(days.unique().to_pylist())
+    keys = np.frombuffer(stored, np.uint64)
+    keys.sort()
+
+    day_bits = keys.astype(np.uint8)
+    keys >>= _DAY_BITS
+    is_repeated = equals_neighbour(keys)
+    repeated_bits = np.unique(day_bits[is_repeated])
+    return keys[is_repeated], sorted(day for day in all_days if day & _DAY_MASK in repeated_bits)
