@@ -14,6 +14,7 @@ from readout.live_result import ActivityStep, RecentActivity, RequestSummary
 from readout.observe.live.changes import end_times, find_outage, harm_since, split_since
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from sinks.committing.lineage import newest_manifests
+from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Integers
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import Floats
@@ -46,13 +47,16 @@ class ActivityReader:
         since = (now - HOUR) // MINUTE * MINUTE + MINUTE  # the first whole minute
         flag_key = self._contract.flag_key
         columns = {*CALL_COLUMNS, "segments", *exclusion_columns(self._contract)}
-        event_filter = EventFilter(since, columns, [flag_key], {flag_key: self._contract.window_us}, self._until)
+        manifests = newest_manifests(self._storage)
+        needs_tables = any(_may_have_closed(manifest, since) for manifest in manifests)
+        windows = {flag_key: self._contract.window_us} if needs_tables else {}
+        event_filter = EventFilter(since, columns, [flag_key], windows, self._until)
         new_events = NewEvents(self._storage, event_filter, dict(self._positions))
 
         is_recent = self._events.time >= since
         parts = [self._events.at(is_recent)]
         exclusions = [self._is_excluded[is_recent]]
-        for source, events in new_events.read(newest_manifests(self._storage)):
+        for source, events in new_events.read(manifests):
             if source != UNIT_EVENTS_SOURCE:
                 of_flag = events.filter(pc.equal(events["flag_key"], flag_key))
                 calls = CallEvents.of(self._contract, of_flag)
@@ -64,6 +68,13 @@ class ActivityReader:
 
         requests = self._events.at(self._events.time <= now).requests(since)
         return _summarise_hour(self._contract, requests, self._events.unit[self._is_excluded], now)
+
+
+def _may_have_closed(manifest: Manifest, since: int) -> bool:
+    """Return whether the tables may have events from a time on. By default, all events of the last hour are open."""
+    if not manifest.closes:  # they may be archived, or of an earlier generation
+        return True
+    return any(close.everything or close.closed_through - close.allowed_lateness > since for close in manifest.closes)
 
 
 def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Integers, now: int) -> RecentActivity:
