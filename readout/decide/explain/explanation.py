@@ -49,7 +49,7 @@ _HEADLINES: Final[Mapping[NextStep, str]] = {
 
 DELETED: Final = "The result is unknown, because retention has deleted data of this test."
 OUTDATED: Final = (
-    "The figures predate a new stage, an edit of the flag file or a deletion, so they decide nothing. "
+    "The figures predate a release step, an edit of the flag file or a deletion, so they decide nothing. "
     "The responder is computing new figures."
 )
 
