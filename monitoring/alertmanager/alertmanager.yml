@@ -1,25 +1,26 @@
-# Makes one page of the alerts of one outage. Add your pager and your ticket queue to the two receivers at the end.
+# Makes one page of each need for a person. Add your pager and your ticket queue to the two receivers at the end.
 # To use an Alertmanager that you already have, copy `routes` and `inhibit_rules`; they match only these alerts.
 
 route:
   receiver: evidence-ticket
   routes:
-    # The pipeline has one page, whichever of its alerts fire.
-    - receiver: evidence-page
-      matchers:
-        - alertname =~ "Evidence(WorkerDown|PartitionsUnowned|CheckpointOverdue|StorageFailing|DeadLettersBlocked|NotReady|RelayBehind|ResponderDown|Unguarded|RulesBehind|AllTopicsSilent|TopicSilent)"
-      group_by: [severity]
-      group_wait: 15s
-      group_interval: 1m
-    # Each flag has one page, also if several variations fail, or if a rollback fails after its signal.
-    - receiver: evidence-page
-      matchers: [alertname =~ "Evidence.*", severity = "page", flag_key != ""]
-      group_by: [flag_key]
-      group_wait: 15s
-      group_interval: 1m
+    # An alert that joins an open page wakes nobody. So only the alerts of one part of the pipeline share a page.
     - receiver: evidence-page
       matchers: [alertname =~ "Evidence.*", severity = "page"]
-      group_by: [alertname]
+      group_by: [alertname, flag_key, variation, segment]
+      group_wait: 15s
+      group_interval: 1m
+      routes:
+        - matchers:
+            - alertname =~ "Evidence(WorkerDown|PartitionsUnowned|CheckpointOverdue|StorageFailing|DeadLettersBlocked|NotReady|Unguarded)"
+            - link =~ "|worker|lake"
+          group_by: [severity]
+        - matchers: [alertname =~ "Evidence(RelayBehind|Unguarded)", link =~ "|relay"]
+          group_by: [severity]
+        - matchers: [alertname =~ "Evidence(ResponderDown|Unguarded)", link =~ "|responder"]
+          group_by: [severity]
+        - matchers: [alertname = "EvidenceRulesBehind"]
+          group_by: [alertname]
     - receiver: evidence-ticket
       matchers: [alertname =~ "Evidence.*"]
       group_by: [alertname, flag_key]
@@ -41,9 +42,11 @@ inhibit_rules:
   - source_matchers: [alertname = "EvidenceVariationSilent"]
     target_matchers: [alertname =~ "Evidence(AllTopicsSilent|TopicSilent)"]
   - source_matchers: [alertname = "EvidenceVariationSilent"]
-    target_matchers: [alertname = "EvidenceTelemetryMissing"]
+    target_matchers: [alertname =~ "Evidence(TelemetryMissing|RecordsRefused)"]
     equal: [flag_key]
-  - source_matchers: [alertname = "EvidenceRollbackSignal"]
+  - source_matchers: [alertname = "EvidenceAllTopicsSilent"]
+    target_matchers: [alertname = "EvidenceTopicSilent"]
+  - source_matchers: [alertname = "EvidenceRollbackSignal", segment = ""]
     target_matchers: [alertname =~ "Evidence(ExcludedUsersFailing|TelemetryMissing|ModelUnusual)"]
     equal: [flag_key, variation]
 

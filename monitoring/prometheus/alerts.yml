@@ -363,6 +363,7 @@ groups:
               evidence:signals:open{severity="severe"}
               or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
             )
+            or on (flag_key, variation, segment) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe", segment=""})
             or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
           ) unless on (flag_key, variation) max by (flag_key, variation) (
             last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])

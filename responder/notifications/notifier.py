@@ -34,8 +34,18 @@ class Notification(NamedTuple):
     """Whether it is urgent: a person must act now, even at night."""
     subject: str | None = None
     """What it is about, such as an incident or an outage; see `Outbox`. Pagers get no notification without one."""
-    effect: Literal["open", "reopen", "resolve", "resolve_silently"] = "open"
-    """What it does to its subject; the outbox sets this. To open a subject that is open only updates its alert."""
+    effect: Literal["open", "resolve", "resolve_silently"] = "open"
+    """What it does to its subject; the outbox sets this."""
+    need: str = ""
+    """What a person is needed for. Each need has its own alert, since an update of an open alert wakes nobody.
+
+    By default, the outbox makes each urgent notification a new need, and lets any other update the last alert.
+    """
+
+    @property
+    def alert(self) -> str:
+        """The name of its alert in a pager."""
+        return ".".join(filter(None, (self.subject, self.need)))
 
 
 class Notifier:
@@ -116,16 +126,13 @@ class _Channel:
 
     def send(self, notification: Notification) -> bool:
         """Make one attempt, and return whether it has succeeded."""
-        subject = notification.subject
-        if self._pager is None or subject is None:
+        if self._pager is None:
             return self._send_text(notification)
 
         with self._pager_lock:
             if notification.effect in {"resolve", "resolve_silently"}:
-                return self._pager.close(subject)
-            if notification.effect == "reopen":  # an update of an open alert would wake nobody
-                self._pager.close(subject)
-            self._pager.select(subject, is_urgent=notification.needs_action)
+                return self._pager.close(notification.alert)
+            self._pager.select(notification.alert, is_urgent=notification.needs_action)
             return self._send_text(notification)
 
     def _send_text(self, notification: Notification) -> bool:

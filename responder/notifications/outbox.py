@@ -31,21 +31,22 @@ _CLAIM: Final = ".claim-"
 _OPEN: Final = ".open"
 
 
-class _OpenSubject(msgspec.Struct):
-    """The file of an open subject, with its last notification."""
+class _OpenAlert(msgspec.Struct):
+    """The file of an open alert, with its last notification."""
 
     name: str
     sent_at: int
     title: str
     link: str
     is_urgent: bool
+    need: str = ""
 
     def resolution(self, subject: str) -> Notification:
         """Return the end. Chats get it after an urgent lasting problem; other subjects have news of their own."""
         lines = [f"This was reported on {moment(to_datetime(self.sent_at))} UTC, and is over. It needs no action."]
         is_news = self.is_urgent and self.name == subject
         resolution = Notification(f"Resolved: {self.title}", lines, self.link, needs_action=False, subject=subject)
-        return resolution._replace(effect="resolve" if is_news else "resolve_silently")
+        return resolution._replace(effect="resolve" if is_news else "resolve_silently", need=self.need)
 
 
 @dataclass(slots=True)
@@ -75,7 +76,8 @@ class Outbox:
         self._unrecorded: set[str] = set()
         """The notifications that this process has sent or is sending, and that the lake does not list yet."""
         self._delivered: set[str] = set()
-        self._unsaved: dict[str, _OpenSubject] = {}
+        self._unsaved: dict[str, _OpenAlert] = {}
+        self._last_needs: dict[str, str] = {}  # by subject
         self._ongoing_at: dict[str, int] = {}
         """By unresolved subject: when it was last known to go on."""
         self._listed_directories: set[str] = set()
@@ -111,7 +113,7 @@ class Outbox:
             self._unrecorded.add(name)
             waiting.on_sending()
             self._notifier.send(self._open(name, waiting.notification, now), partial(self._delivered.add, name))
-        self._save_subjects()
+        self._save_alerts()
         self._record_deliveries()
 
     def resolve(self, directory: str, ongoing: Collection[str], now: int, *, unseen_since: int | None = None) -> None:
@@ -129,7 +131,7 @@ class Outbox:
                     self._end(subject, now)
 
     def _open(self, name: str, notification: Notification, now: int) -> Notification:
-        """Record that a notification opens its subject. Return it, as a new page if the subject has become urgent."""
+        """Record that a notification opens its subject. Return it with its need."""
         subject = notification.subject
         if subject is None or notification.effect != "open":
             return notification
@@ -140,39 +142,46 @@ class Outbox:
             for other, waiting in self._waiting.items()
             if waiting.notification.subject != subject or waiting.notification.effect == "open"
         }
-        with suppress(StorageUnavailable):
-            before = self._read(subject)
-            if before and notification.needs_action and not before.is_urgent:
-                notification = notification._replace(effect="reopen")
-        self._unsaved[subject] = _OpenSubject(
-            name, now, notification.title, notification.link, notification.needs_action
+
+        if notification.needs_action:
+            self._last_needs[subject] = notification.need or log_id(name)
+        notification = notification._replace(need=self._last_needs.get(subject, ""))
+        self._unsaved[notification.alert] = _OpenAlert(
+            name, now, notification.title, notification.link, notification.needs_action, notification.need
         )
-        self._save_subjects()
+        self._save_alerts()
         return notification
 
     def _end(self, subject: str, now: int) -> None:
-        """Send a subject's resolution, and let the subject open again. Its file stays until that is delivered."""
-        if self._is_waiting(subject) or subject in self._unsaved:
+        """Resolve a subject's alerts, and let the subject open again. An alert's file stays until that is delivered."""
+        if self._is_waiting(subject) or subject in map(_subject_of, self._unsaved):
             return
         self._unrecorded.discard(subject)
         files = [file for file in self._list(dirname(subject)) if _subject_of(file) == subject]
         self._delete(*(file for file in files if not file.endswith(_OPEN)))
 
-        if opened := self._read(subject):
-            name = f"{Folder.RESPONSES}/resolved/{log_id(subject)}-{opened.sent_at}"
-            self.send(name, opened.resolution(subject), now)
+        are_resolved = [self._resolve_alert(file, now) for file in files if file.endswith(_OPEN)]
+        if all(are_resolved):
+            del self._ongoing_at[subject]
+            self._last_needs.pop(subject, None)
+
+    def _resolve_alert(self, file: str, now: int) -> bool:
+        """Send the resolution of the alert in a file, and return whether it is delivered."""
+        if opened := self._read(file):
+            name = f"{Folder.RESPONSES}/resolved/{log_id(file.removesuffix(_OPEN))}-{opened.sent_at}"
+            self.send(name, opened.resolution(_subject_of(file)), now)
             if self.is_pending(name):
-                return
-            self._delete(subject + _OPEN)
-        del self._ongoing_at[subject]
+                return False
+            self._delete(file)
+        return True
 
     def _is_waiting(self, subject: str) -> bool:
         return any(waiting.notification.subject == subject for waiting in self._waiting.values())
 
-    def _read(self, subject: str) -> _OpenSubject | None:
+    def _read(self, file: str) -> _OpenAlert | None:
         try:
-            text = self._deadline.call(partial(self._storage.read, subject + _OPEN))
-            return msgspec.json.decode(text, type=_OpenSubject)
+            text = self._deadline.call(partial(self._storage.read, file))
+            return msgspec.json.decode(text, type=_OpenAlert)
         except (FileNotFoundError, msgspec.DecodeError):
             return None
 
@@ -182,11 +191,11 @@ class Outbox:
     def _delete(self, *names: str) -> None:
         self._deadline.call(partial(self._storage.delete, *names))
 
-    def _save_subjects(self) -> None:
+    def _save_alerts(self) -> None:
         with suppress(StorageUnavailable):  # the next flush tries again
-            for subject, opened in [*self._unsaved.items()]:
-                self._deadline.call(partial(self._storage.replace, subject + _OPEN, msgspec.json.encode(opened)))
-                del self._unsaved[subject]
+            for alert, opened in [*self._unsaved.items()]:
+                self._deadline.call(partial(self._storage.replace, alert + _OPEN, msgspec.json.encode(opened)))
+                del self._unsaved[alert]
 
     def _record_deliveries(self) -> None:
         with suppress(StorageUnavailable):  # the next call tries again

@@ -1,6 +1,6 @@
-"""Keeps one alert per subject in PagerDuty, Opsgenie or Jira Service Management, through their plugins of Apprise.
+"""Opens and closes alerts in PagerDuty, Opsgenie or Jira Service Management, through their plugins of Apprise.
 
-An alert's key follows from its subject, so any responder can close the alert, also after a restart.
+An alert's key follows from its name, so any responder can close the alert, also after a restart.
 """
 
 # ruff: noqa: ANN401 - Apprise is an extra, so its types cannot be named
@@ -21,13 +21,13 @@ class PagerDuty:
         self._plugin = plugin
         self._key_of = partial(_alert_key, plugin.dedup, deployment)
 
-    def select(self, subject: str, *, is_urgent: bool) -> None:  # noqa: ARG002 - the message's type sets the severity
-        """Let the plugin's next message open the subject's alert, or update it."""
-        self._plugin.dedup = self._key_of(subject)
+    def select(self, alert: str, *, is_urgent: bool) -> None:  # noqa: ARG002 - the message's type sets the severity
+        """Let the plugin's next message open the alert, or update it."""
+        self._plugin.dedup = self._key_of(alert)
         self._plugin.action = "trigger"
 
-    def close(self, subject: str) -> bool:
-        self._plugin.dedup = self._key_of(subject)
+    def close(self, alert: str) -> bool:
+        self._plugin.dedup = self._key_of(alert)
         self._plugin.action = "resolve"
         return bool(self._plugin.send(body=""))
 
@@ -44,18 +44,18 @@ class Opsgenie:
         plugin.action = "new"
         plugin.batch_size = _BATCH_SIZE  # one request per recipient would page only the first, since they share a key
 
-    def select(self, subject: str, *, is_urgent: bool) -> None:
-        """Let the plugin's next message open the subject's alert, or update it."""
-        self._plugin.alias = self._key_of(subject)
+    def select(self, alert: str, *, is_urgent: bool) -> None:
+        """Let the plugin's next message open the alert, or update it."""
+        self._plugin.alias = self._key_of(alert)
         self._plugin.priority = self._priority if is_urgent else _LOWEST_PRIORITY
 
-    def close(self, subject: str) -> bool:
+    def close(self, alert: str) -> bool:
         """Close the alert by its key. The plugin itself closes only the alerts that its process has opened."""
         import requests  # noqa: PLC0415 - it comes with Apprise
 
         try:
             return requests.post(
-                f"{self._url}/{self._key_of(subject)}/close",
+                f"{self._url}/{self._key_of(alert)}/close",
                 params={"identifierType": "alias"},
                 json={},
                 headers={"Authorization": f"GenieKey {self._plugin.apikey}"},
@@ -73,6 +73,6 @@ def pager_of(plugin: Any, deployment: str) -> PagerDuty | Opsgenie | None:
     return Opsgenie(plugin, deployment) if plugin.secure_protocol in ("opsgenie", "jira") else None
 
 
-def _alert_key(key_in_url: str | None, deployment: str, subject: str) -> str:
-    """Return the key of a subject's alert. Deployments that share a pager get different keys."""
-    return "evidence-" + hashlib.sha256(f"{key_in_url} {deployment} {subject}".encode()).hexdigest()[:32]
+def _alert_key(key_in_url: str | None, deployment: str, alert: str) -> str:
+    """Return the key of an alert. Deployments that share a pager get different keys."""
+    return "evidence-" + hashlib.sha256(f"{key_in_url} {deployment} {alert}".encode()).hexdigest()[:32]

@@ -5,12 +5,16 @@ It decides only what people are told. Every signal still gets its rollback.
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from contracts.durations import DAY
+from contracts.durations import DAY, MINUTE
 from signals.incidents import Incident, incidents_of, is_gap
 from signals.lost_values import is_about_values
+from signals.rules.harms import is_about_failures
 from signals.signal import Severity, Signal
+
+_SAME_OUTAGE: Final = 5 * MINUTE
+"""The rules notice an outage of every variation within this time."""
 
 
 class _Concern(NamedTuple):
@@ -45,6 +49,7 @@ class IncidentWatch:
     def __init__(self) -> None:
         self._signals: dict[str, Signal] = {}
         self._threads: dict[str, NotificationThread] = {}  # by signal ID
+        self._outage_starts: dict[str, Signal] = {}  # by signal ID
         self._newest_threads: dict[_Concern, NotificationThread] = {}
 
     @property
@@ -66,6 +71,8 @@ class IncidentWatch:
         concern = _Concern(signal.flag_key, signal.variation, signal.severity, signal.segment, is_about_values(signal))
         thread = self._ongoing_thread(concern, signal.time) or NotificationThread(signal.id)
         thread.signal_ids.append(signal.id)
+        of_same_outage = (earlier for earlier in self.signals if _share_outage(earlier, signal))
+        self._outage_starts[signal.id] = next(of_same_outage, signal)
         self._signals[signal.id] = signal
         self._threads[signal.id] = self._newest_threads[concern] = thread
         return thread
@@ -76,6 +83,10 @@ class IncidentWatch:
     def thread_of(self, signal: Signal) -> NotificationThread:
         """Return a signal's thread. A rollback may outlast its incident, and then has a thread of its own."""
         return self._threads.get(signal.id) or NotificationThread(signal.id)
+
+    def first_of_outage(self, signal: Signal) -> Signal:
+        """Return the earlier signal of another variation that has begun to fail with this one; or else the signal."""
+        return self._outage_starts.get(signal.id, signal)
 
     def is_overshadowed(self, signal: Signal) -> bool:
         """Return whether a signal is a warning about a variation whose severe harm people already know."""
@@ -88,6 +99,7 @@ class IncidentWatch:
             threads = [self._threads.pop(signal.id) for signal in incident.signals]
             for signal in incident.signals:
                 del self._signals[signal.id]
+                del self._outage_starts[signal.id]
             if any(thread.is_announced for thread in threads):
                 yield incident
 
@@ -99,3 +111,11 @@ class IncidentWatch:
         # The topic may never get a signal's end, as after a restore. That must not silence later harm for good.
         ends = [signal.ended or signal.time + DAY for signal in signals]
         return thread if ends and not is_gap(max(ends), time) else None
+
+
+def _share_outage(first: Signal, second: Signal) -> bool:
+    """Return whether two variations have begun to fail together, as when they use the same provider."""
+    are_alike = (first.flag_key, first.severity, first.segment) == (second.flag_key, second.severity, second.segment)
+    are_failures = is_about_failures(first) and is_about_failures(second)
+    are_simultaneous = abs(second.time - first.time) <= _SAME_OUTAGE
+    return first.variation != second.variation and are_alike and are_failures and are_simultaneous

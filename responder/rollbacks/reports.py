@@ -191,7 +191,11 @@ class RollbackReports:
 
         link = incident_link(self._policy.pages_url, main_signal.incident_id or main_signal.id)
         is_urgent = needs_action and not all(map(_can_wait, rollback.signals))
-        return Notification(title, lines, link, is_urgent, self._subject(rollback.flag_key))
+
+        # Variations that fail together share a page. A rollback that goes wrong is always a new need.
+        first = self.incidents.first_of_outage(rollback.signals[0])
+        need = log_id(first.id) if rollback.state is RollbackState.DECLINED else ""
+        return Notification(title, lines, link, is_urgent, self._subject(rollback.flag_key), need=need)
 
     def _subject(self, flag_key: str) -> str:
         """Return the subject of a flag's incidents. They share it, since one outage may harm several variations."""

@@ -368,7 +368,7 @@ tests:
       - expr: 'count_over_time(ALERTS{alertname="EvidenceRollbackSignal",alertstate="firing"}[5h])'
         eval_time: 190m
         exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="candidate",severity="page"}', value: 125}]
-  - name: EvidenceRollbackSignal keeps the rule and segment of its first signal, also if a slower rule finds earlier harm
+  - name: EvidenceRollbackSignal keeps the rule and segment of its first signal, and fires anew if the harm reaches all users
     interval: 1m
     input_series:
       - {series: 'evidence_rollback_signal_timestamp_seconds{flag_key="route",rule="segments",variation="candidate",segment="plan=free",severity="severe"}', values: 120x10}
@@ -378,7 +378,9 @@ tests:
     promql_expr_test:
       - expr: 'count_over_time(ALERTS{alertname="EvidenceRollbackSignal"}[1h])'
         eval_time: 10m
-        exp_samples: [{labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="segments",segment="plan=free",variation="candidate",severity="page"}', value: 11}]
+        exp_samples:
+          - {labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="segments",segment="plan=free",variation="candidate",severity="page"}', value: 11}
+          - {labels: '{alertname="EvidenceRollbackSignal",alertstate="firing",flag_key="route",rule="fallbacks",variation="candidate",severity="page"}', value: 8}
   - name: EvidenceRollbackSignal keeps quiet after a verified rollback, and fires for harm after that
     interval: 1m
     input_series:

@@ -18,16 +18,25 @@ pytestmark = pytest.mark.slow
 
 ROUTES = (ALERTS.parents[1] / "alertmanager" / "alertmanager.yml").read_text()
 FLAG = {"flag_key": "route"}
+CANDIDATE, CONTROL = (FLAG | {"variation": name} for name in ("candidate", "control"))
 OUTAGES = {
     "a dead worker": [("WorkerDown", {}), ("Unguarded", {"link": "worker"}), ("RulesBehind", FLAG), ("NotReady", {})],
-    "a provider": [
-        ("RollbackSignal", FLAG | {"variation": "candidate", "rule": "unanswered"}),
-        ("RollbackSignal", FLAG | {"variation": "control", "rule": "gross_harm"}),
-        ("ExcludedUsersFailing", FLAG | {"variation": "control"}),
-        ("RollbackFailed", FLAG),
-    ],
+    "a dead relay": [("Unguarded", {"link": "relay"}), ("RelayBehind", {})],
+    "a dead responder": [("Unguarded", {"link": "responder"}), ("ResponderDown", {})],
+    "a provider": [("RollbackSignal", CONTROL), ("ExcludedUsersFailing", CONTROL | {"segment": "plan=pro"})],
     "a silent variation": [("VariationSilent", FLAG), ("RecordsRefused", FLAG), ("AllTopicsSilent", {})],
 }
+NEW_NEEDS = [
+    (("MetricWithoutValues", FLAG), ("RollbackSignal", CANDIDATE)),
+    (("ExcludedUsersFailing", CONTROL), ("RollbackSignal", CANDIDATE)),
+    (("RollbackSignal", CANDIDATE | {"segment": "plan=pro"}), ("RollbackSignal", CANDIDATE)),
+    (("RollbackSignal", CANDIDATE), ("RollbackSignal", CONTROL)),
+    (("RollbackSignal", CANDIDATE), ("RollbackFailed", FLAG)),
+    (("UnapprovedTraffic", FLAG), ("VariationSilent", FLAG)),
+    (("TopicSilent", {}), ("WorkerDown", {})),
+    (("RulesBehind", FLAG), ("ResponderDown", {})),
+    (("RelayBehind", {}), ("Unguarded", {"link": "lake"})),
+]
 
 
 @pytest.fixture(scope="module")
@@ -62,12 +71,25 @@ def test_an_outage_opens_one_page_and_its_end_resolves_it(on_call, name):
     until(lambda: pager.open, what="the page")
 
     post(url, later)
-    until(lambda: any(int(page["payload"]["custom_details"]["num_firing"]) > 1 for page in pager.open.values()))
-    assert len(post(url, [])) == 1
+    until(lambda: len(post(url, [])) == 1, what="one group")
 
     post(url, [*later, first], endsAt=datetime.now(UTC).isoformat())
     until(lambda: not pager.open, what="the resolution")
     assert pager.history == ["urgent", "resolved"]
+
+
+@pytest.mark.parametrize("alerts", NEW_NEEDS, ids=lambda alerts: f"{alerts[1][0]} after {alerts[0][0]}")
+def test_a_new_need_pages_while_another_page_is_open(on_call, alerts):
+    pager, url = on_call
+    pager.history.clear()
+    post(url, alerts[:1])
+    until(lambda: pager.open, what="the first page")
+    post(url, alerts[1:])
+    until(lambda: len(pager.open) == 2, what="the second page")
+
+    post(url, alerts, endsAt=datetime.now(UTC).isoformat())
+    until(lambda: len(pager.history) == 4, what="the resolutions")
+    assert pager.history == ["urgent", "urgent", "resolved", "resolved"]
 
 
 def test_the_routes_name_existing_alerts():

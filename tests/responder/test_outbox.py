@@ -53,3 +53,11 @@ def test_an_outage_of_the_lake_itself_is_resolved():
         outbox.resolve("responses/links", [], now)
         outbox.flush(now)
     assert (len(inbox), inbox.alerts) == (2, {})
+
+
+def test_an_alert_that_an_earlier_version_has_opened_is_resolved():
+    storage, inbox = MemoryStorage(), Inbox()
+    inbox.send(OUTAGE)
+    storage.replace(f"{OUTAGE.subject}.open", b'{"name": "", "sent_at": 1, "title": "", "link": "", "is_urgent": true}')
+    Outbox(storage, inbox).resolve("responses/links", [], 2)
+    assert not inbox.alerts

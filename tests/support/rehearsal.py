@@ -72,9 +72,9 @@ class Inbox(list):
 
     def send(self, notification, on_finished=lambda: None):
         if notification.effect.startswith("resolve"):
-            self.alerts.pop(notification.subject, None)
+            self.alerts.pop(notification.alert, None)
         elif notification.subject:
-            self.alerts.setdefault(notification.subject, notification.title)
+            self.alerts.setdefault(notification.alert, notification.title)
         if notification.effect != "resolve_silently":
             self.append(notification)
         on_finished()

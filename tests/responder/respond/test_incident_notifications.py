@@ -148,7 +148,7 @@ def test_a_late_end_of_an_incident_does_not_resolve_the_next_incident(scene):
     scene.signal(**NO_HEALTHIER)
     scene.start()
     scene.skip(1)
-    assert (scene.inbox.titles[-1], len(scene.inbox.alerts)) == ("Incident over", 1)
+    assert (scene.inbox.titles[-1], len(scene.inbox.alerts)) == ("Incident over", 2)
 
 
 @pytest.mark.parametrize(
@@ -160,9 +160,20 @@ def test_a_warning_is_urgent_only_if_users_are_known_to_be_harmed(scene, fields,
     assert [notification.needs_action for notification in scene.inbox] == [is_urgent]
 
 
-def test_an_outage_of_both_variations_is_one_alert_until_both_incidents_are_over(scene):
-    burst(scene, 30, **NO_HEALTHIER)
-    burst(scene, 40, variation="control")
-    assert (scene.inbox.titles[-1], len(scene.inbox.alerts)) == ("Incident over", 1)
+@pytest.mark.parametrize(("minutes_apart", "alerts"), [(5, 1), (6, 2)])
+def test_variations_that_fail_together_share_an_alert_until_both_incidents_are_over(scene, minutes_apart, alerts):
+    burst(scene, minutes_apart, **NO_HEALTHIER)
+    scene.start()
+    burst(scene, 60, variation="control")
+    assert (scene.inbox.titles[-1], len(scene.inbox.alerts)) == ("Incident over", alerts)
     scene.skip(30)
     assert not scene.inbox.alerts
+
+
+@pytest.mark.parametrize("variation", ["control", "candidate"])
+@pytest.mark.parametrize("severity", ["warning", "severe"])
+def test_a_total_outage_pages_while_the_page_of_a_segment_is_open(scene, variation, severity):
+    scene.signal(kind="failures", segment="plan=enterprise", severity=severity)
+    scene.skip(1)
+    burst(scene, variation=variation, **NO_HEALTHIER)
+    assert len(scene.inbox.alarms) == len(scene.inbox.alerts) == 2

@@ -1,4 +1,4 @@
-"""Through the real plugins of Apprise, an incident opens one alert, and its end resolves that alert."""
+"""Through the real plugins of Apprise, each need for a person opens one alert, and its end resolves that alert."""
 
 from importlib import import_module
 
@@ -35,16 +35,17 @@ def expect(pager, *history):
     assert pager.history == [*history]
 
 
-def test_an_incident_is_resolved_by_another_responder_days_after_its_end(scene, pager):
+def test_each_need_pages_once_and_is_resolved_by_another_responder_days_after_its_end(scene, pager):
     scene.start(pager.channel)
-    burst(scene, **NO_HEALTHIER)
     burst(scene, **NO_HEALTHIER, segment="plan=free")
-    expect(pager, "urgent")
+    burst(scene, **NO_HEALTHIER)
+    burst(scene, **NO_HEALTHIER)
+    expect(pager, "urgent", "urgent")
 
     scene.now += 2 * 24 * 3600 * 1_000_000
     scene.start(pager.channel)
     scene.skip(1)
-    expect(pager, "urgent", "resolved")
+    expect(pager, "urgent", "urgent", "resolved", "resolved")
 
 
 def test_harm_after_a_quiet_rollback_wakes_a_person(scene, pager):
@@ -57,7 +58,7 @@ def test_harm_after_a_quiet_rollback_wakes_a_person(scene, pager):
     scene.after(0.2, "candidate")
     scene.signal(id="again", **NO_HEALTHIER)
     scene.skip(1)
-    expect(pager, "quiet", "resolved", "urgent")
+    expect(pager, "quiet", "urgent")
 
 
 def test_a_retry_does_not_open_an_alert_after_its_resolution(pager, monkeypatch):
