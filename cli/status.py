@@ -81,7 +81,7 @@ def render_status(status: PipelineStatus) -> RenderableType:
         parts += [Text(), Text(f"! {risk.text}", "yellow"), _command_hint(risk.fix)]
     if len(status.risks) > _MAX_RISKS:
         parts.append(Text.assemble(f"{len(status.risks) - _MAX_RISKS} more", _command_hint("evidence doctor")))
-    parts += _rule_errors(status)
+    parts += _guard_warnings(status)
     if status.refused:
         parts += [Text(), Text("Rejected in the last hour", "bold yellow"), _refusals_table(status)]
         parts.append(
@@ -129,8 +129,13 @@ def _rollback_lines(status: PipelineStatus) -> Iterator[RenderableType]:
         yield Text.assemble(_command_hint(f"evidence signals {harm.signal[:8]}"), "\n")
 
 
-def _rule_errors(status: PipelineStatus) -> Iterator[RenderableType]:
-    """Yield the first error of a rule that has not lasted long enough to be a problem."""
+def _guard_warnings(status: PipelineStatus) -> Iterator[RenderableType]:
+    """Yield the silences that are only guessed, and the first error of a rule that is too recent to be a problem."""
+    for warning in status.health.warnings[:_MAX_FLAGS]:
+        yield Text()
+        yield Text(f"! {warning.title}", "bold yellow")
+        yield Text(warning.fix)
+
     errors = {key: guard.rule_error for key, guard in status.health.flags.items() if not guard.problem}
     if failing := [*filter(errors.get, errors)]:
         yield Text()

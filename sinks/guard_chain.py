@@ -97,7 +97,9 @@ def assess_health(records: ChainRecords, now: int) -> PipelineHealth:
     rules = newest_rules(reports)
     shared_links = [*_shared_links(records, status, partitions)]
     links = [*shared_links, *(rules_link(report, records.max_delay) for report in rules)]
-    service_links = [*map(_service_link, _silent_variations(records, now))]
+    silent = _silent_variations(records, now)
+    service_links = [_service_link(state) for state in silent if not state.is_guess]
+    warnings = [_service_link(state).problem for state in silent if state.is_guess]
     problems = _find_causes(records, links, now) + [link.problem for link in service_links if link.is_late(now)]
     if problems and problems[0].link == "lake":  # the workers may be running or not
         partitions = [PartitionHealth(row.partition, "unknown", row.complete_through) for row in partitions]
@@ -108,7 +110,7 @@ def assess_health(records: ChainRecords, now: int) -> PipelineHealth:
     problem = problems[0] if problems else None
     link_rows = _summarize([*service_links, *links], now)
     return PipelineHealth(
-        problem.status if problem else status, problem, workers, partitions, problems, link_rows, flags
+        problem.status if problem else status, problem, workers, partitions, problems, link_rows, flags, warnings
     )
 
 
@@ -163,11 +165,14 @@ def _service_link(silent: WatchedVariation) -> Link:
         advice = ["Likely causes: its model server hangs, or its pods have crashed or cannot reach Kafka."]
     advice.append(f"If its requests fail, take {name} away from its users.")
 
-    if not silent.has_witnesses and not silent.is_rejected:
+    if silent.source == "traffic":
+        advice.append("Its share is unknown, so its users may also have left, or the split was changed by hand.")
+    elif silent.is_guess:
+        advice.append("Its share has just grown, so services may also still have the earlier split.")
+    elif not silent.has_witnesses and not silent.is_rejected:
         advice.append("It has most users, so all traffic may also have ended at once.")
-    if silent.source != "service":
-        record = "run evidence release stop" if silent.source == "plan" else "add the state offline to the flag file"
-        advice.append(f"The responder cannot read the split, so it may also be a rollback by hand; then {record}.")
+    if silent.source == "plan":
+        advice.append("The responder cannot read the split. After a rollback by hand, run evidence release stop.")
 
     title = f"The exposures of {name} in {safe_text(silent.flag_key)} have stopped"
     problem = PipelineProblem("missing", to_datetime(silent.since), title, " ".join(advice), "service", silent.flag_key)

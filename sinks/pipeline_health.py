@@ -103,6 +103,8 @@ class PipelineHealth(msgspec.Struct, frozen=True):
     links: Sequence[LinkHealth] = ()
     flags: Mapping[str, FlagGuard] = {}
     """The flags with rollback rules."""
+    warnings: Sequence[PipelineProblem] = ()
+    """Silent variations that may have no users. Their flags still count as guarded."""
 
     def guard_of(self, flag_key: str) -> FlagGuard:
         """Return how far a flag is guarded. A flag without rules still has the problems of the other links."""

@@ -32,7 +32,7 @@ class WatchedVariation(msgspec.Struct):
     noticed_at: int = 0
     """When it was found silent; 0 while it is not."""
     has_witnesses: bool = False
-    """Whether the units that came meanwhile prove the silence. Otherwise all users may have left."""
+    """Whether the units that came meanwhile prove the silence, which may then cause a rollback."""
     is_rejected: bool = False
     """Whether exposures since then were dead letters."""
     sample: tuple[int, int] = (0, 0)
@@ -40,9 +40,13 @@ class WatchedVariation(msgspec.Struct):
     steady_since: int = 0
     """When its latest 25 units began to arrive."""
     stops: tuple[int, ...] = ()
-    """For each hour of the day, when its steady traffic has last stopped at once."""
+    """The last times when its steady traffic has stopped at once. A stop that recurs daily is listed once."""
     ended_at: int = 0
     """When it was last known to have no users. Earlier exposures say nothing about its share."""
+    raised_at: int = 0
+    """When its share last grew."""
+    is_guess: bool = False
+    """Whether a silence only warns, because it is not known that services give the variation to anybody."""
 
 
 class ResponderPresence(msgspec.Struct, frozen=True):

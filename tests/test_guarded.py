@@ -164,17 +164,17 @@ def deployment_with(folder, monkeypatch, share, **options):
 @pytest.mark.parametrize(
     "row",
     [
-        (0.05, "silent", "candidate", True),
-        (0.5, "silent", "control", False),
-        (1, "silent", "candidate", False),
-        (0.5, "rejected", "candidate", True),
+        (0.05, "silent", "candidate"),
+        (0.5, "silent", "control"),
+        (1, "silent", "candidate"),
+        (0.5, "rejected", "candidate"),
     ],
     ids=str,
 )
 def test_a_person_is_told_of_a_silent_variation(tmp_path, monkeypatch, row):
     """A hung model server and crashed pods both publish nothing."""
-    share, fault, variation, reads_split = row
-    deployment = deployment_with(tmp_path, monkeypatch, share, reads_split=reads_split)
+    share, fault, variation = row
+    deployment = deployment_with(tmp_path, monkeypatch, share)
     getattr(deployment, fault).add(variation)
     assert deployment.run(GUARANTEE, until=lambda: deployment.pages)
 
@@ -182,7 +182,6 @@ def test_a_person_is_told_of_a_silent_variation(tmp_path, monkeypatch, row):
     assert deployment.pages == [problem.title] == [headline(deployment.readout())] == [silent_title(variation)]
     assert deployment.late_links() == ["service"]
     assert ("dead letters" if fault == "rejected" else "model server hangs") in problem.fix
-    assert ("rollback by hand" in problem.fix) != reads_split
 
     deployment.repair()
     assert deployment.run(MINUTE, until=lambda: is_guarded(deployment))
@@ -212,6 +211,36 @@ def test_the_rule_for_missing_telemetry_may_roll_a_silent_canary_back(tmp_path, 
     deployment.run(2 * MINUTE)
     assert deployment.status().fine
     assert not deployment.status().harm
+
+
+@pytest.mark.parametrize("share", [0.5, 1])
+def test_a_silence_with_a_guessed_share_only_warns(tmp_path, monkeypatch, share):
+    rule = "{for: 4m, rollBack: true}"
+    deployment = deployment_with(tmp_path, monkeypatch, share, reads_split=False, telemetry_rule=rule)
+    deployment.silent.add("candidate")
+    assert deployment.run(GUARANTEE, until=lambda: deployment.inbox)
+    deployment.responder = deployment.new_responder()
+    assert not deployment.run(2 * MINUTE, until=lambda: deployment.pages or deployment.is_rolled_back())
+    assert [notification.title for notification in deployment.inbox] == [silent_title("candidate")]
+
+    console = Console(file=io.StringIO(), width=200)
+    console.print(render_status(deployment.status()))
+    assert silent_title("candidate") in console.file.getvalue()
+    assert deployment.status().fine
+    assert not deployment.late_links()
+
+    deployment.repair()
+    assert deployment.run(MINUTE, until=lambda: not deployment.inbox.alerts)
+
+
+def test_a_canary_that_never_answers_warns_and_pages_once_no_cache_explains_it(tmp_path, monkeypatch):
+    deployment = GuardedDeployment(tmp_path, monkeypatch, share=0)
+    deployment.run(MINUTE)
+    deployment.silent.add("candidate")
+    deployment.set_share(0.2)
+    run_unnoticed(deployment, GUARANTEE)
+    assert [notification.title for notification in deployment.inbox] == [silent_title("candidate")]
+    assert deployment.run(2 * MINUTE, until=lambda: deployment.pages)
 
 
 def disable_flag(deployment):

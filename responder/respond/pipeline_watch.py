@@ -22,6 +22,8 @@ _DIRECTORY: Final = f"{Folder.RESPONSES}/pipeline"
 _MAIN_OUTAGE: Final = f"{_DIRECTORY}/outage"
 """Workers are behind after an outage of the lake, so both share one notification."""
 
+_WARNINGS: Final = f"{Folder.RESPONSES}/silences"
+
 START_TIME: Final = 20 * SECOND
 """How long a new responder waits for workers that were started together with it."""
 
@@ -43,6 +45,7 @@ class PipelineWatch:
         self._recovers_until = 0
         self._told: dict[str, str] = {}
         """The outages that go on and that people know of, each with the subject of its notification."""
+        self._warned: set[str] = set()
 
     def step(self, now: int) -> None:
         """Notify people of new outages, and of outages that have ended. Call it every few seconds."""
@@ -57,12 +60,24 @@ class PipelineWatch:
         # Without reports from the workers, nothing shows whether the other links have recovered.
         if _MAIN_OUTAGE not in ongoing and self._health.judge(now).status != "unknown":
             self._outbox.resolve(_DIRECTORY, {*ongoing, *self._told.values()}, now)
+            self._warn(now)
 
         self._outbox.flush(now)
         lasting = self._problems(now, patience=self._health.read_interval)
         due = (ongoing if now >= self._recovers_until else {_MAIN_OUTAGE}) - self._told.keys()
         if untold := [problem for problem in lasting if _outage_name(problem) in due]:
             self._tell([problem for problem in untold if problem.link == untold[0].link], now)
+
+    def _warn(self, now: int) -> None:
+        """Tell people once of each silence that is only a guess, without waking them."""
+        warnings = {f"{_WARNINGS}/{log_id(warning.title)}": warning for warning in self._health.judge(now).warnings}
+        for subject in sorted(warnings.keys() - self._warned):
+            warning = warnings[subject]
+            log.warning("%s. %s", warning.title, warning.fix)
+            notification = Notification(warning.title, [warning.fix], self._link, needs_action=False, subject=subject)
+            self._outbox.send(subject, notification, now)
+        self._warned = {*warnings}
+        self._outbox.resolve(_WARNINGS, warnings, now)
 
     def _problems(self, now: int, patience: int = 0) -> Sequence[PipelineProblem]:
         """Return the problems. A responder always expects a worker, even if none has ever reported."""

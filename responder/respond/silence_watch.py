@@ -31,6 +31,8 @@ class ServedShares(NamedTuple):
 
     source: ShareSource
     shares: Mapping[str, float]
+    inexact: Collection[str] = ()
+    """The variations from which a targeting rule may take an unknown number of users."""
 
 
 class SilenceWatch:
@@ -94,6 +96,8 @@ class SilenceWatch:
             for name in contract.variations.keys() - {*contract.flag.retired}:
                 key = contract.flag_key, name
                 initial = WatchedVariation(*key, served.shares.get(name, 0), served.source, since=now)
+                if self._variations is not None:  # the flag has just come into use
+                    initial.raised_at = now
                 tests[key] = self._tests.get(key) or SilenceTest(initial)
                 self._follow(tests[key], contract, served, by_flag[contract.flag_key], now)
 
@@ -114,10 +118,14 @@ class SilenceWatch:
         state = test.state
         is_candidate = state.variation in contract.candidates
         # A control without a route, such as `false`, may switch the feature off, and then never has exposures.
-        source = served.source if is_candidate or contract.variations[state.variation].parts else "traffic"
+        has_exposures = is_candidate or bool(contract.variations[state.variation].parts)
+        is_exact = state.variation not in served.inexact
+        is_declared = is_exact or self._witnesses.tracker.flag(state.flag_key) is not None
+        source = served.source if has_exposures and is_declared else "traffic"
+
         # Until the flag service has answered, a restarted responder keeps the share that it last knew.
         if state.flag_key in self._reports or not isinstance(self._witnesses.policy.service, SplitService):
-            test.expect(served.shares.get(state.variation, 0), source, now)
+            test.expect(served.shares.get(state.variation, 0), source, now, is_exact=is_exact)
         if not state.share:
             return
 
@@ -131,10 +139,13 @@ class SilenceWatch:
         report = self._reports.get(contract.flag_key, ServiceReport())
         if report.is_disabled or (report.targeting and not report.targeting.is_on):
             return ServedShares("service", {})
-        if report.targeting:
+
+        # A rule with a split of its own may give any variation any share.
+        has_rule_split = report.targeting and not all(rule.variation for rule in report.targeting.rules)
+        if report.targeting and not has_rule_split:
             return _read_shares(report.targeting, contract)
         if flag := self._witnesses.tracker.flag(contract.flag_key):
-            return _approved_shares(flag)
+            return _approved_shares(flag)._replace(inexact=contract.variations if has_rule_split else ())
 
         names = {*contract.candidates}
         if contract.control and contract.state_at(now) in {None, "canary", "ab"}:
@@ -150,16 +161,14 @@ def _is_in_use(contract: Contract, now: int) -> bool:
 
 
 def _read_shares(targeting: Targeting, contract: Contract) -> ServedShares:
-    """Return the shares of a flag's split. They are exact unless a rule takes users whom the flag file includes."""
+    """Return the shares of a flag's split. A rule for users whom the flag file includes lowers the other shares."""
     audiences = targeting.audiences
     compared = [name for name in (contract.control, *contract.candidates) if name]
-    if not all(rule.variation for rule in targeting.rules):  # a rule has a split of its own
-        return ServedShares("traffic", dict.fromkeys(compared, 1))
+    shares = {name: audiences[name].share for name in compared if name in audiences and audiences[name].share}
 
     excluded = {*contract.excluded_values}
-    is_exact = all(rule.segments and excluded.issuperset(rule.segments) for rule in targeting.rules)
-    shares = {name: audiences[name].share for name in compared if name in audiences and audiences[name].share}
-    return ServedShares("service" if is_exact else "traffic", shares)
+    targeted = {rule.variation for rule in targeting.rules if not rule.segments or {*rule.segments} - excluded}
+    return ServedShares("service", shares, inexact=[name for name in shares if targeted - {name}])
 
 
 def _approved_shares(flag: PlannedFlag) -> ServedShares:

@@ -12,7 +12,10 @@ from responder.traffic.topics import SeenExposure
 from sinks.responder_presence import ShareSource, WatchedVariation
 
 MIN_SILENCE: Final = 3 * MINUTE
-"""A deploy, a cached flag or slower answers may cause a shorter gap."""
+"""A deploy or slower answers may cause a shorter gap."""
+
+_UPTAKE_TIME: Final = 6 * MINUTE
+"""Services may cache a flag for five minutes, so a larger share is a guess for that long, and one more minute."""
 
 _MAX_CHANCE: Final = 1 / 5_000_000
 _MAX_WITNESSES: Final = 20_000  # enough for a share of 0.1%
@@ -31,8 +34,8 @@ _MISSED_WITNESSES: Final = 7
 """If this many units of other variations should have come and none has, all traffic has ended."""
 
 _STOP_MEMORY: Final = 15 * DAY
-_BURST_HOURS: Final = 3
-"""Traffic that has stopped at once in this many different hours of the day comes in bursts."""
+_BURST_STOPS: Final = 3
+"""Traffic that has stopped at once this many times comes in bursts. A daily closing time counts once."""
 
 
 class SilenceTest:
@@ -44,26 +47,37 @@ class SilenceTest:
 
     A candidate with most users has too few witnesses. It is silent if its traffic was steady, and has stopped at once.
     That is also how a batch job ends, so such stops are remembered, and raise no alarm once they are usual.
+
+    Past traffic cannot tell a hang from a changed split, or from a customer who has gone home. So a silence is only a
+    guess unless the flag service or a plan says that the variation is served.
     """
 
     def __init__(self, state: WatchedVariation) -> None:
         self.state = state
+        self._is_exact = state.source != "traffic"
         self._latest: dict[str | None, SeenExposure] = {}  # by unit, the newest last
         self._witnesses: dict[str, int] = {}  # by unit, when its first request in the silence began
         self._recent: dict[str, SeenExposure] = {}  # by unit, of all variations; see `_note_recent`
 
-    def expect(self, share: float, source: ShareSource, now: int) -> None:
-        """Note the variation's share. Earlier witnesses say nothing about a larger share."""
+    def expect(self, share: float, source: ShareSource, now: int, *, is_exact: bool = True) -> None:
+        """Note the variation's share. Earlier witnesses say nothing about a larger share.
+
+        A share is not exact if a targeting rule may take users away. Past traffic then shows how many are left.
+        """
         state = self.state
+        if state.is_guess and (share, source) != (state.share, state.source):
+            self._restart(now)  # a warning about the former split must not become a page
         if share == 0:
             self._forget(now)
         elif share > state.share and not state.noticed_at:
             self._restart(now)
+            state.raised_at = now
         if share < state.share:
             state.sample = (0, 0)
             self._recent.clear()
         state.share = share
         state.source = source
+        self._is_exact = is_exact and source != "traffic"
 
     def add(self, exposures: Sequence[SeenExposure], served: Collection[str], units: Sequence[UnitExposure]) -> None:
         """Take the flag's new exposures. `served` are its variations with users, and `units` its latest units.
@@ -94,16 +108,19 @@ class SilenceTest:
         if due_through - state.since < MIN_SILENCE:
             return
 
-        if state.source == "traffic" and not state.is_rejected and self._count_moved() >= _MOVED_UNITS:
+        if not self._is_exact and not state.is_rejected and self._count_moved() >= _MOVED_UNITS:
             self._forget(now)
             return
 
-        state.has_witnesses = state.has_witnesses or self._is_witnessed(due_through)
-        if state.has_witnesses or (is_candidate and self._is_unusual_stop(due_through)):
+        is_witnessed = state.has_witnesses or self._is_witnessed(due_through)
+        if is_witnessed or (is_candidate and self._is_unusual_stop(due_through)):
             state.noticed_at = state.noticed_at or now
+        if not state.noticed_at:
+            return
 
-        is_certain = state.has_witnesses and state.source != "traffic"
-        if state.noticed_at and not is_certain and now - state.since > DAY:
+        state.is_guess = state.source == "traffic" or now - state.raised_at < _UPTAKE_TIME
+        state.has_witnesses = is_witnessed and not state.is_guess
+        if not state.has_witnesses and now - state.since > DAY:
             self._remember_stop()
             self._forget(now)
 
@@ -144,7 +161,7 @@ class SilenceTest:
             return False
         if self._chance_that_none_returns(due_through) < _MAX_CHANCE:
             return True
-        if self.state.source != "traffic":
+        if self._is_exact:
             return (1 - min(self.state.share, 0.99)) ** len(times) < _MAX_CHANCE
         return _chance_to_miss(*self.state.sample, later=len(times)) < _MAX_CHANCE
 
@@ -168,7 +185,7 @@ class SilenceTest:
 
         stops = [stop for stop in state.stops if state.since - stop < _STOP_MEMORY]
         is_closing_time = any(_recurs_daily(stop, state.since) for stop in stops)
-        comes_in_bursts = len({stop % DAY // HOUR for stop in stops}) >= _BURST_HOURS
+        comes_in_bursts = len(stops) >= _BURST_STOPS
         return not is_closing_time and not comes_in_bursts
 
     def _expected_witnesses(self, due_through: int) -> float:
@@ -178,7 +195,7 @@ class SilenceTest:
 
     @property
     def _has_most_users(self) -> bool:
-        if self.state.source != "traffic":
+        if self._is_exact:
             return 2 * self.state.share > 1
         own, total = self.state.sample
         return own > total / 2 + 2 * math.sqrt(total)  # four standard deviations above an even split
@@ -190,14 +207,15 @@ class SilenceTest:
     def _remember_stop(self) -> None:
         state = self.state
         if self._was_steady and not state.has_witnesses:
-            by_hour = {stop % DAY // HOUR: stop for stop in (*state.stops, state.since)}
-            state.stops = tuple(by_hour.values())
+            repeated = next((stop for stop in state.stops if _recurs_daily(stop, state.since)), None)
+            stops = {*state.stops, state.since} - {repeated}
+            state.stops = tuple(sorted(stops)[-_BURST_STOPS:])
 
     def _restart(self, time: int) -> None:
         state = self.state
         state.since = time
         state.noticed_at = 0
-        state.has_witnesses = state.is_rejected = False
+        state.has_witnesses = state.is_rejected = state.is_guess = False
         self._witnesses.clear()
 
     def _forget(self, now: int) -> None:

@@ -147,3 +147,8 @@ def test_traffic_that_comes_in_bursts_alarms_three_times_until_it_has_been_stead
     traffic = Traffic(1)
     pauses = [3 * HOUR, 3 * HOUR, 3 * HOUR, 15 * DAY + SECOND, HOUR]
     assert [*map(traffic.stop_and_resume, pauses)] == [True, True, True, False, True]
+
+
+@pytest.mark.parametrize("pauses", [[9 * MINUTE] * 20, [9 * MINUTE, 9 * MINUTE, DAY - 18 * MINUTE] * 4])
+def test_a_frequent_job_alarms_three_times_in_all(pauses):
+    assert sum(map(Traffic(1).stop_and_resume, pauses)) == 3

@@ -53,6 +53,23 @@ def test_a_rule_that_takes_unknown_users_makes_the_share_unknown(flag, tmp_path)
     assert silent_after(release, "control") == {"candidate": "traffic"}
 
 
+def test_a_rule_for_the_candidate_does_not_lower_its_share(flag, tmp_path):
+    release = ScriptedRehearsal(tmp_path, flag, "canary: 50%, test: 14d")
+    release.edit(PLAN, STATES)
+    flag.set_by_hand(0.5)
+    flag.add_rule("candidate")
+    assert silent_after(release, "control") == {"candidate": "service"}
+
+
+def test_the_hung_canary_of_a_plan_is_no_guess_despite_a_rule(flag, tmp_path):
+    release = ScriptedRehearsal(tmp_path, flag, "canary: 50%, test: 14d")
+    release.begin_canary()
+    flag.add_rule("control")
+    assert silent_after(release, "control", "candidate") == {}
+    assert silent_after(release, "control") == {"candidate": "service"}
+    assert not any(state.is_guess for state in release.process.silences.variations)
+
+
 def test_a_control_without_a_route_need_not_have_exposures(tmp_path):
     with FlagdFlag(tmp_path, lambda: 0) as flag:
         release = ScriptedRehearsal(tmp_path, flag, "canary: 50%, test: 14d")
