@@ -6,6 +6,7 @@ from typing import Final
 
 from contracts.durations import DAY
 from contracts.formatting import duration
+from pipeline.join.watermark import EXPORT_PAUSE
 from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import close_interval, first_due
 from pipeline.telemetry.health import overdue_after
@@ -25,7 +26,7 @@ class OverdueFacts:
     reason: str
     fix: str
     needs_attention: bool
-    """Whether they are over a day late, and no events are coming in. A nightly run or a running backfill is fine."""
+    """Whether they are over a day late, and no events are coming in. Between scheduled runs, it takes six days."""
 
 
 def waiting_partitions(reports: Sequence[WorkerReport]) -> dict[int, int]:
@@ -53,7 +54,13 @@ def find_overdue_facts(
     since, manifest = min(overdue, key=lambda entry: entry[0])
     reason, fix = _explain(settings, manifest, reports, lags, now)
     is_idle = now >= (manifest.idle_from or 0)
-    return OverdueFacts(manifest.partition, since, reason, fix, needs_attention=is_idle and now - since > DAY)
+    patience = DAY + EXPORT_PAUSE if _is_scheduled(reports, now) else DAY
+    return OverdueFacts(manifest.partition, since, reason, fix, needs_attention=is_idle and now - since > patience)
+
+
+def _is_scheduled(reports: Sequence[WorkerReport], now: int) -> bool:
+    """Return whether no worker is running, although one has run. Its next run may still get an export."""
+    return bool(reports) and not any(report.is_running(now) for report in reports)
 
 
 def _usual_delay(settings: Settings, manifest: Manifest) -> int:
@@ -79,8 +86,8 @@ def _explain(
     watermark_lag = manifest.committed_at - (manifest.watermark or 0)
     if manifest.watermark and watermark_lag > usual_delay and not lags.get(number):
         reason = (
-            f"Partition {number} has no recent events. That may be a paused backfill, so its watermark stays "
-            f"{duration(watermark_lag)} behind the clock."
+            f"Partition {number} has no recent events. That may be a paused backfill or export, so its watermark "
+            f"stays {duration(watermark_lag)} behind the clock."
         )
         return reason, "wait; if no more events will come, stop the workers and run: " + _CLOSE_ALL
     if any(report.is_running(now) for report in owners):

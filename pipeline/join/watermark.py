@@ -7,6 +7,11 @@ monotonic, so that a clock that jumps cannot move event time.
 from collections.abc import Iterable
 from typing import Final
 
+from contracts.durations import DAY
+
+EXPORT_PAUSE: Final = 5 * DAY
+"""The longest usual pause between two batches of events: from Thursday to Tuesday, over a long weekend."""
+
 END_TTL: Final = 10_000_000
 """How long a topic counts as fully read after a fetch response said so, in µs.
 
@@ -24,7 +29,8 @@ class JointWatermark:
     - while all topics are at their end: the latest of all newest event times;
     - once all topics have been at their end for `idle_timeout`: the last such time, plus the time elapsed since.
 
-    Idle time also counts while no worker runs, if the topics have got no record meanwhile; see `resume_idle`.
+    A new worker may have started between two exports, whose events keep their own times. So earlier idle time counts
+    only beyond `EXPORT_PAUSE`: after six days without a record, the watermark is one day past the newest event.
 
     It never goes back. It is None before the first event, unless a manifest restored it.
     """
@@ -40,8 +46,8 @@ class JointWatermark:
         self._watermark = watermark
         self._follows_from: int | None = None
         """The processing time from which on the watermark follows the clock; None while topics are behind."""
-        self._resumes_from: int | None = None
-        """The `_follows_from` of an earlier worker, until the topics turn out to be unchanged or to have records."""
+        self._idle_from: int | None = None
+        """The first `_follows_from` since the last record, also of an earlier worker."""
         self._resumed_newest: int | None = None
 
     @property
@@ -49,26 +55,25 @@ class JointWatermark:
         """The newest event time of each topic."""
         return dict(self._latest)
 
-    def resume_idle(self, newest: int, follows_from: int) -> None:
+    def resume_idle(self, newest: int, idle_from: int) -> None:
         """Continue an earlier worker's idle time, from a processing time that may be long ago, unless a record comes.
 
         `newest` is the latest event time that the earlier worker has read.
         Only unchanged end offsets prove that topics were idle. An old event time does not, as in a paused backfill.
         """
         self._resumed_newest = newest
-        self._resumes_from = follows_from
+        self._idle_from = idle_from
 
     def idle_in(self, now: int) -> int:
-        """Return the time until the watermark follows the clock, if no record comes."""
-        known = (time for time in (self._follows_from, self._resumes_from) if time is not None)
-        return next(known, now + self._idle_timeout) - now
+        """Return the time until the topics count as idle, if no record comes; negative if they already do."""
+        return self._idle_timeout if self._idle_from is None else self._idle_from - now
 
     def observe(self, topic: str, event_time: int | None) -> None:
         """Record the latest event time of a batch, None if it has no valid event; mark the topic as not at its end."""
         latest = self._latest[topic]
         if event_time is not None and (latest is None or event_time > latest):
             self._latest[topic] = event_time
-        self._end_at[topic] = self._follows_from = self._resumes_from = None
+        self._end_at[topic] = self._follows_from = self._idle_from = None
 
     def mark_at_end(self, topic: str, now: int) -> None:
         """Mark the topic as at its end, as a fetch response said at the processing time `now`."""
@@ -93,10 +98,14 @@ class JointWatermark:
             self._follows_from = None
             return self._watermark
 
-        self._follows_from = now + self.idle_in(now)
-        self._resumes_from = None
+        self._idle_from = now + self.idle_in(now)
+        if self._follows_from is None:
+            self._follows_from = now + self._idle_timeout
         if self._watermark is not None and now > self._follows_from:
             # Add the elapsed time. Jumping to the clock would close windows whose events are still on their way.
             self._watermark += now - self._follows_from
             self._follows_from = now
+        if known:
+            idle_time = now - self._idle_from
+            self.advance_to(max(known) - self._out_of_orderness + idle_time - EXPORT_PAUSE)
         return self._watermark

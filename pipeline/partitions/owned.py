@@ -390,10 +390,7 @@ class OwnedPartitions:
         mono = self.clock.mono()
         now = self.clock.now()
         reader.relay_limit.follow(self._relay_progress)
-        if manifest.segments:
-            idle_from = manifest.idle_from or manifest.committed_at + options.idle_timeout
-            newest = max(segment.max_event_time for segment in manifest.segments)
-            reader.resume_idle(newest, follows_from=mono - (now - idle_from))
+        reader.resume_idle(manifest, now, mono)
 
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(

@@ -179,9 +179,12 @@ class PartitionReader:
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
 
-    def resume_idle(self, newest: int, follows_from: int) -> None:
-        """See `JointWatermark.resume_idle`."""
-        self._watermark.resume_idle(newest, follows_from)
+    def resume_idle(self, manifest: Manifest, now: int, mono: int) -> None:
+        """Continue the idle time of the worker that wrote a manifest, unless a record has come since."""
+        if manifest.segments:
+            idle_from = manifest.idle_from or manifest.committed_at + self._options.idle_timeout
+            newest = max(segment.max_event_time for segment in manifest.segments)
+            self._watermark.resume_idle(newest, idle_from=mono - (now - idle_from))
 
     def catch_up(self, watermark: int) -> None:
         """Take over the watermark of another partition, once both are read to their ends."""

@@ -269,7 +269,7 @@ class Manifest(_Part):
     gaps: tuple[Gap, ...] = ()
     watermark: int | None = None
     idle_from: int | None = None
-    """The wall-clock time from which the watermark follows the clock, unless the topics get a further record."""
+    """The wall-clock time from which the topics count as idle, unless they get a further record."""
     last_copy_time: int | None = None
     """The event time that the partition had reached when it last copied a misplaced record; None if it never has."""
     closed_at: int | None = None

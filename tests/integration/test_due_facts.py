@@ -73,7 +73,7 @@ def test_a_new_worker_makes_a_close_that_is_due_once_it_has_read_its_backlog(apa
         worker.until(deployment.facts, "the fact")
 
 
-def test_a_nightly_worker_closes_the_windows_that_idle_time_has_ended(apache, deploy):
+def test_a_nightly_worker_closes_the_windows_after_five_idle_days(apache, deploy):
     flag = lab.FLAG.replace("window: 24h", "window: 1s")
     waits = {"out_of_orderness": "0s", "allowed_lateness": "0s", "idle_timeout": "4s"}
     deployment = deploy(apache.bootstrap, flag=flag, **waits)
@@ -87,6 +87,12 @@ def test_a_nightly_worker_closes_the_windows_that_idle_time_has_ended(apache, de
     assert "paused backfill" in overdue["overdue_facts"]["reason"]
     assert any("--close-windows" in problem["fix"] for problem in overdue["problems"])
 
+    deployment.read_to_end()
+    assert deployment.facts() == [], "the next export may still come"
+
+    [last] = [manifest for manifest in deployment.manifests().values() if manifest.segments]
+    days_later = last.successor("a1", last.committed_at, retire=(), idle_from=last.idle_from - 5 * 24 * lab.HOUR)
+    Lineage(open_storage(deployment.settings.lake), last.partition).commit(days_later)
     deployment.read_to_end()
     assert [fact["unit_id"] for fact in deployment.facts()] == ["ada"]
     assert status(deployment)["overdue_facts"] is None

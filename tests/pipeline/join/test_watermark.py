@@ -159,19 +159,20 @@ def test_the_watermark_is_never_ahead_of_a_slow_backfill() -> None:
         assert advanced(mark, hour * 3600) == hour
 
 
-def test_idle_time_counts_across_a_restart_if_no_record_has_come() -> None:
+@pytest.mark.parametrize(("idle_s", "counted_s"), [(7200, 0), (5 * 86_400, 0), (5 * 86_400 + 7200, 7200)])
+def test_idle_time_before_a_restart_counts_beyond_five_days(idle_s: int, counted_s: int) -> None:
     mark = watermark(bound=0, restored=1000)
-    mark.resume_idle(1000 * S, follows_from=-7200 * S)
+    mark.resume_idle(1000 * S, idle_from=-idle_s * S)
     assert advanced(mark, 0) == 1000, "the topics are not known to be unchanged yet"
-    all_at_end(mark, 1)
-    assert advanced(mark, 1) == 1000 + 7201
-    assert mark.idle_in(1 * S) == 0
+    all_at_end(mark, 0)
+    assert advanced(mark, 0) == 1000 + counted_s
+    assert mark.idle_in(0) == -idle_s * S
 
 
 def test_a_record_since_the_last_checkpoint_ends_the_idle_time() -> None:
-    """A backfill was paused for two hours, and has continued while no worker ran."""
+    """A backfill was paused for a week, and has continued while no worker ran."""
     mark = watermark(bound=0, idle=300, restored=1000)
-    mark.resume_idle(1000 * S, follows_from=-7200 * S)
+    mark.resume_idle(1000 * S, idle_from=-7 * 86_400 * S)
     mark.observe("outcomes", 1010 * S)
     all_at_end(mark, 1)
     assert advanced(mark, 1) == 1010
@@ -180,12 +181,12 @@ def test_a_record_since_the_last_checkpoint_ends_the_idle_time() -> None:
 
 def test_a_worker_that_stops_before_its_first_fetch_keeps_the_idle_time() -> None:
     mark = watermark(restored=1000)
-    mark.resume_idle(1000 * S, follows_from=-7200 * S)
+    mark.resume_idle(1000 * S, idle_from=-7200 * S)
     assert mark.idle_in(0) == -7200 * S
 
 
 def test_a_restart_finds_the_watermark_of_topics_whose_end_the_last_worker_never_saw() -> None:
     mark = watermark(bound=60, restored=None)
-    mark.resume_idle(1000 * S, follows_from=300 * S)
+    mark.resume_idle(1000 * S, idle_from=300 * S)
     all_at_end(mark, 0)
     assert advanced(mark, 0) == 940
