@@ -21,6 +21,7 @@ from pydantic_core import from_json
 from contracts.columns import Kind
 from contracts.events import MODELS, Event
 from contracts.limits import MAX_NAME_LENGTH
+from contracts.numeric_ids import guess_event_id
 from contracts.spellings import canonical_field
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 
@@ -60,7 +61,7 @@ FieldReader = Callable[[Json, list[OddField]], Json]
 NO_FALLBACK: Final = OddField("fallbackUsed", "left out, read as false")
 
 FIELDS_KEPT_AS_VALUES: Final = frozenset({"eventId", "traceId", "timestamp"})
-"""An outcome with `"event_id": 7` has the ID "7". It also has the value `event_id`, which a metric may read."""
+"""An outcome with `"trace_id": 7` has the trace ID "7". It also has the value `trace_id`, which a metric may read."""
 
 
 def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
@@ -97,11 +98,11 @@ def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], t
         canonical = canonical_field(kind, name)
         is_value = kind == "outcome" and is_number(value)
         if canonical is not None and fields.get(canonical) is None and not is_value:
-            fields[canonical] = readers[canonical](value, odd)
+            fields[canonical] = _read_other_spelling(kind, canonical, value, raw, odd)
         elif (number := read_extra_field(kind, name, value, odd)) is not None:
             metrics[name] = number
     if kind == "outcome":
-        _fill_from_numbers(fields, metrics, extra_fields)
+        _fill_from_numbers(fields, metrics, raw)
     if kind == "exposure" and fields.get("fallbackUsed") is None:
         fields["fallbackUsed"] = False
         odd.append(NO_FALLBACK)
@@ -111,6 +112,13 @@ def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], t
 def is_number(value: Json) -> bool:
     """Return whether a value is a number or a boolean, which an outcome stores among its values."""
     return isinstance(value, _NUMBER_TYPES)
+
+
+def _read_other_spelling(kind: Kind, field: str, value: Json, sent: Mapping[str, Json], odd: list[OddField]) -> Json:
+    """Read the value of a standard field that was sent under another name."""
+    standard = FIELD_READERS[kind][field](value, odd)
+    is_numeric_id = field == "eventId" and is_number(value) and isinstance(standard, str)
+    return guess_event_id(standard, sent) if is_numeric_id else standard
 
 
 def _fill_from_numbers(fields: dict[str, Json], metrics: dict[str, Json], sent: Mapping[str, Json]) -> None:
@@ -133,7 +141,7 @@ def _fill_from_numbers(fields: dict[str, Json], metrics: dict[str, Json], sent: 
             fields[field] = as_text(sent[name])
             del metrics[name]
         elif field in FIELDS_KEPT_AS_VALUES and isinstance(
-            text := FIELD_READERS["outcome"][field](sent[name], []), str
+            text := _read_other_spelling("outcome", field, sent[name], sent, []), str
         ):
             fields[field] = text
 
@@ -209,6 +217,11 @@ def as_text(value: Json) -> Json:
 
 def _optional_text(value: Json) -> Json:
     return as_text(value) if value != "" else None
+
+
+def _as_event_id(value: Json) -> Json:
+    """Read 0 as absent: Go writes it for a number that was never set."""
+    return None if value == 0 else _optional_text(value)
 
 
 def _as_boolean(value: Json) -> Json:
@@ -302,6 +315,7 @@ def _strict_reader(convert: Standardizer) -> FieldReader:
 
 
 _SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
+    "eventId": _strict_reader(_as_event_id),
     "fallbackUsed": _strict_reader(_as_boolean),
     "failed": _strict_reader(_as_boolean),
     "confirmed": _strict_reader(_as_boolean),

@@ -24,6 +24,7 @@ from contracts.columns import EVENT, Kind
 from contracts.dead_letters import RecordRefusal, problem, refuse
 from contracts.events import MODELS
 from contracts.flags import ContractBook
+from contracts.numeric_ids import is_guessed_id
 from contracts.records import Headers, Record, strip_registry_framing
 from contracts.times import MAX_TIME, MIN_TIME, UNSET_TIMES, parse_times
 from contracts.wire_forms import OddField, OddText, unix_time
@@ -345,7 +346,8 @@ def _keep_texts(event: Struct, odd: Sequence[OddField], named: frozenset[str]) -
 
 def _fill_from_envelope(event: Struct, envelope: EnvelopeContent) -> Struct:
     """Give the event the ID and time of its envelope, unless it has its own. Return the event."""
-    event.event_id = event.event_id or envelope.event_id
+    if envelope.event_id and (not event.event_id or is_guessed_id(event.event_id)):
+        event.event_id = envelope.event_id
     if event.timestamp is None or event.timestamp in UNSET_TIMES:
         # Unix times and placeholders for "unset" are accepted in an event, but not in its envelope. Replace them with
         # the invalid time 0, so that the record is refused later.

@@ -15,6 +15,7 @@ import msgspec
 
 from contracts.columns import Kind
 from contracts.limits import MAX_RECORD_DEPTH
+from contracts.numeric_ids import guess_event_id
 from contracts.spellings import canonical_field
 from contracts.wire_forms import (
     FIELD_READERS,
@@ -176,14 +177,18 @@ def _compile(kind: Kind, spelling: ProducerSpelling, reader: FastReader) -> Call
 
     kept_fields = renamed & spelling.converted_fields & FIELDS_KEPT_AS_VALUES
     kept_attributes = {spelling.names[standard]: reader.fields[standard].attribute for standard in kept_fields}
+    is_id_renamed = spelling.names.get("eventId", "eventId") != "eventId"
 
     def read(text: bytes) -> SpelledEvent:
         event = decode(text)
         values = _read_kept_values(event, kept_attributes) if kept_attributes else None
+        has_numeric_id = is_id_renamed and is_number(event.event_id)
 
         odd: list[OddField] = []
         for attribute, read_field in steps:
             setattr(event, attribute, read_field(getattr(event, attribute), odd))
+        if has_numeric_id and isinstance(event.event_id, str):
+            event.event_id = guess_event_id(event.event_id, msgspec.json.decode(text))
         if values or not is_checked:
             event = reader.validate(event)
         return reader.with_values(event, values) if values else event, tuple(odd)

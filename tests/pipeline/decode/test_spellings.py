@@ -11,6 +11,7 @@ import pytest
 from contracts.dead_letters import RecordRefusal
 from contracts.events import MODELS
 from contracts.flags import ContractBook
+from contracts.numeric_ids import is_guessed_id
 from pipeline.decode import decoder as decoding
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import RecordValidator
@@ -198,7 +199,8 @@ def assert_same(row, verdict) -> None:
     for name in type(event).model_fields.keys() & row.keys() - unchecked:
         if name != "flag_key" or event.experiment_key is None:
             assert (row[name] or None) == (getattr(event, name) or None), name
-    assert row["event_id"] == (event.event_id or verdict.envelope.event_id)
+    declared_id = None if is_guessed_id(event.event_id or "") else event.event_id
+    assert row["event_id"] == (declared_id or verdict.envelope.event_id or event.event_id)
     assert row["attributes"] == (None if event.attributes is None else [*event.attributes.items()])
     assert row["segments"] == (None if event.segments is None else [*event.segments])
     assert dict(row["values"] or ()) == (

@@ -21,7 +21,7 @@ VALUES = {
     "unitId": ["ada", 42, 2**63 - 1],
     "variation": ["control"],
     "timestamp": ["2026-06-07T10:15:30Z", 1_780_827_330_250, "1780827330"],
-    "eventId": ["e1", 7, 2**63 - 1],
+    "eventId": ["e1", "7", 0],
     "attributes": [{"plan": "team"}],
     "segments": [["staff"], "staff"],
     "traceId": ["t1", 9],
@@ -104,4 +104,26 @@ def test_a_numeric_id_is_also_a_value_and_is_decoded_quickly(monkeypatch):
 
     monkeypatch.delattr(RecordValidator, "_validate_or_raise")
     rows = decoder.decode("outcome", "outcomes", records, NOON).events.to_pylist()
-    assert [(row["event_id"], dict(row["values"])["event_id"]) for row in rows] == [("0", 0), ("1", 1), ("2", 2)]
+    assert [dict(row["values"])["event_id"] for row in rows] == [0, 1, 2]
+    assert [row["event_id"] and row["event_id"][:2] for row in rows] == [None, "1~", "2~"]
+
+
+@pytest.mark.parametrize("kind", EVENT_FIELDS)
+@pytest.mark.parametrize("number", [7, 2**63 - 1, 2**70])
+def test_a_numeric_id_in_another_spelling_is_shared_only_by_equal_records(kind, number):
+    event = VALID[kind] | {"event_id": number}
+    events = decode(kind, event, dict(reversed(event.items())), event | {"attributes": {"plan": "other"}})
+    first, copy, other = events["event_id"].to_pylist()
+    assert first == copy != other
+
+
+@pytest.mark.parametrize("kind", EVENT_FIELDS)
+def test_a_declared_id_may_be_any_number_but_0(kind):
+    events = decode(kind, *(VALID[kind] | {"eventId": number} for number in (7, 0)))
+    assert events["event_id"].to_pylist() == ["7", None]
+
+
+def test_the_id_of_an_envelope_comes_before_a_guessed_id():
+    envelope = {"specversion": "1.0", "type": "done", "source": "/shop", "id": "a"}
+    events = decode("outcome", envelope | {"data": VALID["outcome"] | {"event_id": 7}})
+    assert events["event_id"].to_pylist() == ['["/shop","a"]']
