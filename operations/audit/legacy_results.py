@@ -4,6 +4,7 @@ If a stored value is what that version computed, the audit's expected value is c
 """
 
 import math
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from itertools import chain
@@ -142,6 +143,20 @@ def allow_ignored_numbers(unit_rows: Mapping[str, Any]) -> None:
         if event := events.get(position(row)):
             for name in column_of.keys() & event.values.keys():
                 setattr(event, column_of[name], row[column_of[name]])
+
+
+def allow_plain_numeric_ids(unit_rows: Mapping[str, Any]) -> None:
+    """Give an event its stored ID, if that is a number which the record has in any spelling of `eventId`.
+
+    Releases up to 0.10.0 took 0 for an ID, and added no hash to `"event_id": 7`.
+    """
+    events = {(event.topic, event.offset): event for event in unit_rows["records"]}
+    for row in chain(unit_rows["segments"], unit_rows["events"], unit_rows["unjoined"]):
+        event = events.get(position(row))
+        if event and row["event_id"] not in {None, event.event_id}:
+            sent_number = rf'(?i)event[_-]*id"\s*:\s*{re.escape(row["event_id"])}\b'
+            if re.search(sent_number.encode(), event.value):
+                event.event_id = row["event_id"]
 
 
 def _allow_exact_names(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:

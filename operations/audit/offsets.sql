@@ -156,7 +156,8 @@ SELECT
     row(
         unit_id, kind, event, guardrail, severity, confirmed, record_time,
         if(has_number("values", 'timestamp'), NULL, event_time),
-        if(has_number("values", 'eventid'), NULL, event_id),
+        -- Releases up to 0.10.0 took 0 for an ID, and added no hash to a number.
+        if(has_number("values", 'eventid'), NULL, nullif(regexp_replace(event_id, '~[0-9a-f]{16}$', ''), '0')),
         list_sort(map_entries("values")),
         -- Whether such an event kept a text depends on the flag files at that moment, which the lake does not record.
         list_sort(list_filter(coalesce(map_entries(attributes), []), lambda entry: NOT list_contains(names, entry.key)))

@@ -119,6 +119,7 @@ def compare_units(
 
             legacy_results.allow_numbers(unit_rows)
             legacy_results.allow_ignored_numbers(unit_rows)
+            legacy_results.allow_plain_numeric_ids(unit_rows)
             legacy_results.allow_ignored_request_ids(unit_rows)
             joined, still_open = join(
                 history.arrivals(unit_rows.pop("records"), stored_versions), closes, history.contracts, partition

@@ -616,3 +616,15 @@ def test_an_earlier_release_may_have_stored_a_numeric_id_only_as_a_value() -> No
 
     rewrite(lab, "events", lambda rows: [row | {"event_id": None} for row in rows])
     assert wrong(audited(lab)) == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("sent", "stored", "is_right"), [(0, "0", True), (7, "7", True), (78, "7", False)])
+def test_an_earlier_release_may_have_stored_a_plain_number_as_the_id(sent: int, stored: str, *, is_right: bool) -> None:
+    lab = Lab()
+    open_lake(lab.storage, lambda: "lake")
+    lab.publish("exposures", exposure("u1", 1, event_id=sent))
+    lab.checkpoint(lab.reader(), close=True, everything=True)
+
+    rewrite(lab, "events", lambda rows: [row | {"event_id": stored} for row in rows])
+    assert (wrong(audited(lab)) == {}) == is_right
