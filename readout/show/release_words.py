@@ -46,6 +46,10 @@ _TRAFFIC_VERDICTS: Final = {
     "differs": "That does not fit the split.",
 }
 
+_NO_RECOVERY: Final = (
+    "A rollback itself ends its signal, so that shows no recovery. Check that the cause is gone before you go on."
+)
+
 
 class PathStop(NamedTuple):
     """One stage on the path of a release, or the rollback that has interrupted it."""
@@ -143,8 +147,10 @@ def describe_action(progress: ReleaseProgress, step: ProposedStep) -> str:
     is_split_obvious = step.kind in {"stop", "finish"} or (step.kind == "expand" and not step.split.excluded)
     text = f"{action}." if is_split_obvious else f"{action}, with {describe_split(step.split, progress.candidate)}."
     if step.returns_to and step.kind == "canary":
-        return f"{text} All users follow, without a new test."
-    return f"{text} {describe_loss(step.discards)}" if step.discards else text
+        text += " All users follow, without a new test."
+    elif step.discards:
+        text += f" {describe_loss(step.discards)}"
+    return f"{text} {_NO_RECOVERY}" if step.resumes else text
 
 
 def describe_loss(evidence: str) -> str:
