@@ -188,6 +188,8 @@ class FieldUse(NamedTuple):
     """The sum of the shares of each unit's events that lack the field."""
     ignored: float
     """The part of `absent` that failed calls do not explain, and that the metric does not count as 0 anyway."""
+    with_repeats: int | None = None
+    """The units with several readings; None in a readout that an earlier version has saved."""
 
     @property
     def absent_share(self) -> float:

@@ -46,4 +46,5 @@ def _sum_field_use(group: UnitGroup, metric: Metric, read_values: ReadValues, ca
         with_amount=int(np.count_nonzero(forms & ReadingForm.AMOUNT)),
         absent=round(float(absent[has_events].sum()), 3),
         ignored=round(float(ignored[has_events].sum()), 3),
+        with_repeats=int(np.count_nonzero(forms & ReadingForm.REPEATED)),
     )

@@ -36,6 +36,8 @@ class ReadingForm(IntFlag):
     ONE = 2
     AMOUNT = 4
     """Any other number."""
+    REPEATED = 8
+    """Several readings."""
 
 
 def combine_steps(readings: UnitEvents, steps: Steps, source: MetricGroup) -> UnitEvents:
@@ -191,4 +193,5 @@ def _find_forms(values: Floats, ranges: EventRanges) -> npt.NDArray[np.uint8]:
     forms[zeros > 0] |= ReadingForm.ZERO.value
     forms[ones > 0] |= ReadingForm.ONE.value
     forms[ranges.sizes > zeros + ones] |= ReadingForm.AMOUNT.value
+    forms[ranges.sizes > 1] |= ReadingForm.REPEATED.value
     return forms
