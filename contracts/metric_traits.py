@@ -4,6 +4,7 @@ from typing import Final
 
 from contracts.aggregates import aggregate_traits
 from contracts.comparison import ControlAndCandidate
+from contracts.conditions import Condition
 from contracts.flags import Metric
 from contracts.request_fields import COST_FIELD
 from contracts.spellings import call_field
@@ -61,20 +62,60 @@ def filter_fix(metric: Metric) -> str:
 
 
 def may_ignore_zeros(metric: Metric) -> bool:
-    """Return whether a metric would be wrong if the service left out false and 0.
+    """Return whether a metric would be wrong if the service left out false and 0, or the events that report them.
 
     A sum, `max` or `any` with `missing: 0` is right even then.
     """
     traits = aggregate_traits(metric.aggregate)
     needs_no_zeros = traits.reads_values and traits.reduction.trend == "rises" and metric.missing == 0
-    return omissible_field(metric) is not None and metric.default is None and not needs_no_zeros
+    return omissible_field(metric) is not None and not needs_no_zeros
 
 
-def omission_fix(metric: Metric) -> str:
-    """Return the edit of a flag file after which a metric that `may_ignore_zeros` reads an absent field as 0."""
+def counts_single_yes(metric: Metric) -> bool:
+    """Return whether a metric takes one answer per unit, and reads none as no, as is right for a signup."""
+    return metric.missing == 0 and aggregate_traits(metric.aggregate).is_ordered
+
+
+def is_declared_optional(metric: Metric) -> bool:
+    """Return whether a metric has `where: {FIELD: {not: null}}`, which says that an absent value is unknown."""
+    return Condition.of(value_field(metric), {"not": None}) in metric.where
+
+
+def optional_fix(metric: Metric) -> str:
+    """Return the addition to a metric after which it `is_declared_optional`."""
+    return f"where: {{{value_field(metric)}: {{not: null}}}}"
+
+
+def value_field(metric: Metric) -> str:
+    """Return the name by which a metric's `where` reads the metric's own value."""
+    return metric.field or filtered_as_false(metric) or "value"
+
+
+def omission_fix(metric: Metric, value: int = 0) -> str:
+    """Return the edit of a flag file after which a metric reads an absent field as `value`."""
     if metric.field:
-        return f"add default: 0 to the metric {metric.name}"
+        return f"add default: {value} to the metric {metric.name}"
     return filter_fix(metric)
+
+
+def omitted_false_fix(metric: Metric) -> str:
+    """Return the `omission_fix`, and the edit for events that lack the field because they report no result.
+
+    For example, a user has two page views and a purchase. A default would turn that buyer into a third of a buyer.
+    """
+    if metric.field is None or aggregate_traits(metric.aggregate).reduction.trend == "rises":
+        return omission_fix(metric)
+    return f"{omission_fix(metric)}; but if one yes per unit is all that counts, {_per_unit_fix(metric, 0)}"
+
+
+def absent_event_fix(metric: Metric, value: int) -> str:
+    """Return the edit of a flag file after which a unit without the metric's event has `value`."""
+    return _per_unit_fix(metric, value) if metric.per_call else f"set missing: {value} in the metric {metric.name}"
+
+
+def _per_unit_fix(metric: Metric, missing: int) -> str:
+    fix = f"set aggregate: {'all' if missing else 'any'} and missing: {missing} in the metric {metric.name}"
+    return f"{fix}, and remove its minimumWindow" if metric.minimum_window_us else fix
 
 
 def silence_counts_as_gap(metric: Metric, *, has_cleared: bool) -> ControlAndCandidate[bool]:

@@ -15,6 +15,7 @@ from contracts.formatting import duration
 from contracts.lookalikes import closest_name
 from contracts.metric_traits import (
     TOKENS_FIX,
+    counts_single_yes,
     filter_fix,
     filtered_as_false,
     may_ignore_zeros,
@@ -22,6 +23,7 @@ from contracts.metric_traits import (
     needs_usage,
     omissible_field,
     omission_fix,
+    omitted_false_fix,
 )
 from contracts.request_fields import COST_FIELD
 from contracts.spellings import find_number, is_same_field
@@ -284,7 +286,7 @@ def _check_omission(
     A number that is never 0 may be optional, like a rating, so the sample cannot tell whether its zeros are left out.
     """
     field = omissible_field(metric)
-    if field is None or not may_ignore_zeros(metric):
+    if field is None or metric.default is not None or not may_ignore_zeros(metric):
         return None
     events = [event for event in events if event.name == metric.event]
     if metric.field:
@@ -301,8 +303,9 @@ def _check_omission(
     if not present or 0 in numbers or ignored < (MIN_LACKING_SHARE + unanswered) * len(events):
         return None
 
-    fix = omission_fix(metric)
-    if numbers == {1} and len(units_with_field) >= MIN_TRUE_UNITS:
+    fix = omitted_false_fix(metric) if numbers == {1} else omission_fix(metric)
+    is_conversion = counts_single_yes(metric) and len(present) == len(units_with_field)
+    if numbers == {1} and len(units_with_field) >= MIN_TRUE_UNITS and not is_conversion:
         cause = f"{field} is always true, and {absent} {metric.event} lack it: the service seems to leave out false"
         return FindingDetail(f"{metric.name}: {cause}; {fix}")
     return NotChecked(f"whether {field} is 0 in the {absent} {metric.event} that lack it; if so, {fix}")

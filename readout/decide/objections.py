@@ -168,15 +168,20 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "no_tokens": CauseWording("unfit", "No call has a value for {metrics}.", f"{capitalize_first(TOKENS_FIX)}."),
     "unusable_margin": CauseWording("unfit", "For {metrics}, {value}.", "Correct the flag file."),
-    "only_yes": CauseWording(
+    "only_answer": CauseWording(
         "unfit",
-        "Every value for {metrics} is yes, and {share:share} of the units have none: does the service leave out false?",
-        "If so, add missing: 0 to the metric.",
+        "Every value for {name} is {answer}, and {share:share} of the units have none: is only a {answer} sent?",
+        "If so, {fix}. If only a sample is checked, add {optional} instead.",
+    ),
+    "omitted_true": CauseWording(
+        "unfit",
+        "The field {field:name} is always false, and is absent from {absent}: does the service leave out true?",
+        "If so, {fix}. If the field is optional, add {optional} instead.",
     ),
     "omitted_false": CauseWording(
         "unfit",
         "The field {field:name} is always true{place}, and is absent from {absent}: does the service leave out false?",
-        "If so, {fix}. That also corrects the results so far.",
+        "If so, {fix}. That also corrects the results so far. If only a sample has the field, add {optional} instead.",
     ),
     "omitted_zero": CauseWording(
         "unfit",

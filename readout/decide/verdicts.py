@@ -12,13 +12,11 @@ from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric, margin_problem
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.decide.missing_data import MissingData
-from readout.decide.omissions import Omission, find_omissions
+from readout.decide.omissions import Omission, find_omissions, find_only_answer
 from readout.decide.silences import SilentSubgroup, find_silence
 from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SamplePair
 from readout.result import GOOD_VERDICTS, Verdict
-from readout.statistics import proportions_differ
 from readout.thresholds import (
-    COMPLETE_SHARE,
     MAX_HIDDEN_MARGIN_SHARE,
     MAX_VALUE_GAP,
     MIN_CONTRAST,
@@ -32,6 +30,7 @@ VerdictCause = Literal[
     "lost_field",
     "no_values",
     "only_yes",
+    "only_no",
     "never_zero",
     "not_comparable",
     "shortfall",
@@ -83,7 +82,7 @@ class MetricVerdict(NamedTuple):
     without_dominant: MetricComparison | None = None
     """For the cause `dominant`: the comparison without that unit."""
     omission: Omission | None = None
-    """For the causes `only_yes` and `never_zero`: the field; None if whole events are left out."""
+    """For the causes `only_yes`, `only_no` and `never_zero`: the field; None if whole events are left out."""
 
     @property
     def possible_loss(self) -> float | None:
@@ -140,7 +139,7 @@ class _Analysis:
         """Return the verdict of the first check that applies, or else the finding of the confidence interval."""
         checks = (
             self._check_usable,
-            self._check_omitted_false,
+            self._check_omitted_answer,
             self._check_recount,
             self._check_harm,
             self._check_margin,
@@ -165,11 +164,16 @@ class _Analysis:
             return self._verdict("open", "guessed")
         return self._verdict("open", "unusable_source") if self.stats.coverage.problem else None
 
-    def _check_omitted_false(self) -> MetricVerdict | None:
-        """Return `unfit` if a field is only ever true, and otherwise absent."""
+    def _check_omitted_answer(self) -> MetricVerdict | None:
+        """Return `unfit` if only one answer is ever sent, and the field or the whole event is otherwise absent."""
         for omission in self._omissions:
-            if omission.left_out == "false" and omission.is_certain:
-                return MetricVerdict("unfit", "only_yes", self._comparison, omission=omission)
+            if omission.spoils_figure and omission.is_certain:
+                cause: VerdictCause = "only_no" if omission.left_out == "true" else "only_yes"
+                return MetricVerdict("unfit", cause, self._comparison, omission=omission)
+
+        is_certain = sum(sample.units_with_rows for sample in self.pair) >= MIN_UNITS_FOR_ABSENCE
+        if self._only_answer is not None and is_certain:
+            return self._verdict("unfit", "only_yes" if self._only_answer else "only_no")
         return None
 
     def _check_recount(self) -> MetricVerdict | None:
@@ -202,7 +206,7 @@ class _Analysis:
         return self._verdict("unfit", "unusable_margin") if margin_problem(self.metric) else None
 
     def _check_values(self) -> MetricVerdict | None:
-        """Return `unfit` if all variations lack values: the field was lost, never arrived, or is only ever yes."""
+        """Return `unfit` if all variations lack values: the field was lost, or has never arrived."""
         coverage = self.stats.coverage
         if coverage.lacks_field:  # events arrive, but without the metric's field
             return self._verdict("unfit", "lost_field" if coverage.has_open_gap else "no_values")
@@ -211,28 +215,7 @@ class _Analysis:
         units = sum(sample.units for sample in self.pair)
         if not summaries and self.context.has_waited and units >= MIN_UNITS_FOR_ABSENCE:
             return self._verdict("unfit", "no_values")
-
-        return self._verdict("unfit", "only_yes") if self._may_report_only_yes() else None
-
-    def _may_report_only_yes(self) -> bool:
-        """Return whether the service seems to publish the metric's event only for a yes.
-
-        Then every value is yes, and many units have none. A check that always passes looks the same. So this matters
-        only if a yes is bad, or if the variations differ in how many units have one.
-        """
-        summaries = [sample.summary for sample in self.pair if sample.summary]
-        is_always_yes = all(summary.value == 1 for summary in summaries)
-        is_incomplete = any(sample.value_share < COMPLETE_SHARE for sample in self.pair if sample.summary)
-        value_count = sum(summary.count for summary in summaries)
-        if not (is_always_yes and is_incomplete and value_count >= MIN_UNITS_FOR_ABSENCE):
-            return False
-
-        is_proportion = self.metric.kind == "proportion"
-        if is_proportion and self.metric.goal == "decrease":
-            return True
-        with_rows = [sample.units_with_rows for sample in self.pair]
-        are_uneven = proportions_differ(with_rows, [sample.units for sample in self.pair], self.criteria.level.alpha)
-        return are_uneven and (is_proportion or self.metric.role == "primary")
+        return None
 
     def _check_comparable(self) -> MetricVerdict | None:
         """Return `too_few` until both variations have had randomly assigned units at the same time."""
@@ -275,8 +258,9 @@ class _Analysis:
 
     def _check_sample_size(self) -> MetricVerdict | None:
         """Return `too_few` if there are too few values for an interval, or fewer units than `minimumUnits`."""
-        has_only_true = any(omission.left_out == "false" for omission in self._omissions)  # so far, perhaps by chance
-        has_enough = self._comparison.has_enough and self.context.has_minimum_units and not has_only_true
+        # So far, that may be chance.
+        has_one_answer = self._only_answer is not None or any(omission.spoils_figure for omission in self._omissions)
+        has_enough = self._comparison.has_enough and self.context.has_minimum_units and not has_one_answer
         return None if has_enough else self._verdict("too_few", "too_few")
 
     def _check_inconclusive(self) -> MetricVerdict | None:
@@ -333,6 +317,10 @@ class _Analysis:
     @cached_property
     def _omissions(self) -> list[Omission]:
         return [*find_omissions(self.metric, self.stats)]
+
+    @cached_property
+    def _only_answer(self) -> int | None:
+        return find_only_answer(self.metric, self.stats, self.pair)
 
     @cached_property
     def _recount(self) -> MetricComparison | None:

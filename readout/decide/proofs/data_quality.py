@@ -6,11 +6,18 @@ from datetime import timedelta
 
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.formatting import amount, share
-from contracts.metric_traits import needs_prices, needs_usage, omission_fix
+from contracts.metric_traits import (
+    absent_event_fix,
+    needs_prices,
+    needs_usage,
+    omission_fix,
+    omitted_false_fix,
+    optional_fix,
+)
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData
 from readout.decide.objections import ReleaseObjection
-from readout.decide.omissions import Omission, find_omissions
+from readout.decide.omissions import Omission, find_omissions, find_only_answer
 from readout.decide.optional_values import is_optional, response_rates
 from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
 from readout.decide.proofs.proof import Proof
@@ -77,9 +84,18 @@ def describe_responses(assessment: CandidateAssessment) -> Iterator[str]:
 def describe_omissions(assessment: CandidateAssessment) -> Iterator[str]:
     """Name each field whose false or 0 may be left out, unless the metric's objection names that field."""
     for metric in metrics_by_role(assessment.contract):
-        has_objection = metric in assessment.deciding_metrics and assessment.verdicts[metric.name].omission
-        for omission in () if has_objection else find_omissions(metric, assessment.stats.metrics[metric.name]):
+        verdict = assessment.verdicts[metric.name]
+        if metric in assessment.deciding_metrics and (verdict.omission or verdict.cause in {"only_yes", "only_no"}):
+            continue
+
+        stats = assessment.stats.metrics[metric.name]
+        omissions = [*find_omissions(metric, stats)]
+        for omission in omissions:
             yield str(_omission_objection(assessment, omission, stops_rollout=False))
+
+        answer = find_only_answer(metric, stats, verdict.comparison.pair)
+        if answer is not None and not omissions and verdict.comparison.has_enough:
+            yield str(_only_answer_objection(assessment, metric, answer))
 
 
 def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
@@ -190,10 +206,10 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: C901, PLR0911 - one per cause
     """Return an objection if a metric's verdict was caused by a problem with its data, such as missing values."""
     verdict = assessment.verdicts[metric.name]
-    comparison = verdict.comparison
     coverage = assessment.stats.metrics[metric.name].coverage
     if verdict.omission:
-        return _omission_objection(assessment, verdict.omission, stops_rollout=verdict.cause == "only_yes")
+        is_wrong = verdict.cause == "only_yes" and not verdict.omission.may_be_intended
+        return _omission_objection(assessment, verdict.omission, stops_rollout=is_wrong)
     match verdict.cause:
         case "unusable_source":
             return assessment.objection("unusable_source", problem=coverage.problem)
@@ -204,9 +220,8 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
             return assessment.objection(cause, stops_rollout=True)
         case "unusable_margin":
             return assessment.objection("unusable_margin", value=margin_problem(metric), stops_rollout=True)
-        case "only_yes":
-            known = min(sample.value_share for sample in comparison.pair if sample.summary)
-            return assessment.objection("only_yes", share=1 - known, stops_rollout=True)
+        case "only_yes" | "only_no":
+            return _only_answer_objection(assessment, metric, answer=int(verdict.cause == "only_yes"))
         case "shortfall" if verdict.missing_data:
             return _missing_data_objection(assessment, metric, verdict.missing_data)
         case "stopped_source" if silent := verdict.silence:
@@ -223,18 +238,41 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
     return None
 
 
+def _only_answer_objection(
+    assessment: CandidateAssessment, metric: Metric | RatioMetric, answer: int
+) -> ReleaseObjection:
+    """Ask whether an event is sent for only one answer. A healthy sample looks alike, so only a bad yes pauses."""
+    pair = assessment.verdicts[metric.name].comparison.pair
+    known_share = sum(sample.units_with_rows for sample in pair) / sum(sample.units for sample in pair)
+    is_ratio = isinstance(metric, RatioMetric)
+    return assessment.objection(
+        "only_answer",
+        name=plain(metric.name),
+        answer="yes" if answer else "no",
+        share=1 - min(known_share, max(response_rates(pair))),
+        fix="divide by an event that all units have" if is_ratio else absent_event_fix(metric.parts[0], 1 - answer),
+        optional=optional_fix(metric.parts[0]),
+        stops_rollout=metric.goal == "decrease",
+    )
+
+
 def _omission_objection(
     assessment: CandidateAssessment, omission: Omission, *, stops_rollout: bool
 ) -> ReleaseObjection:
     control, candidate = assessment.names
     of_control, of_candidate = (share(use.absent_share) for use in omission.use)
+    fixes = {
+        "false": omitted_false_fix(omission.metric),
+        "true": omission_fix(omission.metric, 1),
+        "zero": omission_fix(omission.metric),
+    }
     return assessment.objection(
         f"omitted_{omission.left_out}",
         field=omission.field,
         place="" if omission.only_in is None else f" in {assessment.names[omission.only_in]}",
         absent=f"{of_control} of {control}'s events and {of_candidate} of {candidate}'s",
-        fix=omission_fix(omission.metric),
-        optional=f"where: {{{omission.field}: {{not: null}}}}",
+        fix=fixes[omission.left_out],
+        optional=optional_fix(omission.metric),
         stops_rollout=stops_rollout,
     )
 
