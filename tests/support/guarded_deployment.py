@@ -87,6 +87,7 @@ class SimulatedWorker:
         book = ContractBook([world.contract])
         self._writer = LocalWorker(storage, world.settings, world.now, world.new_id, first=new_partition())
         self._writer.use(book)
+        self._writer.partition.resume_idle(self._writer.base, world.time, world.time)
         self._fetches = {topic: TopicFetches(0, world.time) for topic in TOPICS}
         self._unsaved, self._error, self._relay = None, "", None
         self._checkpoint_at = world.time + MINUTE
@@ -126,6 +127,10 @@ class SimulatedWorker:
             self._unsaved, self._error = None, ""
         except StorageUnavailable as error:
             self._error = str(error)
+
+    def close_due_windows(self):
+        self._read()
+        self._writer.checkpoint("due")
 
     def stop_at_end(self):
         self._reporter.publish(self._observe(status="stopped", is_at_end=True))
@@ -173,13 +178,16 @@ class GuardedDeployment:
         StarterFlag(self.flag.key, "old", "new").save(self.settings.flags, to_datetime(self.time) - timedelta(hours=1))
         [file] = self.settings.flags.glob("*.yaml")
         file.write_text(file.read_text().replace("{for: 20m}", telemetry_rule))
-        [self.contract] = FlagsInUse(self.settings.flags, ContractStore(self.storage), self.now).read()
+        self._load_flag_file()
 
         monkeypatch.setattr(BackgroundJob, "start", lambda job, work, mono: mono >= job.due_at and work())
         monkeypatch.setattr("pipeline.guard.rule_scheduler.topic_offsets", lambda _: self._offsets())
         monkeypatch.setattr("pipeline.guard.signal_publisher.deliver", self._deliver)
         monkeypatch.setattr(status, "_read_kafka", lambda *_: status._KafkaState((), relay=self.relay_progress()))  # noqa: SLF001
         self.worker, self.responder = SimulatedWorker(self), self.new_responder()
+
+    def _load_flag_file(self):
+        [self.contract] = FlagsInUse(self.settings.flags, ContractStore(self.storage), self.now).read()
 
     def now(self):
         return self.time
@@ -223,11 +231,11 @@ class GuardedDeployment:
 
     # time
 
-    def run(self, duration, until=lambda: False):
+    def run(self, duration, until=lambda: False, step=STEP):
         """Let time pass. Return whether the condition has come true, which ends the run."""
         end = self.time + duration
         while self.time < end and not until():
-            self.time += STEP
+            self.time += step
             self._serve()
             self._relay()
             if self.is_running("worker"):
@@ -318,9 +326,9 @@ class GuardedDeployment:
                 self._append(topic, json.dumps(event).encode())
             self._source, self._relayed_through = [], self.time
 
-    def _append(self, topic, value):
+    def _append(self, topic, value, time=None):
         log = self.topics.logs[topic][0]
-        log.append(a_record(value, len(log), timestamp=self.time // 1000))
+        log.append(a_record(value, len(log), timestamp=(time or self.time) // 1000))
 
     def _offsets(self):
         self.check_kafka("worker", "rules")
