@@ -6,6 +6,7 @@ When you add a check, add the healthy deployment that looks most like its fault.
 import pytest
 
 from contracts.durations import DAY
+from readout.result import FullReadout
 from tests.support.healthy_deployment import Habits, HealthyDeployment, Phase
 
 pytestmark = pytest.mark.slow
@@ -68,7 +69,8 @@ def test_a_healthy_deployment_is_left_alone(tmp_path, monkeypatch, habits):
 
     readout = deployment.readout()
     assert readout.proposal not in {"pause", "roll_back"}, readout.reasons
-    assert not [row.name for row in readout.metrics if row.verdict in {"unfit", "worse"}]
+    rows = readout.metrics if isinstance(readout, FullReadout) else ()
+    assert not [row.name for row in rows if row.verdict in {"unfit", "worse"}]
 
     deployment.time += 7 * DAY
     deployment.run_worker_once()

@@ -96,7 +96,8 @@ def test_the_table_has_every_aggregate_that_reads_values():
 
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
-def test_a_metric_has_the_true_figure_or_advice_that_leads_to_it(tmp_path, way):
+def test_a_metric_has_the_true_figure_or_advice_that_leads_to_it(tmp_path, monkeypatch, way):
+    monkeypatch.setattr("readout.observe.candidates._TREND_POINTS", 2)  # charts would take half of the time
     meant = dict(all_metrics(way))
     play, truth = play_way(tmp_path, way, meant)
 
