@@ -114,7 +114,8 @@ def _common_answer(metric: Metric | RatioMetric, stats: MetricStats, pair: Sampl
     if uses := stats.field_use.get(metric.name):
         has_yes = any(use.with_one for use in uses)
         has_no = any(use.with_zero for use in uses)
-        return None if has_yes == has_no or any(use.with_amount for use in uses) else int(has_yes)
+        has_amounts = any(use.with_amount for use in uses)
+        return None if has_amounts or has_yes == has_no else int(has_yes)
 
     # Without counts of single events, as for a table or a ratio, the units' values must show it.
     if all(sample.units_with_zero == sample.units_with_rows for sample in samples):
@@ -139,7 +140,8 @@ def _find_omission(metric: Metric, pair: ControlAndCandidate[FieldUse]) -> Omiss
         has_values = any(use.with_field for use in pair)
         return Omission(metric, left_out, pair) if has_values and is_often_absent else None
     if all(has_zeros):
-        is_never_good = metric.goal == "increase" and not any(use.with_one or use.with_amount for use in pair)
+        has_only_zeros = not any(use.with_one or use.with_amount for use in pair)
+        is_never_good = has_only_zeros and metric.goal == "increase"
         return Omission(metric, "true", pair) if is_never_good and is_often_absent else None
 
     # If only one variation's code leaves out zeros, its events lack the field more often than the other's.
