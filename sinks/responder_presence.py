@@ -43,8 +43,10 @@ class WatchedVariation(msgspec.Struct):
     """The last times when its steady traffic has stopped at once. A stop that recurs daily is listed once."""
     ended_at: int = 0
     """When it was last known to have no users. Earlier exposures say nothing about its share."""
-    raised_at: int = 0
-    """When its share last grew."""
+    resumed_at: int = 0
+    """When the last gap in its exposures ended."""
+    former_shares: tuple[tuple[int, float], ...] = ()
+    """The last times when its share grew, each with the share until then."""
     is_guess: bool = False
     """Whether a silence only warns, because it is not known that services give the variation to anybody."""
 

@@ -30,6 +30,9 @@ CATALOGUE = {
     "services cache the flag for five minutes": Habits(
         [Phase(1, control=60), Phase(5, control=60, split=0.5), EVEN], split=0
     ),
+    "services cache a canary's 1% for five minutes": Habits(
+        [Phase(1, control=30), Phase(5, control=30, split=0.5), EVEN], split=0.01
+    ),
     "a late deploy, before which the service publishes nothing": Habits([Phase(60), CANARY], split=0.2),
     "a late deploy, before which all users get control": Habits(
         [Phase(20, control=30), CANARY], split=0.2, telemetry_rule=DEFAULT_RULE, allowed_pages=1

@@ -97,7 +97,7 @@ class SilenceWatch:
                 key = contract.flag_key, name
                 initial = WatchedVariation(*key, served.shares.get(name, 0), served.source, since=now)
                 if self._variations is not None:  # the flag has just come into use
-                    initial.raised_at = now
+                    initial.former_shares = ((now, 0),)
                 tests[key] = self._tests.get(key) or SilenceTest(initial)
                 self._follow(tests[key], contract, served, by_flag[contract.flag_key], now)
 

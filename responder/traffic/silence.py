@@ -35,7 +35,10 @@ _MISSED_WITNESSES: Final = 7
 
 _STOP_MEMORY: Final = 15 * DAY
 _BURST_STOPS: Final = 3
-"""Traffic that has stopped at once this many times comes in bursts. A daily closing time counts once."""
+"""Traffic that has stopped at once this many times comes in bursts. A daily closing time counts once.
+
+After an hour without a gap, so do stops in the same hour: they may have been one outage that came and went.
+"""
 
 
 class SilenceTest:
@@ -71,7 +74,7 @@ class SilenceTest:
             self._forget(now)
         elif share > state.share and not state.noticed_at:
             self._restart(now)
-            state.raised_at = now
+            state.former_shares = (*self._cached_shares(now), (now, state.share))
         if share < state.share:
             state.sample = (0, 0)
             self._recent.clear()
@@ -112,23 +115,31 @@ class SilenceTest:
             self._forget(now)
             return
 
-        is_witnessed = state.has_witnesses or self._is_witnessed(due_through)
-        if is_witnessed or (is_candidate and self._is_unusual_stop(due_through)):
+        least_share = min([state.share, *(share for _, share in self._cached_shares(now))])
+        is_witnessed = state.has_witnesses or self._is_witnessed(least_share, due_through)
+        has_stopped = is_witnessed or (is_candidate and self._is_unusual_stop(due_through))
+        if has_stopped or self._is_witnessed(state.share, due_through):
             state.noticed_at = state.noticed_at or now
         if not state.noticed_at:
             return
 
-        state.is_guess = state.source == "traffic" or now - state.raised_at < _UPTAKE_TIME
+        may_be_cached = least_share == 0 or (least_share < state.share and not has_stopped)
+        state.is_guess = state.source == "traffic" or may_be_cached
         state.has_witnesses = is_witnessed and not state.is_guess
         if not state.has_witnesses and now - state.since > DAY:
             self._remember_stop()
             self._forget(now)
+
+    def _cached_shares(self, now: int) -> list[tuple[int, float]]:
+        """Return the `former_shares` that services may still serve."""
+        return [(until, share) for until, share in self.state.former_shares if now - until < _UPTAKE_TIME]
 
     def _add_own(self, exposures: Sequence[SeenExposure], units: Sequence[UnitExposure]) -> None:
         state = self.state
         newest = sorted(exposures, key=lambda exposure: exposure.arrived_at)
         if newest[-1].arrived_at - state.since >= MIN_SILENCE:
             self._remember_stop()
+            state.resumed_at = newest[-1].arrived_at
         if newest[-1].arrived_at > state.since:
             self._restart(newest[-1].arrived_at)
 
@@ -155,14 +166,14 @@ class SilenceTest:
         """Count the variation's last units that have come back with another variation."""
         return len(self._latest.keys() & self._witnesses.keys())
 
-    def _is_witnessed(self, due_through: int) -> bool:
+    def _is_witnessed(self, share: float, due_through: int) -> bool:
         times = [time for time in self._witnesses.values() if time <= due_through]
         if not times or due_through - min(times) < MIN_SILENCE:
             return False
         if self._chance_that_none_returns(due_through) < _MAX_CHANCE:
             return True
         if self._is_exact:
-            return (1 - min(self.state.share, 0.99)) ** len(times) < _MAX_CHANCE
+            return (1 - min(share, 0.99)) ** len(times) < _MAX_CHANCE
         return _chance_to_miss(*self.state.sample, later=len(times)) < _MAX_CHANCE
 
     def _chance_that_none_returns(self, due_through: int) -> float:
@@ -185,11 +196,14 @@ class SilenceTest:
 
         stops = [stop for stop in state.stops if state.since - stop < _STOP_MEMORY]
         is_closing_time = any(_recurs_daily(stop, state.since) for stop in stops)
-        comes_in_bursts = len(stops) >= _BURST_STOPS
+        was_short_run = state.since - state.resumed_at < HOUR
+        comes_in_bursts = len(stops if was_short_run else _last_of_each_hour(stops)) >= _BURST_STOPS
         return not is_closing_time and not comes_in_bursts
 
     def _expected_witnesses(self, due_through: int) -> float:
         """Return how many units of other variations should have come in the silence, at the rate before it."""
+        if self._is_exact and self.state.share == 1:  # it may have got their users only just now
+            return 0
         others = sum(exposure.variation != self.state.variation for exposure in self._recent.values())
         return others * (due_through - self.state.since) / MIN_SILENCE
 
@@ -208,8 +222,8 @@ class SilenceTest:
         state = self.state
         if self._was_steady and not state.has_witnesses:
             repeated = next((stop for stop in state.stops if _recurs_daily(stop, state.since)), None)
-            stops = {*state.stops, state.since} - {repeated}
-            state.stops = tuple(sorted(stops)[-_BURST_STOPS:])
+            stops = sorted({*state.stops, state.since} - {repeated})
+            state.stops = tuple(sorted({*_last_of_each_hour(stops), *stops[-_BURST_STOPS:]}))
 
     def _restart(self, time: int) -> None:
         state = self.state
@@ -230,6 +244,11 @@ class SilenceTest:
 def _chance_to_miss(own: int, total: int, *, later: int) -> float:
     """Return the chance that a variation has `own` of `total` units, and none of `later` further units like them."""
     return math.comb(total, own) / math.comb(total + later, own)
+
+
+def _last_of_each_hour(times: Sequence[int]) -> Collection[int]:
+    """Return one time for each hour of the day that has any."""
+    return {time % DAY // HOUR: time for time in times}.values()
 
 
 def _recurs_daily(earlier: int, later: int) -> bool:

@@ -152,3 +152,36 @@ def test_traffic_that_comes_in_bursts_alarms_three_times_until_it_has_been_stead
 @pytest.mark.parametrize("pauses", [[9 * MINUTE] * 20, [9 * MINUTE, 9 * MINUTE, DAY - 18 * MINUTE] * 4])
 def test_a_frequent_job_alarms_three_times_in_all(pauses):
     assert sum(map(Traffic(1).stop_and_resume, pauses)) == 3
+
+
+def test_an_outage_that_came_and_went_three_times_hides_no_later_outage():
+    traffic = Traffic(1)
+    assert all(map(traffic.stop_and_resume, [9 * MINUTE] * 3))
+    traffic.run(120, candidate=10)
+    assert traffic.run(4)
+
+
+def test_one_long_run_of_a_frequent_job_alarms_nobody():
+    traffic = Traffic(1)
+    assert sum(map(traffic.stop_and_resume, [9 * MINUTE] * 20)) == 3
+    traffic.run(120, candidate=10)
+    assert not traffic.run(4)
+
+
+@pytest.mark.parametrize(
+    ("former", "share", "is_guess"), [(0, 0.5, True), (0.01, 0.5, True), (0.2, 0.5, False), (0.5, 1, False)]
+)
+def test_a_silence_after_a_ramp_only_warns_if_the_former_share_explains_it(former, share, is_guess):
+    traffic = Traffic(former)
+    traffic.run(3, control=30, candidate=int(60 * former))
+    traffic.test.expect(share, "plan", traffic.now)
+    assert traffic.run(4, control=int(60 * (1 - share)))
+    assert traffic.test.state.is_guess == is_guess
+
+
+def test_a_share_that_grows_every_five_minutes_hides_no_hang():
+    traffic = Traffic(0)
+    for share in (0.1, 0.2):
+        traffic.test.expect(share, "service", traffic.now)
+        assert traffic.run(5, control=60)
+    assert not traffic.test.state.is_guess
