@@ -4,28 +4,31 @@ It is computed on request, and it decides nothing. `statistics/concentration.py`
 """
 
 import json
+import math
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
+import duckdb
 import pyarrow as pa
 
 from contracts.durations import DAY, MINUTE
 from contracts.events import UNNAMED
 from contracts.flag_files import FailureRule
 from contracts.flags import Contract
-from signals.backtest import read_events
 from signals.incidents import Incident, last_end
 from signals.rules.harms import LIMIT_KEYS, Harm
 from signals.signal import Signal
 from signals.statistics.concentration import Trait, find_concentration
 from signals.unit_values.requests import REQUEST_COLUMNS
 from sinks.formats.arrays import Booleans
+from sinks.sql_text import literal, quote_identifier
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.eligibility import is_excluded
 from unit_metrics.kernel.requests import Requests
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.views import read_with_retries
 
 _ROUTE_FIELDS: Final = {
     "model_route": "modelRoute",
@@ -36,6 +39,18 @@ _COLUMNS: Final = {*REQUEST_COLUMNS, *_ROUTE_FIELDS, "attributes", "settings"}
 
 _MAX_EVENTS: Final = 100_000
 """Beyond this, a sample of the units is read."""
+
+_EVENTS_SQL: Final = """
+    SELECT {columns}
+    FROM (
+        FROM events
+        UNION ALL BY NAME FROM open_events
+        UNION ALL BY NAME FROM unjoined
+        WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL
+    )
+    WHERE flag_key = {flag} AND variation = {variation}
+        AND event_time >= make_timestamptz(?) AND event_time < make_timestamptz(?)
+"""
 
 
 def locate_incident(lake: str | Path, contract: Contract, incident: Incident) -> dict[str, Any] | None:
@@ -50,7 +65,7 @@ def locate_incident(lake: str | Path, contract: Contract, incident: Incident) ->
 
     since = max(min(map(_onset, signals)), signal.time - DAY)
     until = min(last_end(signals) or NEVER, signal.time + DAY)
-    events = read_events(lake, signal, _COLUMNS, TimeSpan(since, until), _MAX_EVENTS)
+    events = _read_events(lake, signal, TimeSpan(since, until))
     if not signal.is_about_excluded_users:
         is_exposure = events["kind"].to_numpy() == "exposure"
         events = events.filter(~(is_exposure & is_excluded(contract, events)))
@@ -72,6 +87,20 @@ def locate_incident(lake: str | Path, contract: Contract, incident: Incident) ->
         "share_of_harm": round(found.share_of_harm, 4),
         "share_of_requests": round(found.share_of_requests, 4),
     }
+
+
+def _read_events(lake: str | Path, signal: Signal, span: TimeSpan) -> pa.Table:
+    """Read the events of a signal's variation in a span of time, or those of a sample of its units."""
+    names = ", ".join(map(quote_identifier, _COLUMNS - {"record_time"}))
+    query = _EVENTS_SQL.format(columns=names, flag=literal(signal.flag_key), variation=literal(signal.variation or ""))
+
+    def read(connection: duckdb.DuckDBPyConnection) -> pa.Table:
+        [(count,)] = connection.sql(f"SELECT count(*) FROM ({query})", params=[*span]).fetchall()  # noqa: S608 - quoted
+        one_in = max(math.ceil(count / _MAX_EVENTS), 1)
+        return connection.sql(f"{query} AND hash(unit_id) % {one_in} = 0", params=[*span]).to_arrow_table()
+
+    with read_with_retries(lake, read, flag=signal.flag_key, flag_views=False) as events:
+        return events
 
 
 def _harm_name(signal: Signal) -> str | None:

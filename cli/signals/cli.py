@@ -11,6 +11,7 @@ import msgspec
 import typer
 
 from cli.console import JsonOption, print_result, print_table, write_output_file
+from cli.progress import delayed_progress
 from cli.signals import terminal
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
@@ -140,10 +141,12 @@ def backtest(
     detectors = detectors_of(contract)
     if not detectors:
         raise EvidenceError(f"{flag} has no rollback rules; add experiment.rollbackWhen to {contract.file}")
-    history = read_history(settings.lake, detectors, latest.version, parse_time_or_age(since, now) or 0, now)
-    if not history.event_count:
-        raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
-    report = backtested(detectors, with_usual_past(settings.lake, detectors, history))
+    start = parse_time_or_age(since, now) or 0
+    with delayed_progress() as progress:
+        history = read_history(settings.lake, detectors, latest.version, start, now, progress=progress)
+        if not history.event_count:
+            raise EvidenceError(f"the lake has no events of {flag} since {since}; begin earlier with --since")
+        report = backtested(detectors, with_usual_past(settings.lake, detectors, history, progress), progress)
     if html is not None:
         from readout.show.web.backtest import page  # noqa: PLC0415
 

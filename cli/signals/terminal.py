@@ -18,7 +18,8 @@ from readout.decide.explain.rollbacks import rollback_headline
 from readout.format import trace_address
 from readout.show import incident_words
 from readout.show import signal_words as words
-from signals.backtest import Json
+from readout.show.signal_words import Json
+from signals.backtest.result import Backtest, RuleBacktest
 from signals.incident_status import IncidentStatus, by_attention
 from signals.responses import RollbackRecord
 
@@ -146,7 +147,7 @@ def _severe_issues(issues: Json, trace_url: str | None) -> Iterator[RenderableTy
         yield Text(f"{more:,} more: see the query", "dim")
 
 
-def render_backtest(backtest: Json) -> RenderableType:
+def render_backtest(backtest: Backtest) -> RenderableType:
     """Show what each rule would have done, with a chart for each rule that would have fired."""
     span = f"{words.moment(backtest['from'])} to {words.moment(backtest['until'])} UTC"
     head = Text.assemble(
@@ -160,7 +161,7 @@ def render_backtest(backtest: Json) -> RenderableType:
     return Group(head, *_body(backtest["rules"]))
 
 
-def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
+def _body(rules: Sequence[RuleBacktest]) -> Iterator[RenderableType]:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
     table.add_column(max_width=_NAME_WIDTH)
     for name in ("would have fired", "reached", "strictest quiet threshold"):
@@ -183,7 +184,7 @@ def _body(rules: Sequence[Json]) -> Iterator[RenderableType]:
             yield Text.assemble((rule["name"], "bold"), f"  {words.verdict(rule)}\n")
 
 
-def _chart(rule: Json, signal: Json) -> Text:
+def _chart(rule: RuleBacktest, signal: Json) -> Text:
     """Draw the rule's values for the signal's variation. Bars beyond the threshold are red; arrows mark signals."""
     scope = signal["variation"], signal["segment"]
     curves = [curve["points"] for curve in rule["curves"] if (curve["variation"], curve["segment"]) == scope]

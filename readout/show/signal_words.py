@@ -11,6 +11,7 @@ from contracts.times import parse_time
 from readout import format as figures
 from readout.decide.explain.release_steps import command
 from readout.show.live_words import RESTART
+from signals.backtest.result import Backtest, RuleBacktest
 
 Json = Mapping[str, Any]
 
@@ -36,7 +37,7 @@ def how_to_restart(flag_key: str) -> str:
     return f"With a release plan: Fix the cause, and run {command('advance', flag_key)}. Without a plan: {RESTART}"
 
 
-def headline(backtest: Json) -> str:
+def headline(backtest: Backtest) -> str:
     """Say how many rules would have fired."""
     rules = backtest["rules"]
     names = [rule["name"] for rule in rules if rule["fired"]]
@@ -45,7 +46,7 @@ def headline(backtest: Json) -> str:
     return f"{names[0]} would have fired" if len(names) == 1 else f"{len(names)} of {len(rules)} rules would have fired"
 
 
-def lead(backtest: Json) -> str:
+def lead(backtest: Backtest) -> str:
     """Return the sentence below a backtest's headline, about the rules that would not have fired."""
     rules = backtest["rules"]
     file = PurePath(backtest["file"]).name
@@ -62,13 +63,13 @@ def lead(backtest: Json) -> str:
     return f"{quiet_rules} of {file} stayed quiet{unable_note}."
 
 
-def count_incidents(backtest: Json) -> str:
+def count_incidents(backtest: Backtest) -> str:
     """Say how many incidents a backtest's signals would have formed: "18 signals in 1 incident"."""
     signals = sum(len(incident["signal_ids"]) for incident in backtest["incidents"])
     return f"{count_of(signals, 'signal')} in {count_of(len(backtest['incidents']), 'incident')}"
 
 
-def list_incidents(backtest: Json) -> list[str]:
+def list_incidents(backtest: Backtest) -> list[str]:
     """Say when each incident of a backtest began and ended, and how many signals it had. Only the newest are listed."""
     lines = []
     for incident in backtest["incidents"][-_MAX_INCIDENTS:]:
@@ -79,12 +80,12 @@ def list_incidents(backtest: Json) -> list[str]:
     return [f"{count_of(omitted, 'earlier incident')}: see --json", *lines] if omitted else lines
 
 
-def could_fire(rule: Json) -> bool:
+def could_fire(rule: RuleBacktest) -> bool:
     """Return whether a rule ever had enough units."""
-    return bool(rule["most_units"] >= rule["minimum_units"])
+    return rule["most_units"] >= rule["minimum_units"]
 
 
-def describe_firings(rule: Json) -> str:
+def describe_firings(rule: RuleBacktest) -> str:
     """Say when a rule would have fired."""
     if fired := rule["fired"]:
         incidents = count_of(len({signal["incident_id"] for signal in fired}), "incident")
@@ -93,7 +94,7 @@ def describe_firings(rule: Json) -> str:
     return "never" if could_fire(rule) else "could not"
 
 
-def verdict(rule: Json) -> str:
+def verdict(rule: RuleBacktest) -> str:
     """Say when a rule would have fired or why it could not, and the strictest threshold that stays quiet."""
     if not could_fire(rule):
         return _explain_too_few_units(rule)
@@ -107,7 +108,7 @@ def verdict(rule: Json) -> str:
     return f"{moment(first['time'])}: {first['summary']}.{later_note} {strictest}".rstrip()
 
 
-def _explain_too_few_units(rule: Json) -> str:
+def _explain_too_few_units(rule: RuleBacktest) -> str:
     """Say how many units a rule lacked, and which setting would have given it enough."""
     if rule["shortage"]:
         return f"It could not fire: {rule['shortage']['text']}"
@@ -118,7 +119,7 @@ def _explain_too_few_units(rule: Json) -> str:
     return f"It could not fire: {requirement}, and there were {rule['most_units']:,} at most."
 
 
-def describe_worst_value(rule: Json) -> str:
+def describe_worst_value(rule: RuleBacktest) -> str:
     """Say the worst value that a rule measured, its variation and the threshold. A rule on events has only a count."""
     value = rule["reached"]["value"]
     variation = rule["reached"]["variation"]
@@ -128,15 +129,15 @@ def describe_worst_value(rule: Json) -> str:
     return f"{prefix}{amount(value, rule['measure'])}, threshold {amount(rule['limit'], rule['measure'])}"
 
 
-def chart_title(rule: Json) -> str:
+def chart_title(rule: RuleBacktest) -> str:
     """Return what a rule's curves show, as in "Units that got a fallback, in each minute"."""
     minutes = rule["interval_minutes"]
     if minutes is None:
-        return str(rule["title"])
+        return rule["title"]
     return f"{rule['title']}, {'in each minute' if minutes == 1 else f'per {minutes} minutes'}"
 
 
-def describe_other_variations(rule: Json, signal: Json) -> str:
+def describe_other_variations(rule: RuleBacktest, signal: Json) -> str:
     """Return the values that the other variations had when the signal was raised.
 
     Empty if the signal's summary already states control's rate. That rate covers a different time span, so the two
@@ -159,7 +160,7 @@ def count_severe_issues(counts: Json) -> str:
     return f"{count_of(counts['reports'], 'severe issue')} in {count_of(counts['units'], 'unit')}"
 
 
-def strictest_quiet_threshold(rule: Json, separator: str = ", ") -> str:
+def strictest_quiet_threshold(rule: RuleBacktest, separator: str = ", ") -> str:
     """Return the strictest threshold that would not have fired, as it is written in a flag file.
 
     A rule with several thresholds names each setting. The text is empty if no threshold would have been quiet.

@@ -7,7 +7,7 @@ shown to solve less than 77%.
 
 import math
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import filterfalse
 from typing import Final, NamedTuple, Self
@@ -97,13 +97,11 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
         return math.log(rules * max(len(in_use), 1) / _ALPHA)
 
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
-        times = time_range.window_ends(self.interval)
+        times = time_range.looks(self.interval)
         if not len(times):
             return
-        stride = math.ceil(len(times) / time_range.max_looks)
-        times = times[(len(times) - 1) % stride :: stride]  # the newest look is always taken
-        timeline = MetricTimeline(self.contract, self.metric, observations)
-        entries = timeline.repeated_entries()
+        timeline = time_range.once("timeline", lambda: MetricTimeline(self.contract, self.metric, observations))
+        entries = time_range.once("entries", timeline.repeated_entries)
 
         idle = self.idle_variations(observations, time_range)
         for name in filterfalse(idle.__contains__, self.candidates):
@@ -177,7 +175,6 @@ class _SequentialTest:
     candidate: int
     time_range: TimeRange
     state: SavedState
-    _lasting_errors: dict[int, float] = field(default_factory=dict)
 
     def look(self, at: int) -> _Look:
         """Evaluate the sequential test at the time `at`.
@@ -266,10 +263,11 @@ class _SequentialTest:
         It changes slowly, so it is computed four times a day.
         """
         at = at // MAX_COHORT_LENGTH * MAX_COHORT_LENGTH
-        if at not in self._lasting_errors:
+        errors = self.time_range.once(("lasting errors", self.candidate), dict[int, float])
+        if at not in errors:
             sample = self._sample(at - self.timeline.settling_time - 2 * reentry_period(self.detector.metric), at)
-            self._lasting_errors[at] = sample.where(sample.values.is_known).persistent_error()
-        return self._lasting_errors[at]
+            errors[at] = sample.where(sample.values.is_known).persistent_error()
+        return errors[at]
 
     def _latest_loss(self, sample: ComparisonSample) -> float:
         """Return how much worse the latest units are: relative to control if the margin is relative, else absolute."""

@@ -33,6 +33,7 @@ from unit_metrics.kernel.call_events import CallEvents
 from unit_metrics.kernel.call_outcomes import MAX_DURATION
 from unit_metrics.kernel.eligibility import exclusion_columns
 from unit_metrics.kernel.requests import Requests
+from unit_metrics.kernel.spans import TimeSpan
 
 SignalNumbers = dict[str, float]
 """The measurements behind a signal, by name; NaN if unknown."""
@@ -43,7 +44,12 @@ WAITED_MINUTES: Final = "waited_minutes"
 _OWN_COUNTS: Final = frozenset({"units", "affected", "other_models", "incident_units"})
 _CONTROL_COUNTS: Final = frozenset({"control_units", "incident_control_units"})
 
+MAX_LOOKS: Final = 600
+
+Measure = Literal["events", "minutes", "share", "mean", "points", "loss", "relative"]
+
 Rule = TypeVar("Rule", bound=RollbackRule)
+_Result = TypeVar("_Result")
 
 
 class SavedState(NamedTuple):
@@ -67,7 +73,7 @@ class TimeRange(NamedTuple):
     states: Mapping[SignalScope, SavedState] = MappingProxyType({})
     known_until: int = NEVER
     """Up to when the tables of the rule's metric are complete."""
-    max_looks: int = 600
+    max_looks: int = MAX_LOOKS
     """The limit on the looks of a comparison with control. In a longer range, only every n-th look is taken."""
     known_since: int = 0
     """From when on the events were read, if these are only the newest minutes."""
@@ -77,6 +83,10 @@ class TimeRange(NamedTuple):
     """The scopes that have an open signal."""
     closures: Closures = Closures()
     """When the flag had no events, for a rule on missing telemetry."""
+    whole: TimeSpan | None = None
+    """The span of the backtest that this range is a part of. `max_looks` applies to that span."""
+    results: dict[object, Any] | None = None
+    """See `once`."""
 
     @classmethod
     def before(cls, now: int, signals: Mapping[SignalScope, Signal]) -> Self:
@@ -98,6 +108,20 @@ class TimeRange(NamedTuple):
         """Return the ends of the sliding windows."""
         return np.arange(self.since // step + 1, self.until // step + 1) * step
 
+    def looks(self, interval: int) -> Integers:
+        """Return the times at which to compare with control. The newest look is always taken."""
+        times = TimeRange(*self.whole or (self.since, self.until)).window_ends(interval)
+        stride = max(math.ceil(len(times) / self.max_looks), 1)
+        times = times[(len(times) - 1) % stride :: stride]
+        return times[(times > self.since) & (times <= self.until)]
+
+    def once(self, key: object, compute: Callable[[], _Result]) -> _Result:
+        """Return a result that a backtest computes only once for all thresholds that it tries on the same events."""
+        results: dict[object, _Result] = {} if self.results is None else self.results
+        if key not in results:
+            results[key] = compute()
+        return results[key]
+
     def scale_up(self, numbers: SignalNumbers, variation: int = 0, control: int = 0) -> SignalNumbers:
         """Scale the counts that were measured on a sample of the units up to estimates for all units."""
         scaled = dict(numbers)
@@ -107,14 +131,14 @@ class TimeRange(NamedTuple):
 
     def earlier(self, length: int) -> Self:
         """Return the range that ends `length` µs earlier."""
-        return self._replace(since=self.since - length, until=self.until - length)
+        return self._replace(since=self.since - length, until=self.until - length, results=None)
 
 
 class ChartScale(NamedTuple):
     """How a backtest shows what a rule measures."""
 
     title: str
-    measure: Literal["events", "minutes", "share", "mean", "points", "loss", "relative"]
+    measure: Measure
     """`points`, `loss` and `relative` are differences from control: of shares, absolute, and relative to control."""
     limit: float
     """The threshold; `worse` says which side of it is harmful."""

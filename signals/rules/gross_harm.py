@@ -141,7 +141,8 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
     def _watches(self, observations: CallEvents, time_range: TimeRange) -> list["_Watch"]:
         windows = time_range.window_ends()
         longest = LONG_SPANS[-1] if any(windows % SLOW_STEP == 0) else RECENT_SPANS[-1]
-        answers = self.requests(observations, int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK)))
+        since = int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK))
+        answers = time_range.once("requests", lambda: self.requests(observations, since))
         control = self.variation_number(self.contract.control)
         harms = {harm: harm.measure(answers, self.rule, control) for harm in HARMS if harm.kind in self.harm_kinds}
         left_out = {self.contract.control, *self.idle_variations(observations, time_range)}

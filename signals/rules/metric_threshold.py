@@ -76,6 +76,10 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     def outcomes_key(self) -> str:
         return self.rule.metric
 
+    @property
+    def units_key(self) -> bool:
+        return self._is_bad_without_event
+
     def observe(self, events: pa.Table) -> EventArrays:
         return observe_metric(self.contract, self.metric, events)
 

@@ -76,15 +76,16 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
     def extend_closures(self, known: Closures, observations: EventArrays, time_range: TimeRange) -> Closures:
         """Return the known closures of the flag, with those that begin or end in a time range."""
         windows = time_range.window_ends()
-        return self._extend_closures(known, *self._count(observations, windows), windows) if len(windows) else known
+        if not len(windows):
+            return known
+        return self._extend_closures(known, *self._count_once(observations, time_range), windows)
 
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         windows = time_range.window_ends()
         if not len(windows):
             return
-        events, units = self._count(observations, windows)
-        is_unused = np.array([self.contract.state_at(end) in _UNUSED_STATES for end in windows.tolist()], bool)
-        is_unused &= ~np.array([*map(self.contract.serves_winner_at, windows.tolist())], bool)
+        events, units = self._count_once(observations, time_range)
+        is_unused = self._is_unused(windows)
 
         closures = self._extend_closures(time_range.closures, events, units, windows)
         usual = [*usual_closures(closures, self.rule.for_)]
@@ -179,6 +180,16 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         """The rule's `for`, in steps."""
         return math.ceil(self.rule.for_ / STEP)
 
+    def _is_unused(self, times: Integers) -> Booleans:
+        """Return at which times the flag's state expects no telemetry."""
+        contract = self.contract
+        changes = [0, *(since for _, since in contract.states)]
+        by_state = [contract.state_at(at) in _UNUSED_STATES and not contract.serves_winner_at(at) for at in changes]
+        return np.array(by_state)[np.searchsorted(changes, times, "right") - 1]
+
+    def _count_once(self, observations: EventArrays, time_range: TimeRange) -> tuple[Integers, Integers]:
+        return time_range.once(("counts", self._span), lambda: self._count(observations, time_range.window_ends()))
+
     def _count(self, observations: EventArrays, windows: Integers) -> tuple[Integers, Integers]:
         arrivals = _shift_to_arrival(observations.at(observations.time >= windows[0] - STEP - self.lookback))
         return _count_by_step(arrivals, len(self.contract.variations), windows, self._span)
@@ -234,7 +245,7 @@ def _shift_to_arrival(observations: EventArrays) -> EventArrays:
     delay = observations.value
     exposures = np.flatnonzero(~is_outcome)
     outcomes = np.flatnonzero(is_outcome)
-    if not len(exposures) or not len(outcomes):
+    if not len(exposures) or not delay[outcomes].any():
         return observations
     exposures = exposures[np.argsort(observations.time[exposures], kind="stable")]
     exposure_delay = np.interp(observations.time[outcomes], observations.time[exposures], delay[exposures])

@@ -144,14 +144,15 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
             bounds=[rule.worse_by * factor for factor in (0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 10)],
         )
 
-    def _is_watched(self, observations: EventArrays) -> Booleans:
-        """Return which events are of units that were ever in one of the rule's segments."""
+    def members(self, observations: EventArrays) -> Integers:
+        """Return the units that were ever in one of the rule's segments, with repeats."""
         is_member = (
             observations.is_exposure & (observations.label >= 0) & (observations.label < len(self.rule.segments))
         )
-        return np.asarray(
-            pc.is_in(observations.unit, pa.array(np.append(observations.unit[is_member], ALWAYS_SAMPLED_UNIT)))
-        )
+        return np.append(observations.unit[is_member], ALWAYS_SAMPLED_UNIT)
+
+    def _is_watched(self, observations: EventArrays) -> Booleans:
+        return np.asarray(pc.is_in(observations.unit, pa.array(self.members(observations))))
 
 
 class _Look(NamedTuple):

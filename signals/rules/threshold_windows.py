@@ -6,17 +6,15 @@ from typing import Any
 
 import numpy as np
 
-from signals.rules.detector import (
-    TimeRange,
-)
+from signals.rules.detector import OutageDetector, TimeRange
 from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.threshold_significance import WINDOW_SPAN, ThresholdTest
-from signals.statistics.windows import SLOW_STEP, sum_by_window
-from signals.unit_values.observations import Observations
+from signals.statistics.windows import SLOW_STEP, count_units, sum_by_window
+from signals.unit_values.observations import EventArrays, Observations
 from signals.unit_values.sliding import SlidingUnits
-from sinks.formats.arrays import Integers
+from sinks.formats.arrays import Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import TimeSpan
 
@@ -41,7 +39,10 @@ class ThresholdWindows:
 
     @cached_property
     def units(self) -> SlidingUnits:
-        return self.detector.units(self.observations, int(self.ends[0] - max(self.lengths[-1], ROLLBACK_LOOKBACK)))
+        since = int(self.ends[0] - max(self.lengths[-1], ROLLBACK_LOOKBACK))
+        return self.time_range.once(
+            ("units", self.detector.units_key), lambda: self.detector.units(self.observations, since)
+        )
 
     @cached_property
     def restarts(self) -> Integers:
@@ -93,7 +94,24 @@ class ThresholdWindows:
         therefore omits the earlier units. A share counts them as unaffected, so that the rule need not wait for
         `minimumUnits` again.
         """
-        units = self.units
+        if not isinstance(self.detector, OutageDetector):
+            return self._sum_terms_of(self.units, windows, length, restarts)
+
+        # Units without any harmed request all have the same terms. Counting them takes a tenth of the time.
+        harmed, healthy = self._split_by_harm
+        healthy_units = count_units(healthy, len(restarts), length, windows)
+        healthy_terms = np.array(SpanShares.terms(np.zeros((1, 1)), np.ones((1, 1))))
+        return np.asarray(self._sum_terms_of(harmed, windows, length, restarts) + healthy_terms * healthy_units)
+
+    @cached_property
+    def _split_by_harm(self) -> tuple[SlidingUnits, EventArrays]:
+        """The units that have a harmed request, and the requests of all other units."""
+        requests = self.units.events
+        unit = np.cumsum(is_run_start(requests.unit)) - 1
+        has_harm = np.bincount(unit, requests.value)[unit] > 0
+        return self.units.at(has_harm), requests.at(~has_harm)
+
+    def _sum_terms_of(self, units: SlidingUnits, windows: Integers, length: int, restarts: Integers) -> Floats:
         ranges = units.constant_value_ranges(windows, length)
         unit = ranges.first_events.unit
         since = ranges.first_events.time

@@ -46,6 +46,11 @@ class ThresholdDetector(Detector[_Rule]):
     def units(self, observations: Observations, since: int) -> SlidingUnits:
         """Return the units and readings that are needed to test time spans that begin at or after `since`, in µs."""
 
+    @property
+    def units_key(self) -> object:
+        """The thresholds of a rule that have the same key also have the same `units`."""
+        return None
+
     @abstractmethod
     def finding(self, signal: Signal) -> str:
         """Say how the variation compares with the threshold."""

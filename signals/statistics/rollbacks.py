@@ -8,11 +8,11 @@ from typing import Final
 import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
-from signals.statistics.windows import STEP, count_by_window
+from signals.statistics.windows import STEP, count_units
 from signals.unit_values.observations import EventArrays
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.history.silences import has_stopped
-from unit_metrics.kernel.arrays import NEVER, Floats
+from unit_metrics.kernel.arrays import Floats
 
 _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 """The lengths of pauses that are tested. The less traffic there is, the longer a pause must be to stand out."""
@@ -110,7 +110,4 @@ def _is_switched_off(observations: EventArrays, variation: int, windows: Integer
 def _count_units(observations: EventArrays, variation: int, length: int, windows: Integers) -> Floats:
     """Count the distinct units by variation and window. The result has a row for `variation` even without events."""
     variations = int(observations.variation.max(initial=variation)) + 1
-    next_event = np.roll(
-        np.where(is_run_start(observations.unit, observations.variation), NEVER, observations.time), -1
-    )
-    return count_by_window(observations, np.minimum(observations.time + length, next_event), variations, windows)
+    return count_units(observations, variations, length, windows)

@@ -117,13 +117,13 @@ class SlidingUnits:
         # A slot is one window of one unit. The unit's value changes in the slots in which an event enters or leaves.
         slots = len(ends) + 1
         first_slot = (np.cumsum(is_new) - 1) * slots
-        enters = first_slot + _next_window(limits, events.time)
-        leaves = first_slot + _next_window(limits, events.time + length)
+        enters = first_slot + next_window(limits, events.time)
+        leaves = first_slot + next_window(limits, events.time + length)
         changes = [enters, leaves]
         for readings in filter(None, [self.readings, self.readings.unreadable]) if self.enter_at_exposure else ():
             start = readings.find(events.unit[is_new], int(ends[0]))
             owner, rows = list_ranges(start, readings.find(events.unit[is_new], int(ends[-1])) - start)
-            changes.append(owner * slots + _next_window(ends, readings.rows.time[rows]))
+            changes.append(owner * slots + next_window(ends, readings.rows.time[rows]))
         slot = np.sort(np.concatenate(changes))
         slot = slot[is_run_start(slot)]
 
@@ -154,7 +154,9 @@ def select_recent(metric: Metric, events: EventArrays, since: int) -> EventArray
     return events.at(is_recent | (is_context & has_readings.take(events.unit & _FILTER_SIZE - 1)))
 
 
-def _next_window(ends: Integers, time: Integers) -> Integers:
+def next_window(ends: Integers, time: Integers) -> Integers:
     """Return the number of the first window that ends after each time."""
+    if not len(ends):
+        return np.zeros_like(time)
     step = int(ends[1] - ends[0]) if len(ends) > 1 else 1
     return np.clip((time - int(ends[0])) // step + 1, 0, len(ends))

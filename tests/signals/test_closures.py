@@ -10,6 +10,7 @@ import pytest
 from contracts.durations import DAY, HOUR
 from contracts.times import format_time
 from signals.backtest import BacktestEvents, backtest, read_history, with_usual_past
+from signals.backtest.store import ObservationStore
 from signals.evaluation.windows import WindowEvaluator
 from signals.rules.kinds import detectors_of
 from signals.store import SignalStore
@@ -160,6 +161,8 @@ def test_a_backtest_knows_the_closing_time_from_the_days_before(tmp_path):
 def test_a_backtest_suggests_no_duration_with_which_the_rule_could_not_fire():
     [detector] = detectors_of(CONTRACT)
     found = service(*office_hours(3))
-    history = BacktestEvents(START, START + 3 * DAY, len(found), {detector.key: detector.observe(found)}, {})
+    history = BacktestEvents(
+        START, START + 3 * DAY, len(found), ObservationStore({detector.key: detector.observe(found)})
+    )
     [rule] = backtest([detector], history)["rules"]
     assert (len(rule["fired"]), rule["quiet"]) == (2, None)

@@ -11,6 +11,7 @@ from contracts.errors import ContractError
 from contracts.flags import load_contract
 from readout.show import signal_words
 from signals.backtest import BacktestEvents, backtest
+from signals.backtest.store import ObservationStore
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes
 from signals.rules.kinds import detectors_of
@@ -274,7 +275,7 @@ def test_shared_trouble_that_leaves_control_a_little_earlier_rolls_nothing_back(
 def test_the_backtest_suggests_the_setting_that_belongs_to_the_harm(values, suggestion, quiet):
     requests = harmed(steady(), **values)
     observations = concatenate([*map(detector().observe, requests.events())])
-    history = BacktestEvents(ZERO, ZERO + 5 * MINUTE, len(observations), {"gross_harm": observations}, {})
+    history = BacktestEvents(ZERO, ZERO + 5 * MINUTE, len(observations), ObservationStore({"gross_harm": observations}))
     [rule] = backtest([detector()], history)["rules"]
     assert (signal_words.strictest_quiet_threshold(rule), rule["quiet"]) == (suggestion, quiet)
     assert bool(signals_of(requests, detector(suggestion))) == (not suggestion)

@@ -7,13 +7,13 @@ from typing import Final
 from readout.show import signal_words as words
 from readout.show.web.axes import svg_path
 from readout.show.web.page import from_template
-from signals.backtest import Json
+from signals.backtest.result import Backtest, RuleBacktest
 
 _WIDTH: Final = 840
 _HEIGHT: Final = 200
 
 
-def page(backtest: Json) -> str:
+def page(backtest: Backtest) -> str:
     """Return the page of a backtest, with a chart of what each rule measured."""
     begin = datetime.fromisoformat(backtest["from"])
     end = datetime.fromisoformat(backtest["until"])
@@ -21,7 +21,7 @@ def page(backtest: Json) -> str:
     def x_position(time: str) -> float:
         return round((datetime.fromisoformat(time) - begin) / (end - begin) * _WIDTH, 1)
 
-    def curves(rule: Json) -> Iterator[str]:
+    def curves(rule: RuleBacktest) -> Iterator[str]:
         """Yield the SVG path of each variation. The variation with the worst value is last, so it is drawn on top."""
         worst = rule["reached"]["value"]
         for curve in sorted(rule["curves"], key=lambda curve: worst in {point["value"] for point in curve["points"]}):
@@ -41,7 +41,7 @@ def page(backtest: Json) -> str:
     )
 
 
-def _y_position(rule: Json, value: float) -> float:
+def _y_position(rule: RuleBacktest, value: float) -> float:
     """Return how far down a value is in the chart of its rule. Values below 0 are drawn at the bottom."""
     points = [point for curve in rule["curves"] for point in curve["points"]]
     values = [point["value"] or 0 for point in points]

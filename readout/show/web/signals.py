@@ -9,9 +9,10 @@ from contracts.times import parse_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.show import incident_words
 from readout.show import signal_words as words
+from readout.show.signal_words import Json
 from readout.show.web.axes import svg_path
 from readout.show.web.site import render
-from signals.backtest import Json
+from signals.backtest.result import Point, RuleBacktest
 from signals.incident_status import IncidentStatus, by_attention
 from signals.signal import Signal
 
@@ -36,7 +37,7 @@ class _Chart:
         """Return the distance of a value from the top. Values below 0 are drawn at the bottom."""
         return round(100 * (1 - max(value, 0) / self.top), 2)
 
-    def path(self, points: Sequence[Json]) -> str:
+    def path(self, points: Sequence[Point]) -> str:
         """Return the SVG path of a curve, with gaps where it has no value."""
         return svg_path(
             None if point["value"] is None else (self.x(parse_time(point["at"]) - earlier), self.y(point["value"]))
@@ -94,7 +95,7 @@ def incident_page(
     )
 
 
-def _chart(rule: Json | None, signal: Signal) -> _Chart | None:
+def _chart(rule: RuleBacktest | None, signal: Signal) -> _Chart | None:
     """Return a chart whose axes cover a rule's curves, its threshold and the signal; None if it has no curves."""
     if rule is None or rule["measure"] == "events" or not rule["curves"]:
         return None

@@ -16,6 +16,7 @@ from operations.doctor.sample import SampleLimits, take_sample
 from pipeline.runtime.settings import Settings
 from readout.show import signal_words as words
 from signals.backtest import BacktestEvents, backtest_rule
+from signals.backtest.store import ObservationStore
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of
 from signals.statistics.threshold_significance import fewest_units
@@ -69,7 +70,9 @@ def ask(rule, sent):
     [flag] = report.sample.flags
     [detector] = detectors_of(flag.contract)
     observations = {detector.key: detector.observe(flag.rows)}
-    history = BacktestEvents(flag.exposures[0].time, flag.exposures[-1].time + MINUTE, len(flag.rows), observations, {})
+    history = BacktestEvents(
+        flag.exposures[0].time, flag.exposures[-1].time + MINUTE, len(flag.rows), ObservationStore(observations)
+    )
     return backtest_rule(detector, history), report
 
 
