@@ -6,10 +6,13 @@ from typing import Annotated, Final
 
 import typer
 
-from cli.console import ExitCode, JsonOption, print_result, progress_bar
+from cli.console import ExitCode, JsonOption, print_result
+from cli.progress import delayed_progress
 from contracts.errors import SettingsError
 from operations.audit.audit import audit
 from operations.audit.topics import AuditedTopics
+from operations.dead_letters.reading import parse_time_or_age
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.settings import Settings, load
 from sinks.storage import open_storage
@@ -18,6 +21,13 @@ _START: Final = re.compile(r"(.+):(\d+):(\d+)", re.ASCII)
 
 
 def verify(
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="Audit only what was read or decided since 2026-06-07T10:15:30Z, or an age such as 12h.",
+        ),
+    ] = None,
     partition: Annotated[list[int] | None, typer.Option(min=0, help="Audit only this partition; repeatable.")] = None,
     start: Annotated[
         list[str] | None,
@@ -29,9 +39,12 @@ def verify(
     """Audit the lake: join the topics again with separate code, and compare. Exits 1 if anything is wrong."""
     settings = load()
     starts = dict(_parse_start(settings, text) for text in start or ())
+    since_time = parse_time_or_age(since, Clock().now())
     topics = None if lake_only else AuditedTopics(KafkaReader(settings), starts)
-    with progress_bar("offsets") as progress:
-        report = audit(open_storage(settings.lake), topics, partitions=partition or None, progress=progress)
+    with delayed_progress() as progress:
+        report = audit(
+            open_storage(settings.lake), topics, partitions=partition or None, since=since_time, progress=progress
+        )
     if as_json:
         print_result(json.dumps(report.as_json()))
     else:

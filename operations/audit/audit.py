@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
@@ -19,6 +20,7 @@ from operations.audit.generations import audit_earlier_generations, restrict_to_
 from operations.audit.lake_files import FilesMoved, find_foreign_files, store_files
 from operations.audit.offsets import SCHEMAS, VIEWS, ReroutedRecords, compare_offsets, compare_totals
 from operations.audit.report import TOPIC_CHECKS, UNIT_CHECKS, AuditReport
+from operations.audit.scope import AuditScope, scope_since
 from operations.audit.scratch import ScratchTables
 from operations.audit.topics import AuditedTopics
 from operations.audit.units import PastCloses, compare_units
@@ -27,6 +29,7 @@ from sinks.committing.archives import FATES_WITHOUT_ROWS, read_closes, read_rang
 from sinks.committing.lineage import Lineage, lineages, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.storage import Storage
+from unit_metrics.tasks.progress import Progress, no_progress
 
 _PARTITION_CHECKS: Final = ("contracts", "files", "account", "totals", *TOPIC_CHECKS)
 _MAX_ATTEMPTS: Final = 5  # to read a partition while workers replace its files
@@ -37,17 +40,18 @@ def audit(
     topics: AuditedTopics | None,
     *,
     partitions: Collection[int] | None = None,
-    progress: Callable[[int, int], None] = lambda _done, _all: None,
+    since: int | None = None,
+    progress: Progress = no_progress,
 ) -> AuditReport:
     """Audit the lake, or some of its partitions. Without `topics`, check only that its files are consistent.
 
     If a topic does not hold all records any more, units with earlier records are left out, and the report says so.
-    `progress` gets two counts of offsets: those read so far, and the total of the partitions begun so far.
+    With `since` (µs), only the later closes are repeated; see `scope`.
 
     Raises LakeError if there is no lake, SettingsError if it lacks one of the partitions, KafkaUnavailable and
     StorageUnavailable.
     """
-    report = AuditReport(read_lake_id(storage))
+    report = AuditReport(read_lake_id(storage), since)
     table_file_names = storage.list("tables")
     lineage_by_partition = {lineage.partition: lineage for lineage in lineages(storage)}
     report.partitions = sorted(lineage_by_partition if partitions is None else set(partitions))
@@ -80,14 +84,12 @@ class _PartitionAuditor:
     storage: Storage
     topics: AuditedTopics | None
     copies: ReroutedRecords
-    progress: Callable[[int, int], None]
+    progress: Progress
     earlier_units: pa.Table | None
     """Units with records of earlier generations; None if they are unknown."""
     named_fields: set[str]
     files: dict[int, tuple[int, set[str]]] = field(default_factory=dict)
     """By partition: the number of the manifest that was audited, and the table files that it names."""
-    offsets_read: int = 0
-    offsets_to_read: int = 0
 
     def audit_partition(self, lineage: Lineage, report: AuditReport) -> AuditReport:
         """Run all possible checks on a partition, and return a copy of the report with their results.
@@ -134,7 +136,6 @@ class _PartitionAuditor:
         The checks of totals and offsets need only the lake. The other checks are skipped if the topics cannot be read.
         """
         partition = manifest.partition
-        topics = [*manifest.topics.values()]
         try:
             files = [*table_files(self.storage, manifest)]
             past_closes = [*read_closes(self.storage, manifest)]
@@ -147,18 +148,27 @@ class _PartitionAuditor:
 
         # Files that a compaction has just replaced may still exist, and are not foreign.
         self.files[partition] = manifest.seq, {*manifest.replaced, *(file.name for file in files)}
-        self._store_manifest(manifest, tables, report)
-        store_files(self.storage, manifest, files, tables, report)
+        place = f"Partition {report.partitions.index(partition) + 1} of {len(report.partitions)}"
+        self.progress(f"{place}: reading files", None)
+        scope = AuditScope(files)
+        if report.since is not None:
+            scope = scope_since(self.storage, manifest, files, past_closes, report.since)
+        unread_files = {*files}.difference(scope.files)
+        report.leave_out("files", len(unread_files))
+        report.leave_out("closes", scope.trusted_closes)
+        offsets = self._store_manifest(manifest, scope, tables, report)
+        store_files(self.storage, manifest, scope.files, tables, report)
         contracts = self._load_contracts(manifest, report)
         tables.add("named_fields", [(name,) for name in self.named_fields])
 
         start_offsets = None
         if self.topics is not None:
-            self.offsets_to_read += sum(topic.next_offset - topic.first_offset for topic in topics)
-            start_offsets = self.topics.store(manifest, contracts, tables, self.copies, self._report_progress, report)
+            advance = self._begin_step(f"{place}: reading topics", offsets)
+            start_offsets = self.topics.store(manifest, scope, contracts, tables, self.copies, advance, report)
 
+        self.progress(f"{place}: comparing offsets", None)
         tables.define(VIEWS)
-        compare_totals(tables, manifest, report)
+        compare_totals(tables, manifest, unread_files, report)
         restrict_to_current(tables, manifest)
         compare_offsets("account", tables, partition, report)
         if start_offsets is None:  # the topics were not read
@@ -170,14 +180,23 @@ class _PartitionAuditor:
         if self.earlier_units is None:
             report.mark_incomplete("files of earlier generations cannot be read", *UNIT_CHECKS)
         elif len(contracts) == len(manifest.contracts):
-            compare_units(tables, partition, PastCloses(manifest, past_closes, contracts), start_offsets, report)
+            history = PastCloses(manifest, past_closes, contracts, scope.trusted_closes)
+            begin_step = partial(self._begin_step, f"{place}: joining units")
+            compare_units(tables, history, start_offsets, begin_step, report)
         else:
             report.mark_incomplete(f"contracts of partition {partition} are missing", *UNIT_CHECKS)
 
-    def _store_manifest(self, manifest: Manifest, tables: ScratchTables, report: AuditReport) -> None:
-        """Add a manifest's offsets and horizons to the temporary tables, and its gaps and retention to the report."""
+    def _store_manifest(self, manifest: Manifest, scope: AuditScope, tables: ScratchTables, report: AuditReport) -> int:
+        """Add a manifest's offsets and horizons to the temporary tables, and its gaps and retention to the report.
+
+        Returns the number of offsets to audit.
+        """
+        offsets = 0
         for topic in manifest.topics.values():
-            tables.add("topics", [(topic.name, topic.first_offset, topic.next_offset, topic.closed_offset)])
+            first = scope.first_offsets.get(topic.name, topic.first_offset)
+            tables.add("topics", [(topic.name, topic.first_offset, topic.next_offset, topic.closed_offset, first)])
+            report.leave_out("offsets", first - topic.first_offset)
+            offsets += topic.next_offset - first
         if self.earlier_units is not None:
             tables.add_table("earlier_units", units_of_partition(self.earlier_units, manifest))
         report.gaps += manifest.gaps
@@ -185,11 +204,18 @@ class _PartitionAuditor:
             tables.add("horizons", [(flag, horizon.decided_through, horizon.events_since, horizon.longest_window)])
             report.record_retention("events", horizon.events_since)
             report.record_retention("facts", horizon.facts_since)
+        return offsets
 
-    def _report_progress(self, offsets: int) -> None:
-        """Add to the number of offsets that were read, and report the progress."""
-        self.offsets_read += offsets
-        self.progress(self.offsets_read, self.offsets_to_read)
+    def _begin_step(self, step: str, total: int) -> Callable[[int], None]:
+        """Return a function that adds to the finished items of a step, and reports its progress."""
+        done = 0
+
+        def advance(items: int) -> None:
+            nonlocal done
+            done += items
+            self.progress(step, done / max(total, 1))
+
+        return advance
 
     def _load_contracts(self, manifest: Manifest, report: AuditReport) -> dict[str, Contract]:
         """Return the manifest's contracts by version, leaving out any contract that cannot be read."""

@@ -77,6 +77,14 @@ class InheritedProgress(NamedTuple):
     strict_through: int
 
 
+class TrustedCloses(NamedTuple):
+    """The number of first closes that are not repeated, and the unit's last windows that they have closed."""
+
+    closes: int
+    windows: Sequence[AuditedWindow]
+
+
+_NO_CLOSES: Final = TrustedCloses(0, ())
 _FIRST_GENERATION: Final = InheritedProgress(_LONG_AGO, _LONG_AGO, 0)
 
 
@@ -132,15 +140,17 @@ def join(
     closes: Sequence[FlagClose],
     contracts: Mapping[str, Contract],
     partition: int,
+    trusted: TrustedCloses = _NO_CLOSES,
 ) -> tuple[DecidedRows, list[AuditedEvent]]:
     """Return the rows that the closes produce for one unit, and the events that are still open.
 
     `arrivals` has the unit's events by the index of the first close that had read them. Closes at which no event
-    arrives and no window ends are skipped.
+    arrives and no window ends are skipped. The events that `trusted` closes had read must have been left open by them.
     """
     unit = UnitJoin(contracts, partition)
-    next_index = 0
-    for arrival_index in [*sorted(arrivals), len(closes)]:
+    unit.resume(trusted.windows, [event for index in arrivals if index < trusted.closes for event in arrivals[index]])
+    next_index = trusted.closes
+    for arrival_index in [*sorted(index for index in arrivals if index >= trusted.closes), len(closes)]:
         # First run the closes that end a window before these events arrive.
         while next_index < arrival_index and (closing_index := unit.next_close(closes, next_index)) < arrival_index:
             unit.close(closes[closing_index])
@@ -170,6 +180,14 @@ class UnitJoin:
         self._closed_until = _LONG_AGO  # the end of the last closed window
         self._are_windows_current = True  # whether the open windows reflect all waiting exposures
 
+    def resume(self, closed_windows: Sequence[AuditedWindow], open_events: Sequence[AuditedEvent]) -> None:
+        """Continue from the state after an earlier close."""
+        for window in sorted(closed_windows, key=attrgetter("start")):
+            self._windows.setdefault(window.variation, []).append(window)
+            self._closed_until = max(self._closed_until, window.end)
+        for event in open_events:
+            self._wait(event)
+
     def next_close(self, closes: Sequence[FlagClose], start_index: int) -> int:
         """Return the index of the first close, from `start_index` on, that ends a window or decides everything."""
         next_window_end = bisect_left(closes, self.next_end, start_index, key=attrgetter("max_cutoff"))
@@ -181,11 +199,8 @@ class UnitJoin:
         for event in sorted(events, key=lambda event: event.kind != "exposure"):
             if self._is_late(event, close):
                 self._add_unjoined("late", event)
-                continue
-            self.waiting.append(event)
-            if event.kind == "exposure":
-                self._are_windows_current = False
-                self.next_end = min(self.next_end, self._window_end_of(event))
+            else:
+                self._wait(event)
 
     def close(self, close: FlagClose) -> None:
         """Turn ended fact windows into facts, and mark events that can no longer join a window as unjoined."""
@@ -214,6 +229,12 @@ class UnitJoin:
                 self.next_end = min(self.next_end, window.end)
                 waiting += events
         self.waiting = waiting
+
+    def _wait(self, event: AuditedEvent) -> None:
+        self.waiting.append(event)
+        if event.kind == "exposure":
+            self._are_windows_current = False
+            self.next_end = min(self.next_end, self._window_end_of(event))
 
     def _is_late(self, event: AuditedEvent, close: FlagClose) -> bool:
         """Return whether the event is too old, would change a closed window, or belongs to a closed window."""

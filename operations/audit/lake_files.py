@@ -39,7 +39,7 @@ def store_files(
         data = _read(storage, manifest, file)
         if data is None:
             report.add_fault("files", "missing", file.name)
-        elif (len(data), zlib.crc32(data)) != (file.size, file.crc32):
+        elif not _is_intact(file, data):
             report.add_fault("files", "changed", f"{file.name} ({len(data)} bytes, {file.size} when written)")
         elif not _has_columns(file, data, schemas[table]):
             report.add_fault("files", "with other columns", file.name)
@@ -48,6 +48,21 @@ def store_files(
         elif table == "segments":
             for events in open_segment(file, pa.BufferReader(data)).tables(EVENT.names):
                 tables.add_table(table, events)
+
+
+def checkpoint_of(file: FileRef) -> int:
+    """Return the newest checkpoint whose rows a table file has."""
+    return int(file.name.rsplit("-", 2)[1])
+
+
+def read_intact(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | None:
+    """Return a file's content; None if it is missing or changed. Raises FilesMoved."""
+    data = _read(storage, manifest, file)
+    return data if data is not None and _is_intact(file, data) else None
+
+
+def _is_intact(file: StoredFile, data: bytes) -> bool:
+    return (len(data), zlib.crc32(data)) == (file.size, file.crc32)
 
 
 def _has_columns(file: StoredFile, data: bytes, schema: pa.Schema) -> bool:

@@ -1,6 +1,7 @@
 """Checks that count and compare offsets, in SQL: see offsets.sql."""
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import fields
 from importlib.resources import files
 from typing import Final
@@ -14,11 +15,13 @@ from operations.audit.events import AuditedEvent
 from operations.audit.report import AuditReport
 from operations.audit.scratch import ScratchTables
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
-from sinks.committing.manifest import Manifest
+from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats.tables import TABLES, UNIT_EVENTS
 
 VIEWS: Final = (files(__package__) / "offsets.sql").read_text(encoding="utf-8")
 """The views that the checks read, in SQL."""
+
+_FATES: Final = {"events": "joined", "unit_events": "by_unit"}
 
 _TEXT: Final = pa.string()
 _NUMBER: Final = pa.int64()
@@ -28,7 +31,9 @@ _RECORD: Final = {"topic": _TEXT, "offset": _NUMBER, "reason": _TEXT, "digest": 
 SCHEMAS: Final = {
     **TABLES,
     "segments": plain_schema(EVENT),
-    "topics": pa.schema({"topic": _TEXT} | dict.fromkeys(("first_offset", "next_offset", "closed_offset"), _NUMBER)),
+    "topics": pa.schema(
+        {"topic": _TEXT} | dict.fromkeys(("first_offset", "next_offset", "closed_offset", "since_offset"), _NUMBER)
+    ),
     "starts": pa.schema({"topic": _TEXT, "start_offset": _NUMBER, "has_letters": pa.bool_()}),
     "undelivered": _RANGES,
     "removed": _RANGES,
@@ -57,12 +62,29 @@ def compare_offsets(check: str, tables: ScratchTables, partition: int, report: A
             report.add_fault(check, fault, f"{topic} [{partition}] offset {first_offset}", int(count))
 
 
-def compare_totals(tables: ScratchTables, manifest: Manifest, report: AuditReport) -> None:
-    """Compare the running totals of the manifest with the rows of the tables."""
-    row_counts = dict(tables.query("FROM totals"))
-    for fate in sorted({*row_counts, *manifest.totals}):
-        total = manifest.totals.get(fate, 0)
-        in_tables = int(row_counts.get(fate, 0))
+def compare_totals(
+    tables: ScratchTables, manifest: Manifest, unread_files: Collection[FileRef], report: AuditReport
+) -> None:
+    """Compare the running totals of the manifest with the rows of the tables.
+
+    An unread file counts with the rows that the manifest lists for it. Its table's reasons are then added up.
+    """
+    unread = Counter[str]()
+    for file in unread_files:
+        unread[_FATES.get(file.table, file.table)] += file.rows
+
+    def add_up(counts: Iterable[tuple[str, int]]) -> Counter[str]:
+        sums = Counter[str]()
+        for fate, count in counts:
+            table = fate.partition(".")[0]
+            sums[table if table in unread else fate] += int(count)
+        return sums
+
+    totals = add_up(manifest.totals.items())
+    row_counts = add_up([*tables.query("FROM totals"), *unread.items()])
+    for fate in sorted({*row_counts, *totals}):
+        total = totals[fate]
+        in_tables = row_counts[fate]
         report.count("totals", "totals")
         if total != in_tables:
             example = f"partition {manifest.partition}: {fate} is {total:,}, the tables have {in_tables:,}"
@@ -114,8 +136,9 @@ class ReroutedRecords:
             for _, _, records in reader.read(spans):
                 missing.difference_update(_origins(records))
         for topic, partition, offset in (origin.rsplit("/", 2) for origin in sorted(missing)):
-            # If the earliest records of a topic were not read, the copy may be among them.
-            if topic not in self._truncated_topics:
+            if topic in self._truncated_topics:
+                report.mark_incomplete(f"some copies are not among the records that were read of {topic}", "copies")
+            else:
                 report.add_fault("copies", "missing", f"{topic} [{partition}] offset {offset}")
 
 

@@ -74,6 +74,9 @@ CREATE VIEW delivered WITH (defer_binding) AS
 SELECT topic, "offset" AS first_offset, "offset" + 1 AS next_offset FROM read
 UNION ALL SELECT topic, first_offset, next_offset FROM undelivered;
 
+-- A row is the range of a topic's offsets whose files the audit has read: all, unless --since leaves out earlier ones.
+CREATE VIEW in_scope WITH (defer_binding) AS SELECT topic, since_offset AS first_offset, next_offset FROM topics;
+
 -- A row is the range of a topic's offsets that the audit has read.
 CREATE VIEW audited WITH (defer_binding) AS
 SELECT topic, start_offset AS first_offset, next_offset FROM topics JOIN starts USING (topic);
@@ -106,10 +109,10 @@ FROM covered
 WHERE first_offset <> reached AND offsets > 0;
 
 CREATE VIEW check_account WITH (defer_binding) AS
-SELECT topic, first_offset AS "offset", next_offset - first_offset AS offsets, NULL AS fault FROM topics
+SELECT topic, first_offset AS "offset", next_offset - first_offset AS offsets, NULL AS fault FROM in_scope
 UNION ALL
 SELECT topic, "offset", offsets, if(is_missing, 'without a fate', 'with two fates') AS fault
-FROM miscounted('accounted', 'topics')
+FROM miscounted('accounted', 'in_scope')
 UNION ALL
 SELECT topic, first_offset, 1, 'twice in segments' FROM waiting WHERE times > 1
 UNION ALL

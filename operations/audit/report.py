@@ -13,7 +13,7 @@ from sinks.storage import DAMAGED_FILE_FIX
 _DEFECT: Final = "report this output as a defect; a new lake that reads the topics again has the right rows"
 _LOST_FILE: Final = f"{DAMAGED_FILE_FIX}; for a file in segments/, evidence topics adopt records the loss and continues"
 
-_COUNTED_NOUNS: Final = ("manifest", "contract", "file", "total", "unit")
+_COUNTED_NOUNS: Final = ("manifest", "contract", "file", "total", "unit", "offset", "close")
 
 CHECKS: Final = {
     "manifests": ("Every manifest can be read and belongs to this lake.", DAMAGED_FILE_FIX),
@@ -98,8 +98,11 @@ class AuditCheck:
 class AuditReport:
     """Collects the results of all checks."""
 
-    def __init__(self, lake_id: str) -> None:
+    def __init__(self, lake_id: str, since: int | None = None) -> None:
         self.lake_id = lake_id
+        self.since = since
+        self.left_out = dict.fromkeys(("offsets", "files", "closes"), 0)
+        """How many of each are not audited, because they are before `since`."""
         self.partitions: list[int] = []
         self.kept_since: dict[str, int] = {}
         """For events and facts: the time (µs) before which retention has deleted them."""
@@ -132,6 +135,10 @@ class AuditReport:
         for check in checks:
             self._checks[check].incomplete_reasons[reason] = None
 
+    def leave_out(self, items: Literal["offsets", "files", "closes"], number: int) -> None:
+        """Add to the number of items that `since` leaves out."""
+        self.left_out[items] += number
+
     def record_retention(self, table: str, since: int) -> None:
         """Record that retention has deleted a table's rows before `since`, which is 0 if it has deleted nothing."""
         if since > self.kept_since.get(table, 0):
@@ -151,12 +158,16 @@ class AuditReport:
             records = "unknown" if gap.records is None else f"{gap.records:,}"
             place = f"{gap.topic} [{gap.partition}] of generation {gap.generation}, from offset {gap.first_offset}"
             yield f"recorded gap ({gap.reason}): {place}; records lost: {records}"
+        scope = " since the last change of topics" if has_changed_topics else ""
+        if self.since is not None and any(self.left_out.values()):
+            offsets, files, closes = (_describe_count(count, items) for items, count in self.left_out.items())
+            yield f"left out by --since: {offsets}, {files}, and the facts and fates from {closes}"
+            scope = f" since {format_time(self.since)}{scope and ' and'}{scope}"
         if wrong := [check.name for check in self.checks if check.wrong]:
             yield f"verdict: wrong: {', '.join(wrong)}"
         elif undone := [check.name for check in self.checks if check.obstacles]:
             yield f"verdict: nothing wrong; not fully checked: {', '.join(undone)}"
         else:
-            scope = " since the last change of topics" if has_changed_topics else ""
             exception = ", except for the recorded gaps" if self.gaps else ""
             yield f"verdict: the lake matches its input{scope}{exception}"
 
@@ -164,6 +175,7 @@ class AuditReport:
         checks = [check.as_json() for check in self.checks]
         kept_since = {table: format_time(since) for table, since in self.kept_since.items()}
         about = {"lake_id": self.lake_id, "partitions": self.partitions, "clean": self.clean}
+        about |= {"since": None if self.since is None else format_time(self.since), "left_out": self.left_out}
         return {**about, "kept_since": kept_since, "gaps": [*map(dict, self.gaps)], "checks": checks}
 
 

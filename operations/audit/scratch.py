@@ -1,5 +1,6 @@
 """Temporary tables on disk, queried with DuckDB, so that a partition of any size is audited in little memory."""
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -17,6 +18,7 @@ from unit_metrics.files.session import limit_memory
 
 _MEMORY_LIMIT_MB: Final = 500  # DuckDB sorts and joins larger tables on disk
 _BATCH_ROWS: Final = 2_048
+_FILE_BYTES: Final = 16 * 2**20
 
 
 class ScratchTables:
@@ -31,11 +33,10 @@ class ScratchTables:
         self._database = duckdb.connect(config={"temp_directory": self._temporary.name})
         limit_memory(self._database, _MEMORY_LIMIT_MB)
         self._schemas = schemas
-        self._writers: dict[str, pq.ParquetWriter] = {}
+        self._pending: dict[str, list[pa.Table]] = {}
+        self._pending_bytes = Counter[str]()
 
     def close(self) -> None:
-        for writer in self._writers.values():
-            writer.close()
         self._database.close()
         self._temporary.cleanup()
 
@@ -49,9 +50,11 @@ class ScratchTables:
         if not len(rows):
             return
         schema = self._schemas[table]
-        if table not in self._writers:
-            self._writers[table] = _open_writer(self._new_file(table), schema)
-        self._writers[table].write_table(rows.select(schema.names).cast(schema))
+        pending = self._pending.setdefault(table, [])
+        pending.append(rows.select(schema.names).cast(schema))
+        self._pending_bytes[table] += pending[-1].nbytes
+        if self._pending_bytes[table] >= _FILE_BYTES:
+            self._flush(table)
 
     def add_file(self, table: str, name: str, data: bytes) -> None:
         """Add the rows of a Parquet file of the lake to its table."""
@@ -59,8 +62,8 @@ class ScratchTables:
 
     def define(self, sql: str = "") -> None:
         """Finish the tables, and define views on them in SQL; no rows can be added afterwards."""
-        for writer in self._writers.values():
-            writer.close()
+        for table in [*self._pending]:
+            self._flush(table)
 
         # Defining a macro opens all files that it reads, so the SQL runs while the tables are still empty.
         for table, schema in self._schemas.items():
@@ -90,10 +93,19 @@ class ScratchTables:
         result = stream_batches(self._database.sql(sql), _BATCH_ROWS)
         file = self._directory / f"{self._file_count}.ordered"
         self._file_count += 1
-        with _open_writer(file, result.schema) as writer:
+        # Unlike Parquet, this format has no footer that grows with each batch.
+        with pa.ipc.new_stream(
+            file, result.schema, options=pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
+        ) as writer:
             for batch in result:
                 writer.write_batch(batch)
-        yield from pq.ParquetFile(file).iter_batches(_BATCH_ROWS)
+        with pa.OSFile(str(file)) as source:
+            yield from pa.ipc.open_stream(source, options=pa.ipc.IpcReadOptions(use_threads=False))
+
+    def _flush(self, table: str) -> None:
+        rows = pa.concat_tables(self._pending.pop(table))
+        del self._pending_bytes[table]
+        pq.write_table(rows, self._new_file(table), compression="lz4", write_statistics=False)
 
     def _define_table(self, table: str, query: str) -> None:
         self._database.execute(f"CREATE OR REPLACE VIEW {table} WITH (defer_binding) AS {query}")
@@ -104,7 +116,3 @@ class ScratchTables:
         (self._directory / table).mkdir(exist_ok=True)
         self._file_count += 1
         return self._directory / table / f"{self._file_count}{suffix}"
-
-
-def _open_writer(file: Path, schema: pa.Schema) -> pq.ParquetWriter:
-    return pq.ParquetWriter(file, schema, compression="lz4", write_statistics=False)

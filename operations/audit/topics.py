@@ -20,6 +20,7 @@ from contracts.records import Record
 from contracts.times import MAX_TIME
 from operations.audit.offsets import ReroutedRecords
 from operations.audit.report import TOPIC_CHECKS, AuditReport
+from operations.audit.scope import AuditScope
 from operations.audit.scratch import ScratchTables
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
@@ -39,6 +40,7 @@ class AuditedTopics:
     def store(  # noqa: PLR0913, PLR0917 - what to read, and where to put it
         self,
         manifest: Manifest,
+        scope: AuditScope,
         contracts: Mapping[str, Contract],
         tables: ScratchTables,
         copies: ReroutedRecords,
@@ -55,10 +57,11 @@ class AuditedTopics:
         try:
             for kind in KINDS:
                 topic = manifest.topics[kind]
-                start = starts[topic.name] = self._first_offset_to_read(topic, partition)
-                if start > topic.first_offset:
-                    progress(start - topic.first_offset)
-                    why = f"{topic.name} [{partition}] was read from offset {start} on, not from {topic.first_offset}"
+                wanted = scope.first_offsets.get(topic.name, topic.first_offset)
+                start = starts[topic.name] = max(wanted, self._first_offset_to_read(topic, partition))
+                if start > wanted:
+                    progress(start - wanted)
+                    why = f"{topic.name} [{partition}] was read from offset {start} on, not from {wanted}"
                     report.mark_incomplete(f"{why}: units with earlier records are left out", *_CHECKS_OF_RECORDS)
                 reader = RecordReader(kind, manifest, contracts)
                 for records in self._read(topic.name, partition, start, topic.next_offset):

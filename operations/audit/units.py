@@ -16,7 +16,15 @@ from contracts.flags import Contract
 from contracts.times import format_time
 from operations.audit import legacy_results
 from operations.audit.events import AuditedEvent
-from operations.audit.join import DecidedRows, FlagClose, InheritedProgress, closes_of, join
+from operations.audit.join import (
+    AuditedWindow,
+    DecidedRows,
+    FlagClose,
+    InheritedProgress,
+    TrustedCloses,
+    closes_of,
+    join,
+)
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
 from operations.audit.rows import ROUNDING, TableRow, fact_key, position
@@ -39,6 +47,15 @@ _QUERIES: Final = {
     "events": "SELECT * EXCLUDE (generation) FROM events",
     "unjoined": "SELECT * EXCLUDE (generation) FROM unjoined",
 }
+# A compacted file may also have events from before the scope, whose facts were not read.
+_CLOSED_EVENTS: Final = """
+    SELECT topic, "offset"
+    FROM events
+        JOIN topics USING (topic)
+        LEFT JOIN (SELECT flag_key, unit_id, variation AS fact_variation, window_start, checkpoint FROM facts)
+            USING (flag_key, unit_id, fact_variation, window_start)
+    WHERE coalesce(checkpoint <= {checkpoint}, "offset" < since_offset)
+"""
 _PSEUDONYM: Final = re.compile(r"forgotten-[0-9a-f]{32}")  # replaces a forgotten ID in the rows of other units
 _MAX_EXAMPLE_LENGTH: Final = 80  # characters of a value in an example
 
@@ -46,8 +63,13 @@ _MAX_EXAMPLE_LENGTH: Final = 80  # characters of a value in an example
 class PastCloses:
     """The closes of a partition, oldest first, and the offsets at which each contract version was in use."""
 
-    def __init__(self, manifest: Manifest, closes: Sequence[Close], contracts: Mapping[str, Contract]) -> None:
+    def __init__(
+        self, manifest: Manifest, closes: Sequence[Close], contracts: Mapping[str, Contract], trusted: int = 0
+    ) -> None:
         self.contracts = contracts
+        self.partition = manifest.partition
+        self.trusted = closes[:trusted]
+        """The first closes, which the audit does not repeat."""
         self._manifest = manifest
         self._closes = closes
         names = [topic.name for topic in manifest.topics.values()]
@@ -100,17 +122,28 @@ class PastCloses:
 
 
 def compare_units(
-    tables: ScratchTables, partition: int, history: PastCloses, start_offsets: Mapping[str, int], report: AuditReport
+    tables: ScratchTables,
+    history: PastCloses,
+    start_offsets: Mapping[str, int],
+    begin_step: Callable[[int], Callable[[int], None]],
+    report: AuditReport,
 ) -> None:
     """Join the events of each unit, and compare the result with the tables and segments.
 
     `start_offsets` are the offsets from which the topics were read. A unit is left out if the lake has earlier records
-    of it, or if some of its rows were removed.
+    of it, or if some of its rows were removed. `begin_step` takes the number of records, and returns a function that
+    counts them for the progress.
     """
-    for flag_key, units in groupby(_read_units(tables), key=itemgetter(0)):
+    partition = history.partition
+    queries = _queries_after(history.trusted[-1]) if history.trusted else _QUERIES
+    [(record_count,)] = tables.query(f"SELECT count(*) FROM ({queries['records']})")  # noqa: S608 - our own query
+    advance = begin_step(record_count)
+    for flag_key, units in groupby(_read_units(tables, queries), key=itemgetter(0)):
         closes = history.closes_of(flag_key)
         have_windows_grown = len({close.longest_window for close in closes if close.longest_window}) > 1
         for _, unit_rows in units:
+            advance(len(unit_rows["records"]))
+            trusted = _take_trusted_rows(unit_rows, history, closes, start_offsets)
             stored_versions = _stored_versions(unit_rows)
             has_unread_records = any(offset < start_offsets.get(topic, 0) for topic, offset in stored_versions)
             if unit_rows["removed_units"] or has_unread_records:
@@ -122,7 +155,11 @@ def compare_units(
             legacy_results.allow_plain_numeric_ids(unit_rows)
             legacy_results.allow_ignored_request_ids(unit_rows)
             joined, still_open = join(
-                history.arrivals(unit_rows.pop("records"), stored_versions), closes, history.contracts, partition
+                history.arrivals(unit_rows.pop("records"), stored_versions),
+                closes,
+                history.contracts,
+                partition,
+                trusted,
             )
             _allow_known_differences(joined, unit_rows, history.contracts, have_windows_grown=have_windows_grown)
 
@@ -134,6 +171,46 @@ def compare_units(
             for event in still_open:
                 if (event.topic, event.offset) not in stored_versions:
                     report.add_fault("open", "missing", f"{event.topic} [{partition}] offset {event.offset}")
+
+
+def _queries_after(close: Close) -> dict[str, str]:
+    """Return the `_QUERIES` without the events of the windows that were closed up to a close."""
+    closed = _CLOSED_EVENTS.format(checkpoint=close.seq)
+    return _QUERIES | {
+        table: f'{_QUERIES[table]} ANTI JOIN ({closed}) USING (topic, "offset")' for table in ("records", "events")
+    }
+
+
+def _take_trusted_rows(
+    unit_rows: dict[str, Any], history: PastCloses, closes: Sequence[FlagClose], start_offsets: Mapping[str, int]
+) -> TrustedCloses:
+    """Remove a unit's facts and unjoined events that the trusted closes have decided, and return their windows."""
+    count = len(history.trusted)
+    if not count:
+        return TrustedCloses(0, ())
+    last = closes[count - 1]
+    windows = [
+        AuditedWindow(fact["variation"], fact["window_start"], fact["window_end"], is_closed=True)
+        for fact in unit_rows["facts"]
+        if fact["checkpoint"] <= last.checkpoint
+    ]
+    unit_rows["facts"] = [fact for fact in unit_rows["facts"] if fact["checkpoint"] > last.checkpoint]
+
+    def is_decided(row: TableRow) -> bool:
+        arrival = history.arrival(*position(row))
+        if arrival >= count:
+            return False
+        is_unread = row["offset"] < start_offsets.get(row["topic"], 0)
+        if is_unread or row["reason"] == "late" or closes[arrival].next_full_close < count:
+            return True
+        if row["reason"] == "duplicate":
+            return any(row["event_time"] < window.end for window in windows)
+        return bool(row["event_time"] <= last.decided_through)
+
+    decided = {position(row) for row in unit_rows["unjoined"] if is_decided(row)}
+    unit_rows["unjoined"] = [row for row in unit_rows["unjoined"] if position(row) not in decided]
+    unit_rows["records"] = [event for event in unit_rows["records"] if (event.topic, event.offset) not in decided]
+    return TrustedCloses(count, windows)
 
 
 def _stored_versions(unit_rows: Mapping[str, Any]) -> dict[tuple[str, int], str]:
@@ -169,9 +246,9 @@ def _as_outside_window(unjoined: RowList) -> PackedRows:
     return rows
 
 
-def _read_units(rows: ScratchTables) -> Iterator[tuple[str, dict[str, Any]]]:
+def _read_units(rows: ScratchTables, queries: Mapping[str, str]) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield each unit's flag key, and its rows by table. The rows of `records` are `AuditedEvent` objects."""
-    streams = [_read_sorted_by_unit(rows, table) for table in _QUERIES]
+    streams = [_read_sorted_by_unit(rows, table, query) for table, query in queries.items()]
     sorted_rows = merge(*streams, key=itemgetter(0))  # item 0 is the pair of flag key and unit ID
     for (flag_key, _), unit_rows in groupby(sorted_rows, key=itemgetter(0)):
         # Records and facts stay plain objects. The other rows are packed, to save memory.
@@ -181,9 +258,9 @@ def _read_units(rows: ScratchTables) -> Iterator[tuple[str, dict[str, Any]]]:
         yield flag_key, tables
 
 
-def _read_sorted_by_unit(rows: ScratchTables, table: str) -> Iterator[tuple[tuple[str, str], str, Any]]:
+def _read_sorted_by_unit(rows: ScratchTables, table: str, query: str) -> Iterator[tuple[tuple[str, str], str, Any]]:
     """Yield `((flag key, unit ID), table, row)` for each row of a table, sorted by flag key and unit ID."""
-    for batch in rows.stream_sorted(f"{_QUERIES[table]} ORDER BY flag_key, unit_id"):
+    for batch in rows.stream_sorted(f"{query} ORDER BY flag_key, unit_id"):
         columns = {name: _to_python(batch.column(name)) for name in batch.schema.names}
         units = zip(columns["flag_key"], columns["unit_id"], strict=True)
         for unit, cells in zip(units, zip(*columns.values(), strict=True), strict=True):

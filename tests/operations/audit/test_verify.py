@@ -423,12 +423,13 @@ def test_units_without_an_earlier_record_are_compared(lab: Lab) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("start", [0, 1, 3, 99])
 def test_an_undamaged_lake_passes_the_audit_from_any_start_offset(lab: Lab, start: int) -> None:
-    calls: list[tuple[int, int]] = []
+    calls: list[tuple[str, float | None]] = []
     topics = topics_of(lab, **dict.fromkeys(TOPICS, start))
-    report = audit(lab.storage, topics, progress=lambda done, total: calls.append((done, total)))
+    report = audit(lab.storage, topics, progress=lambda step, share: calls.append((step, share)))
     assert report.clean
-    assert calls == sorted(calls)
-    assert calls[-1] == (14, 14)
+    shares = [share or 0 for step, share in calls if step == "Partition 1 of 1: reading topics"]
+    assert shares == sorted(shares)
+    assert shares[-1] == 1
     assert [check.name for check in report.checks if check.incomplete_reasons] == (
         ["input", "refused", "facts", "events", "unjoined", "open", "unit events", "copies"] if start else []
     )

@@ -15,9 +15,10 @@ from hypothesis import strategies as st
 from contracts.errors import Fenced
 from contracts.flags import ContractBook
 from operations.audit.audit import audit
+from sinks.committing.archives import read_closes
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
-from tests.support.lake.auditing import audited, topics_of
+from tests.support.lake.auditing import audited, newest, topics_of
 from tests.support.pipeline.lab import FLAG, HOUR, TOPICS, Lab, contract, exposure, outcome
 
 pytestmark = pytest.mark.slow
@@ -161,3 +162,15 @@ def test_a_randomly_generated_lake_passes_the_audit_from_any_start_offset(seed: 
     lab = Story(random.Random(seed)).run()  # noqa: S311 - a random history
     found = audit(lab.storage, topics_of(lab, **dict(zip(TOPICS, starts, strict=True))))
     assert found.clean, [*found.lines()]
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_randomly_generated_lake_passes_the_audit_since_any_close(seed: int) -> None:
+    story = Story(random.Random(seed))  # noqa: S311 - a random history
+    for _ in range(6):
+        lab = story.run()
+    close = story.rng.choice([*read_closes(lab.storage, newest(lab.storage))])
+    found = audit(lab.storage, topics_of(lab), since=close.closed_through)
+    assert {check.status for check in found.checks} == {"ok"}, [*found.lines()]
+    assert found.left_out["closes"]
+    assert not any(check.counts["units left out"] for check in found.checks)

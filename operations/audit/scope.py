@@ -1,0 +1,79 @@
+"""Chooses what `evidence verify --since` reads of a partition.
+
+The audit trusts one past close, and repeats all later closes. For example, the time is last night at 22:00, and a fact
+window lasts a day. The windows that were open at 22:00 began up to a day earlier, so the topics are read from there on.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from contracts.durations import DAY
+from operations.audit.lake_files import checkpoint_of, read_intact
+from sinks.committing.manifest import Close, FileRef, Manifest
+from sinks.formats.tables import day_of
+from sinks.storage import Storage
+
+_WINDOWS_OF_CONTEXT: Final = 3
+"""An event waits for one window. Its fate depends on windows that ended one window before it, and began one earlier."""
+
+
+@dataclass(frozen=True)
+class AuditScope:
+    """The part of a partition that is audited."""
+
+    files: Sequence[FileRef]
+    """They have the rows of all records from `first_offsets` on."""
+    first_offsets: Mapping[str, int] = field(default_factory=dict)
+    """By topic. Other topics are audited from their start."""
+    trusted_closes: int = 0
+    """How many of the partition's first closes are not repeated."""
+
+
+def scope_since(
+    storage: Storage, manifest: Manifest, files: Sequence[FileRef], closes: Sequence[Close], since: int
+) -> AuditScope:
+    """Return what is needed to repeat the closes after the watermark reached `since`, in µs. Raises FilesMoved."""
+    watermarks = [close.closed_through for close in closes if close.closed_through <= since]
+    if not watermarks:
+        return AuditScope(files)
+    trusted = closes[: bisect_left(watermarks, watermarks[-1]) + 1]  # a stalled watermark hides no later close
+    last = trusted[-1]
+
+    cutoff = last.closed_through - last.allowed_lateness - last.allowed_earliness
+    window = max((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
+    facts_since = cutoff - _WINDOWS_OF_CONTEXT * window
+    if any(horizon.facts_since > facts_since for horizon in manifest.horizons.values()):
+        return AuditScope(files)  # retention has deleted the windows from which to continue
+
+    later_files = [file for file in files if file.table == "events" and checkpoint_of(file) > last.seq]
+    needed = [*_lowest_offsets(storage, manifest, later_files, windows_since=cutoff - window)]
+    needed += [(topic, first) for segment in manifest.segments for topic, (first, _) in segment.offsets.items()]
+
+    # A record's row is written after the record was read. So reading starts at a close, and skips the files up to it.
+    for start in reversed(trusted):
+        if all(start.next_offsets.get(topic, 0) <= offset for topic, offset in needed):
+            selected = [file for file in files if checkpoint_of(file) > start.seq or _has_facts(file, facts_since)]
+            return AuditScope(selected, start.next_offsets, len(trusted))
+    return AuditScope(files, trusted_closes=len(trusted))
+
+
+def _has_facts(file: FileRef, since: int) -> bool:
+    return file.table == "facts" and day_of(file) + DAY > since
+
+
+def _lowest_offsets(
+    storage: Storage, manifest: Manifest, files: Sequence[FileRef], windows_since: int
+) -> Iterator[tuple[str, int]]:
+    """Yield for each file and topic the lowest offset in the windows that began from a time on."""
+    for file in files:
+        if data := read_intact(storage, manifest, file):  # the check of files reports the others
+            events = pq.ParquetFile(pa.BufferReader(data)).read(["topic", "offset", "window_start"])
+            recent = events.filter(pc.field("window_start").cast(pa.int64()) >= windows_since)
+            for row in recent.group_by("topic").aggregate([("offset", "min")]).to_pylist():
+                yield row["topic"], row["offset_min"]
