@@ -15,7 +15,8 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from cli.console import ExitCode, JsonOption, decode_argument, print_result, print_table, progress_bar
+from cli.console import ExitCode, JsonOption, decode_argument, print_result, print_table
+from cli.progress import delayed_progress
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
 from contracts.formatting import count_of
 from contracts.text import safe_text
@@ -96,8 +97,8 @@ def forget(  # noqa: PLR0913, PLR0917 - typer reads the options from here
         clock=Clock().now,
         new_id=lambda: uuid4().hex[:12],
     )
-    with progress_bar("partitions read") as progress:
-        erased = erasure.preview() if dry_run else erasure.run(partial(await_workers, settings, progress))
+    with delayed_progress() as erasure.progress:
+        erased = erasure.preview() if dry_run else erasure.run(partial(await_workers, settings, erasure.progress))
     if rows := [
         line for line in erased.not_found if line in file_ids and column is None and re.search("[,;\t|]", line)
     ]:

@@ -2,7 +2,7 @@
 
 import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -26,6 +26,7 @@ from sinks.exports import export_destinations
 from sinks.folders import Folder
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
+from unit_metrics.tasks.progress import Progress
 
 _WORKER_TIMEOUT_S: Final = 60.0  # give up after this long without a new checkpoint; a rebalance takes less
 _RELAY_TIMEOUT_S: Final = 15.0  # give up after this long without progress; a relay commits every two seconds
@@ -39,11 +40,9 @@ class ExternalCopy(msgspec.Struct, frozen=True):
     what_to_do: str
 
 
-def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> str:
-    """Wait until the lake has all records published so far. Return an empty string, or the reason for giving up.
-
-    `progress` is called with the number of finished partitions, and the total.
-    """
+def await_workers(settings: Settings, progress: Progress) -> str:
+    """Wait until the lake has all records published so far. Return why it gave up, or an empty string."""
+    progress("Waiting for workers", None)
     try:
         relay_problem = _await_relays(settings)
         ends = topic_offsets(settings)
@@ -62,7 +61,7 @@ def await_workers(settings: Settings, progress: Callable[[int, int], None]) -> s
         manifests = newest
 
         unread = unread_partitions(manifests, ends)
-        progress(partitions - len(unread), partitions)
+        progress("Waiting for workers", (partitions - len(unread)) / partitions)
         if not unread:
             return relay_problem
         if time.monotonic() - changed_at >= timeout_s:

@@ -33,6 +33,7 @@ from sinks.maintenance.side_files import erase_in_histories, unreachable_files
 from sinks.maintenance.tombstones import TombstoneCutoff, TombstoneStore, attribute_id
 from sinks.storage import open_storage
 from sinks.storage.temporary import process_directory
+from unit_metrics.tasks.progress import Progress, no_progress
 
 _MAX_HINTS: Final = 10
 
@@ -72,6 +73,7 @@ class ErasureRequest:
     """Whether a relay is in use. A relay may publish a unit's old events later, with new Kafka timestamps."""
     clock: Callable[[], int]
     new_id: Callable[[], str]
+    progress: Progress = no_progress
 
     def __post_init__(self) -> None:
         """Open the lake, and resume the journal of the same request if there is one.
@@ -166,6 +168,7 @@ class ErasureRequest:
             rename=self._pseudonym if self.keep_facts else None,
             mentions=self._mention_eraser(),
             on_found=self._add_tombstones,
+            progress=self.progress,
         )
 
     def _mention_eraser(self) -> MentionEraser:

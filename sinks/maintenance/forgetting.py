@@ -8,6 +8,7 @@ Files never change, so the new table files are made first, in a temporary direct
 however much there is to rewrite.
 """
 
+import itertools
 import zlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -22,13 +23,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from contracts.columns import plain_schema
 from contracts.errors import Fenced, LakeError, StorageUnavailable
 from sinks.committing.archives import table_files
 from sinks.committing.commit import detect_fencing, recover_partition
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef
 from sinks.folders import Folder
 from sinks.formats.arrays import Booleans, to_microseconds
-from sinks.formats.parquet import FileOrigin, origin_of_replacement, write_pieces
+from sinks.formats.parquet import HIGH_CARDINALITY_COLUMNS, FileOrigin, origin_of_replacement, write_pieces
 from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
 from sinks.formats.segments import RESIDUE, SEGMENT, open_segment, rewrite_state_files
 from sinks.formats.tables import TABLES, edit_count, read_table_file, replacement_name
@@ -38,6 +40,7 @@ from sinks.storage import ChecksummedWriter, Storage, StoredFile, parallel_map
 from sinks.storage.file_cache import FileCache
 
 _MAX_ATTEMPTS: Final = 100  # a busy worker may commit first; each attempt takes about a second
+_CODED_TEXT: Final = pa.dictionary(pa.int32(), pa.string())
 _PIECE_BYTES: Final = 1 << 20
 _COUNTED_COLUMNS: Final = frozenset({*POSITION_COLUMNS, "unit_id", "reason", "event_time", "last_exposure_at"})
 
@@ -102,6 +105,7 @@ class UnitRemover:
     """Called before a partition is changed."""
     on_step: Callable[[str], None] = lambda _: None
     """Called with each step as it begins, such as "forget stage"."""
+    progress: Callable[[str, float], None] = lambda _step, _share: None
 
     def __post_init__(self) -> None:
         """Start with empty caches."""
@@ -115,8 +119,15 @@ class UnitRemover:
         """Search a partition for the units. Raises FileNotFoundError if workers have replaced a file."""
         tables = [file for file in table_files(self.storage, manifest) if self.units or file.table == "unjoined"]
         files = [*tables, *manifest.segments, *manifest.residue]
+        searched = itertools.count(1)
+
+        def search(file: StoredFile) -> _FileHits:
+            hits = self._search(manifest, file)
+            self.progress(f"Searching partition {manifest.partition}", next(searched) / len(files))
+            return hits
+
         matches = UnitMatches()
-        for file, hits in zip(files, parallel_map(partial(self._search, manifest), files), strict=True):
+        for file, hits in zip(files, parallel_map(search, files), strict=True):
             matches.add(hits.mentions)
             if hits.rows or hits.mentions.erased:
                 matches.files.add(file.name)
@@ -177,7 +188,7 @@ class UnitRemover:
                 is_chosen = self._are_chosen(rows)
                 if is_chosen.any():
                     columns = [name for name in rows.column_names if name in _COUNTED_COLUMNS]
-                    hits.rows.append(rows.select(columns).filter(pa.array(is_chosen)))
+                    hits.rows.append(_decode(rows.select(columns).filter(pa.array(is_chosen))))
                 self._note_mentions(rows, is_chosen, hits.mentions)
             self._hits[file.name] = hits
         return self._hits[file.name]
@@ -192,8 +203,12 @@ class UnitRemover:
                 matches.remaining |= after
 
     def _read(self, manifest: Manifest, file: StoredFile) -> Iterator[pa.Table]:
+        """Yield the rows of a file with the columns that a search needs."""
         if isinstance(file, FileRef):
-            yield from read_table_file(self.storage, file, TABLES[file.table].names)
+            schema = TABLES[file.table]
+            searched = {*MentionEraser.searched_columns(schema), *_COUNTED_COLUMNS, "stage"}
+            columns = [name for name in schema.names if name in searched]
+            yield from read_table_file(self.storage, file, columns, _repeating_texts(schema))
         elif isinstance(file, SegmentRef):
             for rows in open_segment(file, self.storage.source(file)).tables(SEGMENT.names):
                 yield with_positions(rows, manifest.generation, manifest.partition)
@@ -210,7 +225,11 @@ class UnitRemover:
 
     def _write_files(self, base: Manifest, matches: UnitMatches, files: Sequence[FileRef]) -> NewFiles:
         origin = self._rewriter.stage(base)
-        replacements = [self._write_replacement(base, file, origin) for file in files if file.name in matches.files]
+        changed = [file for file in files if file.name in matches.files]
+        replacements = []
+        for number, file in enumerate(changed):
+            self.progress(f"Rewriting partition {base.partition}", number / len(changed))
+            replacements.append(self._write_replacement(file, origin))
 
         def clean_events(rows: pa.Table) -> pa.Table:
             return self._drop_chosen(with_positions(rows, base.generation, base.partition)).select(SEGMENT.names)
@@ -224,13 +243,16 @@ class UnitRemover:
         tables += [self._upload(file, origin) for file in replacements if file.rows]
         return NewFiles(origin, segments, residue, tables, {self.rule: matches.removal})
 
-    def _write_replacement(self, base: Manifest, file: FileRef, origin: FileOrigin) -> FileRef:
+    def _write_replacement(self, file: FileRef, origin: FileOrigin) -> FileRef:
         """Write the remaining rows of a table file to a temporary file, and return it; it may have no rows."""
         if file.name in self._replacements:
             return self._replacements[file.name]
 
         path = self.storage.source(file)
         schema = pa.schema([TABLES[file.table].field(name) for name in pq.read_schema(path).names])
+        coded = _repeating_texts(schema)
+        schema = pa.schema([field.with_type(_CODED_TEXT) if field.name in coded else field for field in schema])
+        pieces = read_table_file(self.storage, file, TABLES[file.table].names, coded)
         new_origin = origin_of_replacement({file.name: path}, origin)
         part = len(self._replacements)
 
@@ -240,7 +262,7 @@ class UnitRemover:
 
         with self._scratch.adding(f"{part}.parquet") as copy:
             sink = ChecksummedWriter(copy.write)
-            count = write_pieces(sink, map(remaining_rows, self._read(base, file)), schema, new_origin)
+            count = write_pieces(sink, map(remaining_rows, pieces), schema, new_origin)
 
         name = replacement_name(file.name, f"{new_origin.file_stem}.{part}", edit_count(file.name) + 1)
         replacement = file.model_copy(update={**dict(sink.file(name, count)), "staged": f"{part}.parquet"})
@@ -267,6 +289,16 @@ class UnitRemover:
         if self.mentions is None or not len(rows):
             return rows
         return _edit_rows(rows, self.mentions.candidates(rows), self.mentions.erase_row)
+
+
+def _repeating_texts(schema: pa.Schema) -> set[str]:
+    """Return the columns to keep as dictionary codes, so that each distinct text is searched and written once."""
+    return {field.name for field in schema if field.type == pa.string()} - HIGH_CARDINALITY_COLUMNS - {"unit_id"}
+
+
+def _decode(rows: pa.Table) -> pa.Table:
+    """Return the rows without dictionaries, which would keep the texts of their whole file in memory."""
+    return rows.cast(plain_schema(rows.schema))
 
 
 def _note_latest_times(rows: pa.Table, latest: dict[str, int]) -> None:

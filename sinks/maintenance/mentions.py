@@ -29,7 +29,7 @@ _NUMBER: Final = re.compile(r"[+-]?0*(?P<digits>[1-9][0-9]*(\.[0-9]+)?)")
 _BETWEEN_WORDS: Final = r"(?<![^\W_])(?<!\d\.){}(?![^\W_])"
 _STANDING_ALONE: Final = r"(?<![\w.@+-]){}(?![\w@+-]|\.\w)"  # ann@example.com is not in jo.ann@example.com
 _MAX_ID_WORDS: Final = 8  # `possible_ids` does not find an ID of more words inside a longer text
-_MAX_WORDS_FOR_BYTE_SEARCH: Final = 16  # up to here, searching the raw bytes is quicker than splitting them into words
+_MAX_IDS_FOR_BYTE_SEARCH: Final = 16  # up to here, searching the raw bytes is quicker than splitting them into words
 
 _NOT_FROM_RECORDS: Final = frozenset({"kind", "topic", "reason", "stage", "contract_version", "flags", "state"})
 
@@ -64,13 +64,20 @@ class MentionEraser:
             if words:
                 rarest = min(words, key=lambda word: (frequency[word], word.isalpha(), -len(word)))
                 self._by_word[rarest][spelling] = identifier
+        self._encoded = [spelling.encode() for spelling in spellings]
         self._word_set = pa.array([word.encode() for word in self._by_word], pa.binary())
         self._id_set = pa.array([identifier.encode() for identifier in ids], pa.binary())
+
+    @staticmethod
+    def searched_columns(schema: pa.Schema) -> list[str]:
+        """Return the columns that can mention an ID."""
+        with_texts = [field.name for field in schema if not pa.types.is_primitive(field.type)]
+        return [name for name in with_texts if name not in _NOT_FROM_RECORDS]
 
     def candidates(self, rows: pa.Table) -> Booleans:
         """Return which rows may mention an ID. There can be false positives, but no false negatives."""
         may_mention = np.zeros(len(rows), np.bool_)
-        for name in set(rows.column_names) - _NOT_FROM_RECORDS:
+        for name in self.searched_columns(rows.schema):
             may_mention |= self._search_array(rows[name].combine_chunks())
         if self._numbers and "values" in rows.column_names:
             _, numbers, owners = map_entries(rows["values"])
@@ -167,6 +174,8 @@ class MentionEraser:
         return dict(sorted(spellings.items(), key=lambda item: -len(item[0])))
 
     def _search_array(self, array: pa.Array) -> Booleans:
+        if array.null_count == len(array):
+            return np.zeros(len(array), np.bool_)
         kind = array.type
         if pa.types.is_string(kind) or pa.types.is_binary(kind):
             return self._search_texts(array.cast(pa.binary()))
@@ -189,9 +198,7 @@ class MentionEraser:
         data = buffer.to_pybytes() if buffer else b""
         if b"\\" in data:
             is_hit |= pc.match_substring(texts, "\\").fill_null(fill_value=False).to_numpy(zero_copy_only=False)
-        if len(self._by_word) <= _MAX_WORDS_FOR_BYTE_SEARCH and not any(
-            word.encode() in data for word in self._by_word
-        ):
+        if len(self._encoded) <= _MAX_IDS_FOR_BYTE_SEARCH and not any(spelling in data for spelling in self._encoded):
             return is_hit
 
         buffers = [validity, offsets, pa.py_buffer(data.translate(_WORDS_ONLY))]
