@@ -11,6 +11,7 @@ import msgspec
 import typer
 
 from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, stop_on_signals
+from cli.progress import delayed_progress
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
 from contracts.text import safe_text
 from pipeline.runtime.clock import Clock
@@ -95,7 +96,8 @@ def _export_flags(
     is_complete = True
     for key in dict.fromkeys(requested or known):
         try:
-            exported = export_of(key).run(datetime.now(UTC))
+            with delayed_progress() as progress:
+                exported = export_of(key).run(datetime.now(UTC), progress)
         except StorageUnavailable:
             raise
         except EvidenceError as error:

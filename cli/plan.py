@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from cli.console import JsonOption, print_result, print_table
+from cli.progress import delayed_progress
 from contracts.comparison import SummaryStats
 from contracts.durations import DAY, format_duration
 from contracts.errors import LakeError, SettingsError, UnknownFlag
@@ -83,7 +84,9 @@ def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
     files = load_contracts(settings.flags) if settings.flags.exists() else ()
     contract = next((contract for contract in files if contract.flag_key == flag), None)
     try:
-        observed = observe(settings.lake, flag, datetime.now(UTC), open_engine=engine_for(settings.dask_scheduler))
+        with delayed_progress() as progress:
+            engine = engine_for(settings.dask_scheduler)
+            observed = observe(settings.lake, flag, datetime.now(UTC), open_engine=engine, progress=progress)
     except (LakeError, UnknownFlag) as error:
         if not isinstance(error, UnknownFlag) and not isinstance(error.__cause__, FileNotFoundError):
             raise

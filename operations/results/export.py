@@ -24,6 +24,7 @@ from sinks.storage import Storage, is_bucket, location_of, open_storage
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
+from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_experiment
 from unit_metrics.views.calls import CallFiles
@@ -105,7 +106,7 @@ class FlagExport:
     _fingerprint: ReadoutFingerprint | None = field(default=None, init=False)
     _last: _Results | None = field(default=None, init=False)
 
-    def run(self, now: datetime) -> ExportedFlag:
+    def run(self, now: datetime, progress: Progress = no_progress) -> ExportedFlag:
         """Bring the flag's files up to date, and return where they are and their row counts.
 
         All files are computed first, from one snapshot of the lake. Then each file is replaced atomically.
@@ -124,6 +125,7 @@ class FlagExport:
                 self.flag_key,
                 lambda reader, history: self._compute(reader, history, now, layout, existing, Path(scratch)),
                 open_engine=self.open_engine,
+                progress=progress,
             )
             self._last = None  # after a failure halfway, the next export writes everything
             self._publish(results, obsolete=existing - results.names)
@@ -155,6 +157,7 @@ class FlagExport:
         results.add_table(directory / _UNITS)
 
         if layout != "none":
+            reader.progress("Exporting calls", None)
             compute_calls = partial(update_calls, reader, history.contract, scratch=directory)
             if layout == "daily":
                 self._add_daily_calls(results, compute_calls, existing, directory)
@@ -221,6 +224,7 @@ def _write_readout(reader: SnapshotReader, history: ExperimentHistory, now: date
     observed, population = observe_snapshot(reader, history, now, with_ids=True)
     units = comparison_rows(population) if population else read_comparison_rows(reader, history)
     result = readout(observed)
+    reader.progress("Exporting units", None)
     with translate_temporary_file_errors():
         with pq.ParquetWriter(directory / _UNITS, comparison_schema(history.contracts), compression="zstd") as file:
             for batch in units:
