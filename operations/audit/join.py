@@ -4,7 +4,7 @@ It is the reference for the audit and for the property tests, and shares no code
 Times are µs since the epoch, durations µs, intervals half-open.
 """
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -82,6 +82,8 @@ class TrustedCloses(NamedTuple):
 
     closes: int
     windows: Sequence[AuditedWindow]
+    next_windows: Sequence[AuditedWindow] = ()
+    """The windows of the next close that are not repeated either. They did not make its new events late."""
 
 
 _NO_CLOSES: Final = TrustedCloses(0, ())
@@ -150,7 +152,10 @@ def join(
     unit = UnitJoin(contracts, partition)
     unit.resume(trusted.windows, [event for index in arrivals if index < trusted.closes for event in arrivals[index]])
     next_index = trusted.closes
-    for arrival_index in [*sorted(index for index in arrivals if index >= trusted.closes), len(closes)]:
+    if next_index < len(closes):
+        unit.arrive(arrivals.get(next_index, ()), closes[next_index])
+        unit.resume(trusted.next_windows, ())
+    for arrival_index in [*sorted(index for index in arrivals if index > trusted.closes), len(closes)]:
         # First run the closes that end a window before these events arrive.
         while next_index < arrival_index and (closing_index := unit.next_close(closes, next_index)) < arrival_index:
             unit.close(closes[closing_index])
@@ -182,8 +187,8 @@ class UnitJoin:
 
     def resume(self, closed_windows: Sequence[AuditedWindow], open_events: Sequence[AuditedEvent]) -> None:
         """Continue from the state after an earlier close."""
-        for window in sorted(closed_windows, key=attrgetter("start")):
-            self._windows.setdefault(window.variation, []).append(window)
+        for window in closed_windows:
+            insort(self._windows.setdefault(window.variation, []), window, key=attrgetter("start"))
             self._closed_until = max(self._closed_until, window.end)
         for event in open_events:
             self._wait(event)

@@ -50,11 +50,6 @@ def store_files(
                 tables.add_table(table, events)
 
 
-def checkpoint_of(file: FileRef) -> int:
-    """Return the newest checkpoint whose rows a table file has."""
-    return int(file.name.rsplit("-", 2)[1])
-
-
 def read_intact(storage: Storage, manifest: Manifest, file: StoredFile) -> bytes | None:
     """Return a file's content; None if it is missing or changed. Raises FilesMoved."""
     data = _read(storage, manifest, file)

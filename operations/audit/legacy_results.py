@@ -10,7 +10,7 @@ from dataclasses import fields, replace
 from itertools import chain
 from typing import Any
 
-from contracts.fates import MARKS
+from contracts.fates import MARKS, MARKS_OF_ALL_RELEASES
 from contracts.flags import Contract, Metric
 from contracts.request_fields import CALL_FIELDS
 from contracts.spellings import call_field, canonical_field
@@ -49,6 +49,15 @@ def allow_wrong_state(facts: Sequence[TableRow], stored: Sequence[TableRow], con
             fact["state"] = contracts[fact["contract_version"]].state_at(fact["window_start"])
             fact["flags"] = sorted({*fact["flags"], "wrong_state"}, key=MARKS.index)
             fact["clean"] = False
+
+
+def allow_missing_marks(facts: Sequence[TableRow], stored: Sequence[TableRow]) -> None:
+    """Remove from each expected fact the newer marks that its stored fact lacks, since an earlier release set none."""
+    stored_marks = {fact_key(row): row["flags"] for row in stored}
+    for fact in facts:
+        possible = {*MARKS_OF_ALL_RELEASES, *stored_marks.get(fact_key(fact), ())}
+        fact["flags"] = [mark for mark in fact["flags"] if mark in possible]
+        fact["clean"] = not fact["flags"]
 
 
 def allow_metrics(

@@ -13,7 +13,7 @@ from sinks.storage import DAMAGED_FILE_FIX
 _DEFECT: Final = "report this output as a defect; a new lake that reads the topics again has the right rows"
 _LOST_FILE: Final = f"{DAMAGED_FILE_FIX}; for a file in segments/, evidence topics adopt records the loss and continues"
 
-_COUNTED_NOUNS: Final = ("manifest", "contract", "file", "total", "unit", "offset", "close")
+_COUNTED_NOUNS: Final = ("manifest", "contract", "file", "total", "unit", "offset", "fact")
 
 CHECKS: Final = {
     "manifests": ("Every manifest can be read and belongs to this lake.", DAMAGED_FILE_FIX),
@@ -101,7 +101,7 @@ class AuditReport:
     def __init__(self, lake_id: str, since: int | None = None) -> None:
         self.lake_id = lake_id
         self.since = since
-        self.left_out = dict.fromkeys(("offsets", "files", "closes"), 0)
+        self.left_out = dict.fromkeys(("offsets", "files", "facts"), 0)
         """How many of each are not audited, because they are before `since`."""
         self.partitions: list[int] = []
         self.kept_since: dict[str, int] = {}
@@ -135,7 +135,7 @@ class AuditReport:
         for check in checks:
             self._checks[check].incomplete_reasons[reason] = None
 
-    def leave_out(self, items: Literal["offsets", "files", "closes"], number: int) -> None:
+    def leave_out(self, items: Literal["offsets", "files", "facts"], number: int) -> None:
         """Add to the number of items that `since` leaves out."""
         self.left_out[items] += number
 
@@ -160,8 +160,8 @@ class AuditReport:
             yield f"recorded gap ({gap.reason}): {place}; records lost: {records}"
         scope = " since the last change of topics" if has_changed_topics else ""
         if self.since is not None and any(self.left_out.values()):
-            offsets, files, closes = (_describe_count(count, items) for items, count in self.left_out.items())
-            yield f"left out by --since: {offsets}, {files}, and the facts and fates from {closes}"
+            offsets, files, facts = (_describe_count(count, items) for items, count in self.left_out.items())
+            yield f"left out by --since: {facts} with their events; {offsets} and {files} were not read"
             scope = f" since {format_time(self.since)}{scope and ' and'}{scope}"
         if wrong := [check.name for check in self.checks if check.wrong]:
             yield f"verdict: wrong: {', '.join(wrong)}"

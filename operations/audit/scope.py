@@ -14,8 +14,9 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from contracts.durations import DAY
-from operations.audit.lake_files import checkpoint_of, read_intact
+from operations.audit.lake_files import read_intact
 from sinks.committing.manifest import Close, FileRef, Manifest
+from sinks.formats.parquet import writer_checkpoint
 from sinks.formats.tables import day_of
 from sinks.storage import Storage
 
@@ -33,6 +34,8 @@ class AuditScope:
     """By topic. Other topics are audited from their start."""
     trusted_closes: int = 0
     """How many of the partition's first closes are not repeated."""
+    since: int | None = None
+    """In the next close, the windows that were due by this time are trusted too. After a backlog, it spans days."""
 
 
 def scope_since(
@@ -41,7 +44,8 @@ def scope_since(
     """Return what is needed to repeat the closes after the watermark reached `since`, in µs. Raises FilesMoved."""
     watermarks = [close.closed_through for close in closes if close.closed_through <= since]
     if not watermarks:
-        return AuditScope(files)
+        has_all_facts = not any(horizon.facts_since for horizon in manifest.horizons.values())
+        return AuditScope(files, since=since if has_all_facts else None)
     trusted = closes[: bisect_left(watermarks, watermarks[-1]) + 1]  # a stalled watermark hides no later close
     last = trusted[-1]
 
@@ -51,16 +55,26 @@ def scope_since(
     if any(horizon.facts_since > facts_since for horizon in manifest.horizons.values()):
         return AuditScope(files)  # retention has deleted the windows from which to continue
 
-    later_files = [file for file in files if file.table == "events" and checkpoint_of(file) > last.seq]
+    later_files = [file for file in files if file.table == "events" and writer_checkpoint(file.name) > last.seq]
     needed = [*_lowest_offsets(storage, manifest, later_files, windows_since=cutoff - window)]
     needed += [(topic, first) for segment in manifest.segments for topic, (first, _) in segment.offsets.items()]
 
-    # A record's row is written after the record was read. So reading starts at a close, and skips the files up to it.
-    for start in reversed(trusted):
-        if all(start.next_offsets.get(topic, 0) <= offset for topic, offset in needed):
-            selected = [file for file in files if checkpoint_of(file) > start.seq or _has_facts(file, facts_since)]
-            return AuditScope(selected, start.next_offsets, len(trusted))
-    return AuditScope(files, trusted_closes=len(trusted))
+    first_offsets = {}
+    for topic in manifest.topics.values():
+        lowest = min([last.next_offsets[topic.name], *(offset for name, offset in needed if name == topic.name)])
+        first_offsets[topic.name] = max(lowest, topic.first_offset)  # an earlier generation had other offsets
+
+    # A record's row is written after the record was read, so the files up to such a close have none of these rows.
+    earlier = [
+        close.seq
+        for close in trusted
+        if all(close.next_offsets[topic] <= first_offsets[topic] for topic in first_offsets)
+    ]
+    skipped_through = max(earlier, default=-1)
+    selected = [
+        file for file in files if writer_checkpoint(file.name) > skipped_through or _has_facts(file, facts_since)
+    ]
+    return AuditScope(selected, first_offsets, len(trusted), since)
 
 
 def _has_facts(file: FileRef, since: int) -> bool:

@@ -28,6 +28,7 @@ from operations.audit.join import (
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
 from operations.audit.rows import ROUNDING, TableRow, fact_key, position
+from operations.audit.scope import AuditScope
 from operations.audit.scratch import ScratchTables
 from sinks.committing.manifest import Close, Horizon, Manifest
 
@@ -47,14 +48,15 @@ _QUERIES: Final = {
     "events": "SELECT * EXCLUDE (generation) FROM events",
     "unjoined": "SELECT * EXCLUDE (generation) FROM unjoined",
 }
+_WINDOW_COLUMNS: Final = "flag_key, unit_id, variation, window_start, window_end, checkpoint"
 # A compacted file may also have events from before the scope, whose facts were not read.
-_CLOSED_EVENTS: Final = """
+_TRUSTED_EVENTS: Final = """
     SELECT topic, "offset"
     FROM events
         JOIN topics USING (topic)
-        LEFT JOIN (SELECT flag_key, unit_id, variation AS fact_variation, window_start, checkpoint FROM facts)
+        LEFT JOIN (SELECT *, variation AS fact_variation FROM facts)
             USING (flag_key, unit_id, fact_variation, window_start)
-    WHERE coalesce(checkpoint <= {checkpoint}, "offset" < since_offset)
+    WHERE coalesce({is_trusted}, "offset" < since_offset)
 """
 _PSEUDONYM: Final = re.compile(r"forgotten-[0-9a-f]{32}")  # replaces a forgotten ID in the rows of other units
 _MAX_EXAMPLE_LENGTH: Final = 80  # characters of a value in an example
@@ -64,12 +66,11 @@ class PastCloses:
     """The closes of a partition, oldest first, and the offsets at which each contract version was in use."""
 
     def __init__(
-        self, manifest: Manifest, closes: Sequence[Close], contracts: Mapping[str, Contract], trusted: int = 0
+        self, manifest: Manifest, closes: Sequence[Close], contracts: Mapping[str, Contract], scope: AuditScope
     ) -> None:
         self.contracts = contracts
         self.partition = manifest.partition
-        self.trusted = closes[:trusted]
-        """The first closes, which the audit does not repeat."""
+        self.scope = scope
         self._manifest = manifest
         self._closes = closes
         names = [topic.name for topic in manifest.topics.values()]
@@ -78,6 +79,16 @@ class PastCloses:
     def arrival(self, topic: str, offset: int) -> int:
         """Return the index of the first close that had read the offset, or the number of closes if none has."""
         return bisect_right(self._next_offsets[topic], offset)
+
+    def trusted_facts_sql(self) -> str:
+        """Return the condition for the facts that are not computed again."""
+        count = self.scope.trusted_closes
+        conditions = [f"checkpoint <= {self._closes[count - 1].seq if count else -1}"]
+        if self.scope.since is not None and count < len(self._closes):
+            close = self._closes[count]
+            cutoff = self.scope.since - close.allowed_lateness
+            conditions.append(f"checkpoint = {close.seq} AND epoch_us(window_end) <= {cutoff}")
+        return " OR ".join(conditions)
 
     def retained_rows(self, flag_key: str, table: str, rows: RowList) -> RowList:
         """Return a unit's rows of a table, without the facts that retention has deleted."""
@@ -135,7 +146,7 @@ def compare_units(
     counts them for the progress.
     """
     partition = history.partition
-    queries = _queries_after(history.trusted[-1]) if history.trusted else _QUERIES
+    queries = _QUERIES if history.scope.since is None else _queries_without(history.trusted_facts_sql())
     [(record_count,)] = tables.query(f"SELECT count(*) FROM ({queries['records']})")  # noqa: S608 - our own query
     advance = begin_step(record_count)
     for flag_key, units in groupby(_read_units(tables, queries), key=itemgetter(0)):
@@ -144,6 +155,7 @@ def compare_units(
         for _, unit_rows in units:
             advance(len(unit_rows["records"]))
             trusted = _take_trusted_rows(unit_rows, history, closes, start_offsets)
+            report.leave_out("facts", len(trusted.windows) + len(trusted.next_windows))
             stored_versions = _stored_versions(unit_rows)
             has_unread_records = any(offset < start_offsets.get(topic, 0) for topic, offset in stored_versions)
             if unit_rows["removed_units"] or has_unread_records:
@@ -173,44 +185,47 @@ def compare_units(
                     report.add_fault("open", "missing", f"{event.topic} [{partition}] offset {event.offset}")
 
 
-def _queries_after(close: Close) -> dict[str, str]:
-    """Return the `_QUERIES` without the events of the windows that were closed up to a close."""
-    closed = _CLOSED_EVENTS.format(checkpoint=close.seq)
+def _queries_without(is_trusted: str) -> dict[str, str]:
+    """Return the `_QUERIES` without the trusted facts and their events, and a query for these facts' windows."""
+    without_events = f'ANTI JOIN ({_TRUSTED_EVENTS.format(is_trusted=is_trusted)}) USING (topic, "offset")'
     return _QUERIES | {
-        table: f'{_QUERIES[table]} ANTI JOIN ({closed}) USING (topic, "offset")' for table in ("records", "events")
+        "records": f"{_QUERIES['records']} {without_events}",
+        "events": f"{_QUERIES['events']} {without_events}",
+        "facts": f"FROM facts WHERE NOT ({is_trusted})",
+        "trusted": f"SELECT {_WINDOW_COLUMNS} FROM facts WHERE {is_trusted}",  # noqa: S608 - our own condition
     }
 
 
 def _take_trusted_rows(
     unit_rows: dict[str, Any], history: PastCloses, closes: Sequence[FlagClose], start_offsets: Mapping[str, int]
 ) -> TrustedCloses:
-    """Remove a unit's facts and unjoined events that the trusted closes have decided, and return their windows."""
-    count = len(history.trusted)
-    if not count:
-        return TrustedCloses(0, ())
-    last = closes[count - 1]
-    windows = [
-        AuditedWindow(fact["variation"], fact["window_start"], fact["window_end"], is_closed=True)
-        for fact in unit_rows["facts"]
-        if fact["checkpoint"] <= last.checkpoint
-    ]
-    unit_rows["facts"] = [fact for fact in unit_rows["facts"] if fact["checkpoint"] > last.checkpoint]
+    """Remove a unit's unjoined events whose fate is trusted, and return the windows of its trusted facts."""
+    count = history.scope.trusted_closes
+    if history.scope.since is None:
+        return TrustedCloses(count, ())
+
+    windows: list[AuditedWindow] = []
+    next_windows: list[AuditedWindow] = []
+    for fact in unit_rows["trusted"]:
+        window = AuditedWindow(fact["variation"], fact["window_start"], fact["window_end"], is_closed=True)
+        is_of_trusted_close = count > 0 and fact["checkpoint"] <= closes[count - 1].checkpoint
+        (windows if is_of_trusted_close else next_windows).append(window)
 
     def is_decided(row: TableRow) -> bool:
         arrival = history.arrival(*position(row))
+        if row["reason"] == "duplicate" and any(row["event_time"] < window.end for window in windows + next_windows):
+            return True
         if arrival >= count:
             return False
         is_unread = row["offset"] < start_offsets.get(row["topic"], 0)
         if is_unread or row["reason"] == "late" or closes[arrival].next_full_close < count:
             return True
-        if row["reason"] == "duplicate":
-            return any(row["event_time"] < window.end for window in windows)
-        return bool(row["event_time"] <= last.decided_through)
+        return bool(row["event_time"] <= closes[count - 1].decided_through)
 
     decided = {position(row) for row in unit_rows["unjoined"] if is_decided(row)}
     unit_rows["unjoined"] = [row for row in unit_rows["unjoined"] if position(row) not in decided]
     unit_rows["records"] = [event for event in unit_rows["records"] if (event.topic, event.offset) not in decided]
-    return TrustedCloses(count, windows)
+    return TrustedCloses(count, windows, next_windows)
 
 
 def _stored_versions(unit_rows: Mapping[str, Any]) -> dict[tuple[str, int], str]:
@@ -233,6 +248,7 @@ def _allow_known_differences(
         unit_rows["unjoined"] = _as_outside_window(unit_rows["unjoined"])
     legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_wrong_state(joined.facts, unit_rows["facts"], contracts)
+    legacy_results.allow_missing_marks(joined.facts, unit_rows["facts"])
     legacy_results.allow_metrics(joined.facts, joined.events, unit_rows["facts"], contracts)
 
 
@@ -252,7 +268,7 @@ def _read_units(rows: ScratchTables, queries: Mapping[str, str]) -> Iterator[tup
     sorted_rows = merge(*streams, key=itemgetter(0))  # item 0 is the pair of flag key and unit ID
     for (flag_key, _), unit_rows in groupby(sorted_rows, key=itemgetter(0)):
         # Records and facts stay plain objects. The other rows are packed, to save memory.
-        tables: dict[str, Any] = {table: [] if table in {"records", "facts"} else PackedRows() for table in _QUERIES}
+        tables: dict[str, Any] = {table: [] if table in {"records", "facts"} else PackedRows() for table in queries}
         for _, table, row in unit_rows:
             tables[table].append(row)
         yield flag_key, tables

@@ -171,6 +171,11 @@ def writer_partition(name: str) -> int:
     return int(name.rpartition("/p")[2].partition("-")[0])
 
 
+def writer_checkpoint(name: str) -> int:
+    """Return the newest checkpoint whose rows a table file has."""
+    return int(name.rsplit("-", 2)[1])
+
+
 def origin_of_replacement(files: Mapping[str, str], origin: FileOrigin) -> FileOrigin:
     """Return the metadata for a table file that replaces other files: their newest checkpoint and combined offsets.
 
@@ -185,7 +190,7 @@ def origin_of_replacement(files: Mapping[str, str], origin: FileOrigin) -> FileO
     return replace(
         origin,
         partition=writer_partition(next(iter(files))),
-        seq=max(int(name.rsplit("-", 2)[1]) for name in files),
+        seq=max(map(writer_checkpoint, files)),
         offsets=offsets,
     )
 

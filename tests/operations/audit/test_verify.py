@@ -11,6 +11,7 @@ from contracts.errors import LakeError, SettingsError
 from contracts.events import MODELS
 from contracts.flags import load_contract
 from operations.audit.audit import audit
+from operations.audit.legacy_results import allow_missing_marks
 from operations.audit.report import CHECKS, TOPIC_CHECKS, AuditCheck, AuditReport
 from operations.audit.topics import AuditedTopics
 from sinks.committing.archives import MAX_INLINE_ENTRIES
@@ -551,6 +552,16 @@ def test_control_before_the_first_state_may_have_the_mark_of_earlier_releases() 
     rewrite(lab, "facts", lambda rows: [row | marked for row in rows])
     [example] = check_of(audited(lab), "facts").examples
     assert "in the test" in example
+
+
+@pytest.mark.parametrize(
+    ("expected", "stored", "accepted"),
+    [(["new"], [], []), (["new"], ["new"], ["new"]), ([], ["new"], []), (["crossover"], [], ["crossover"])],
+)
+def test_a_fact_may_only_lack_a_mark_that_earlier_releases_did_not_have(expected, stored, accepted):
+    fact = {"flag_key": "route", "unit_id": "u1", "variation": "control", "window_start": 0, "flags": expected}
+    allow_missing_marks([fact], [fact | {"flags": stored}])
+    assert (fact["flags"], fact["clean"]) == (accepted, not accepted)
 
 
 def test_a_count_of_one_is_singular_in_text_only():

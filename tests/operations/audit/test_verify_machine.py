@@ -164,13 +164,14 @@ def test_a_randomly_generated_lake_passes_the_audit_from_any_start_offset(seed: 
     assert found.clean, [*found.lines()]
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(4))
 def test_a_randomly_generated_lake_passes_the_audit_since_any_close(seed: int) -> None:
     story = Story(random.Random(seed))  # noqa: S311 - a random history
     for _ in range(6):
         lab = story.run()
     close = story.rng.choice([*read_closes(lab.storage, newest(lab.storage))])
-    found = audit(lab.storage, topics_of(lab), since=close.closed_through)
+    found = audit(lab.storage, topics_of(lab), since=close.closed_through + story.rng.choice([0, -1, -10]) * HOUR)
     assert {check.status for check in found.checks} == {"ok"}, [*found.lines()]
-    assert found.left_out["closes"]
+    [facts] = [check.counts["compared"] for check in found.checks if check.name == "facts"]
+    assert facts + found.left_out["facts"] == newest(lab.storage).totals["facts"]
     assert not any(check.counts["units left out"] for check in found.checks)

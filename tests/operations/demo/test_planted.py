@@ -14,7 +14,7 @@ from typing import Any, Final
 import pytest
 
 from contracts.dead_letters import REASONS
-from contracts.fates import MARKS, UNJOINED_REASONS
+from contracts.fates import MARKS_OF_ALL_RELEASES, UNJOINED_REASONS
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.partitioners import murmur2_partition
 from contracts.records import Record
@@ -212,7 +212,7 @@ def test_every_fault_is_planted(contract: Contract, events: int) -> None:
         *{*REASONS} - {*UNJOINED_REASONS, "bad_framing", "too_large", "misplaced", "internal"},
         "rerouted",
     }
-    assert {mark for _, mark in planted.facts} == {"facts", *MARKS} - {"wrong_state"}
+    assert {mark for _, mark in planted.facts} == {"facts", *MARKS_OF_ALL_RELEASES} - {"wrong_state"}
 
 
 def test_the_candidate_is_worse_as_assigned_and_better_on_clean_units(traffic: PlantedTraffic) -> None:
