@@ -71,11 +71,10 @@ class _BoundSearch:
     def advance(self, number: int) -> None:
         bounds = self._scale.bounds
         is_quiet = partial(self._is_quiet, number)
-        if self._is_monotonic:
-            is_due = self._index < len(bounds) and not is_quiet(bounds[self._index])
-        else:
-            is_due = number == len(self._rule.chunks) - 1
-        if is_due:
+        is_due = self._is_monotonic or number == len(self._rule.chunks) - 1
+        if not is_due or self._index == len(bounds):
+            return
+        if not is_quiet(bounds[self._index]) or (not self._is_monotonic and self.result() is None):
             self._index = bisect_left(bounds, True, self._index, key=is_quiet)  # noqa: FBT003
 
     def result(self) -> float | None:

@@ -1,7 +1,7 @@
 """Detects far more unusable, slow or expensive answers than control gives: `{unusable: true}`. Pure."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Final, Self
 
@@ -144,10 +144,15 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
         since = int(windows[0] - max(longest + BASELINE, ROLLBACK_LOOKBACK))
         answers = time_range.once("requests", lambda: self.requests(observations, since))
         control = self.variation_number(self.contract.control)
-        harms = {harm: harm.measure(answers, self.rule, control) for harm in HARMS if harm.kind in self.harm_kinds}
+        harms = {
+            harm: harm.measure(answers, self.rule, control, time_range)
+            for harm in HARMS
+            if harm.kind in self.harm_kinds
+        }
         left_out = {self.contract.control, *self.idle_variations(observations, time_range)}
         candidates = [name for name in sorted(self.contract.variations) if name not in left_out]
-        return [_Watch(self, answers, harms, name, time_range) for name in candidates]
+        row_logs = time_range.once("row logs", dict[bytes, RequestLog])
+        return [_Watch(self, answers, harms, name, time_range, row_logs) for name in candidates]
 
 
 @dataclass(frozen=True)
@@ -159,7 +164,7 @@ class _Watch:
     harms: Mapping[Harm, HarmSizes]
     name: str
     time_range: TimeRange
-    _row_logs: dict[bytes, RequestLog] = field(default_factory=dict)
+    row_logs: dict[bytes, RequestLog]
     """For each set of requests, a log with row numbers as `harm`. Several tests share a set, which is sorted once."""
 
     @property
@@ -292,12 +297,12 @@ class _Watch:
         answers = self.answers
         is_counted = np.isfinite(sizes) & (answers.variation == self.detector.variation_number(variation))
         key = is_counted.tobytes()
-        if key not in self._row_logs:
+        if key not in self.row_logs:
             rows = np.flatnonzero(is_counted)
-            self._row_logs[key] = RequestLog.of(
+            self.row_logs[key] = RequestLog.of(
                 answers.start[rows], answers.end[rows], answers.unit[rows], rows.astype(float)
             )
-        log = self._row_logs[key]
+        log = self.row_logs[key]
         return replace(log, harm=sizes[log.harm.astype(int)])
 
     @cached_property

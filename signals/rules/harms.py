@@ -6,6 +6,7 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from contracts.flag_files import GrossHarmRule
+from signals.rules.detector import TimeRange
 from signals.signal import HarmKind, Signal
 from signals.statistics.gross_harm import Tolerance, normal_values
 from sinks.formats.arrays import Booleans, Integers
@@ -79,7 +80,7 @@ class Harm(NamedTuple):
             return {"quantile": self.quantile}
         return {"without_cancelled": 1} if self.without_cancelled else {}
 
-    def measure(self, answers: Requests, rule: GrossHarmRule, control: int) -> HarmSizes:
+    def measure(self, answers: Requests, rule: GrossHarmRule, control: int, time_range: TimeRange) -> HarmSizes:
         """Return the size of each request. Latency and cost count only for a model's usable answers, if above 0."""
         if self.kind == "unusable":
             is_left_out = (answers.ending == Ending.CANCELLED) & self.without_cancelled
@@ -90,7 +91,9 @@ class Harm(NamedTuple):
         is_counted = answers.is_usable & ~answers.is_cached & (values > 0)
 
         is_normal = is_counted & (answers.variation == control)
-        normal = normal_values(answers.start, answers.start[is_normal], values[is_normal], self.quantile)
+        normal = time_range.once(
+            self, lambda: normal_values(answers.start, answers.start[is_normal], values[is_normal], self.quantile)
+        )
         size = np.where(is_counted, np.minimum(values / normal, _MAX_OVER_LIMIT * factor), np.nan)
         return HarmSizes(size, Tolerance.of_quantile(self.quantile, factor, rule.worse_by), factor * normal)
 

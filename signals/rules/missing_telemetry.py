@@ -20,7 +20,7 @@ from signals.statistics.silence import RESUMED_SHARE, SPANS_NEEDED, SilenceSerie
 from signals.statistics.windows import STEP
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.observing import observe_rows
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, is_run_start
 from sinks.responder_presence import WatchedVariation
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, has_stopped, is_negligible
 from unit_metrics.kernel.arrays import Floats
@@ -258,18 +258,22 @@ def _count_by_step(
 ) -> tuple[Integers, Integers]:
     """Count the events and the units, by kind of event, variation and time step.
 
-    A unit is counted only once in each block of `span` steps.
+    A unit is counted only once in each block of `span` steps, in its first step.
     """
     start = int(windows[0]) // STEP - SPANS_NEEDED * span
     shape = (len(_KINDS), variations, int(windows[-1]) // STEP - start)
     observations = observations.at((observations.time >= start * STEP) & (observations.time < windows[-1]))
     step = observations.time // STEP
-    cell = np.ravel_multi_index((observations.label, observations.variation, step - start), shape)
+    row = observations.label * variations + observations.variation
+    events = np.bincount(row * shape[-1] + step - start, minlength=math.prod(shape))
 
-    span_cell = np.ravel_multi_index((observations.label, observations.variation, step // span - start // span), shape)
-    _, firsts = np.unique(span_cell * UNIT_HASH_COUNT + observations.unit, return_index=True)
-    events, units = (np.bincount(cells, minlength=math.prod(shape)).reshape(shape) for cells in (cell, cell[firsts]))
-    return events, units
+    # One plain sort puts each unit's steps in order. `np.unique` with indices takes five times as long.
+    ordered = np.sort((row * UNIT_HASH_COUNT + observations.unit) * shape[-1] + step - start)
+    row_and_unit = ordered // shape[-1]
+    column = ordered - row_and_unit * shape[-1]
+    firsts = np.flatnonzero(is_run_start(row_and_unit, (column + start) // span))
+    units = np.bincount(row_and_unit[firsts] // UNIT_HASH_COUNT * shape[-1] + column[firsts], minlength=len(events))
+    return events.reshape(shape), units.reshape(shape)
 
 
 def _describe(silence: SilenceSeries, window: int) -> SignalNumbers:

@@ -128,11 +128,12 @@ def watch_own_pasts(
 ) -> Iterator[RuleSeries]:
     """Yield a series for each kind of harm, and for each variation that has a history.
 
-    Hours that `time_range.histories` lacks are summarised from the events. In a backtest, that is all hours.
+    Hours that `time_range.histories` lacks are summarised from the events.
     """
     names = sorted(detectors[0].contract.variations)
     histories = [time_range.histories.get(name, RouteHistory()) for name in names]
-    traffic = RouteTraffic(events, min(time_range.since - HOUR, *(history.through for history in histories)))
+    since = min(time_range.since - HOUR, *(history.through for history in histories))
+    traffic = time_range.once("route traffic", lambda: RouteTraffic(events, since))
 
     for number, (name, stored) in enumerate(zip(names, histories, strict=True)):
         history = traffic.extend(stored, number, time_range.until)
@@ -293,6 +294,9 @@ class _Watch:
     @cached_property
     def _is_alone(self) -> Booleans:
         """By span and sliding window: whether control has almost no traffic, or for control, all others."""
+        return self.time_range.once(("is alone", self.name), self._find_alone)
+
+    def _find_alone(self) -> Booleans:
         contract = self.detector.contract
         compared = contract.variations if self.name == contract.control else [self.name, contract.control]
         lengths = SPANS[:, np.newaxis]

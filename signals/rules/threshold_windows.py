@@ -51,10 +51,12 @@ class ThresholdWindows:
     @cached_property
     def test(self) -> ThresholdTest:
         detector = self.detector
-        sums = [self._sum_terms(self.ends, length, self.restarts) for length in self.lengths.tolist()]
+        # Whether a request is harmed does not depend on the threshold.
+        is_shared = isinstance(detector, OutageDetector) and not self.restarts.any()
+        spans = self.time_range.once("spans", self._measure_spans) if is_shared else self._measure_spans()
         factors = np.array([[self.time_range.factor(variation)] for variation in range(len(self.restarts))])
         minimum = detector.rule.minimum_units / factors
-        return ThresholdTest(self._of_sums(sums), self.lengths, self.ends, self.threshold, minimum, self.is_upper)
+        return ThresholdTest(spans, self.lengths, self.ends, self.threshold, minimum, self.is_upper)
 
     @property
     def is_mean(self) -> bool:
@@ -83,6 +85,9 @@ class ThresholdWindows:
         """Return the share or mean by variation and interval, given the edges of equal intervals; NaN without units."""
         measured = self._of_sums([self._sum_terms(edges[1:], int(edges[1] - edges[0]), np.zeros_like(self.restarts))])
         return np.where(measured.units[0] > 0, measured.observed[0], np.nan)
+
+    def _measure_spans(self) -> SpanShares | SpanMeans:
+        return self._of_sums([self._sum_terms(self.ends, length, self.restarts) for length in self.lengths.tolist()])
 
     def _of_sums(self, sums_by_span: list[Floats]) -> SpanShares | SpanMeans:
         return (SpanMeans if self.is_mean else SpanShares).of_sums(np.stack(sums_by_span, axis=1))
