@@ -30,6 +30,7 @@ from sinks.formats import version_1
 from sinks.formats.file_index import FileIndex
 from sinks.formats.parquet import ROW_GROUP_ROWS, FileOrigin, origin_of_replacement, write_pieces, writer_partition
 from sinks.formats.tables import TABLE_ORDERS, TABLES, day_of, edit_count, replacement_name, staged_file
+from sinks.maintenance.delta_exports import without_awaited
 from sinks.maintenance.rewriting import NewFiles, PartitionRewriter
 from sinks.sql_text import literal, parquet_rows, quote_identifier, select_list
 from sinks.storage import DAMAGED_FILE_FIX, Storage, parallel_map
@@ -124,19 +125,21 @@ class TableCompactor:
         DuckDB sorts within `memory_limit`, and spills to disk beyond it. A merge needs at least `min_files` files.
         """
         self._storage = storage
+        self._clock = clock
         self._memory_limit = memory_limit
         self._min_files = min_files
         self._rewriter = PartitionRewriter(storage, "compact", clock, new_id, on_step)
 
     def compact(self, base: Manifest) -> Manifest | None:
-        """Merge small files of days whose windows have all closed.
+        """Merge small files of days whose windows have all closed, unless a Delta stream may still need them.
 
         Return the new manifest, or None if none qualify. `base` is the newest manifest, and its commit must be
         complete. Raises the same errors as `PartitionRewriter.rewrite`.
         """
 
         def merge_groups(files: Sequence[FileRef]) -> NewFiles | None:
-            groups = _limit_to_one_round(groups_to_merge(files, decided_through(base), self._min_files))
+            mergeable = without_awaited(self._storage, files, self._clock())
+            groups = _limit_to_one_round(groups_to_merge(mergeable, decided_through(base), self._min_files))
             if not groups:
                 return None
             origin = self._rewriter.stage(base)

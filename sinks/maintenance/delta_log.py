@@ -20,15 +20,18 @@ from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
 from sinks.formats.tables import TABLES, edit_count
+from sinks.maintenance.delta_exports import note_export
 from sinks.storage import Storage, open_storage, summarize_store_error
 
 _STORAGE_OPTIONS: Final = {
     "allow_http": "true",  # an endpoint with http:// is the user's choice
     "aws_force_credential_load": "true",  # use AWS's credential chain, even with a custom endpoint
 }
+_RETENTION: Final = "delta.logRetentionDuration"
+_RETENTION_OF_0_10: Final = "interval 1 day"
 _TABLE_PROPERTIES: Final = {
     "delta.checkpointInterval": "10",  # opening a log takes two requests per version since the last checkpoint
-    "delta.logRetentionDuration": "interval 1 day",  # older versions name files that compactions have replaced
+    _RETENTION: "interval 3 days",  # a stream that is a day behind also needs the checkpoint before its version
 }
 
 
@@ -49,7 +52,7 @@ def update_logs(lake: str, now: int) -> list[LogChange]:
     storage = open_storage(lake)
     read_lake_id(storage)
     try:
-        return [*_update_tables(lake, storage, now // 1_000)]
+        return [*_update_tables(lake, storage, now)]
     except (DeltaError, OSError) as error:
         raise StorageUnavailable(
             f"cannot write the Delta log of {lake}: {summarize_store_error(error)}; run it again"
@@ -79,11 +82,15 @@ def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]
                 configuration=_TABLE_PROPERTIES,
             )
         if table in logs:
-            yield _update(table, logs[table], files_by_path, now)
+            yield _update(table, logs[table], files_by_path, now // 1_000)
+            note_export(storage, table, manifests, now)
 
 
 def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int) -> LogChange:
     """Update a table's Delta log, so that it lists exactly these files."""
+    if log.metadata().configuration.get(_RETENTION) == _RETENTION_OF_0_10:
+        log.alter.set_table_properties({_RETENTION: _TABLE_PROPERTIES[_RETENTION]})
+
     schema = _schema(table)
     has_new_schema = log.schema() != schema  # after an upgrade, all files are added to the Delta log again
     listed = {} if has_new_schema else _row_counts(log)

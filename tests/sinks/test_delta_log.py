@@ -17,6 +17,7 @@ from contracts.durations import DAY
 from operations.audit.audit import audit
 from sinks.committing.commit import recover_partition
 from sinks.formats.tables import TABLES
+from sinks.maintenance.delta_exports import MAX_EXPORT_PAUSE
 from sinks.maintenance.delta_log import LogChange, update_logs
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
@@ -26,6 +27,7 @@ from tests.support.pipeline.lab import NOON, Lab, outcome
 from unit_metrics.views import read_with_retries
 
 OPTIONS: Final = {"allow_http": "true"}
+YESTERDAY: Final = NOON - DAY  # `compact_lake` runs at noon
 FILES: Final = {"facts": 5, "events": 5, "unjoined": 2, "refused": 2, "unit_events": 2}
 
 
@@ -70,7 +72,7 @@ def test_a_stream_over_a_table_continues_after_a_compaction(tmp_path: Path) -> N
     tables = [Stream(tmp_path / "tables" / table) for table in TABLES]
 
     def read_all() -> list[int]:
-        update_logs(str(tmp_path), NOON)
+        update_logs(str(tmp_path), YESTERDAY)
         return [table.read() for table in tables]
 
     assert read_all() == [8, 16, 2, 2, 2]
@@ -82,7 +84,7 @@ def test_a_stream_over_a_table_continues_after_a_compaction(tmp_path: Path) -> N
 def test_a_stream_that_ignores_deletes_continues_after_old_days_were_deleted(tmp_path: Path) -> None:
     lab = local_lab(tmp_path)
     tables = [Stream(tmp_path / "tables" / table) for table in TABLES]
-    update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), YESTERDAY)
     seen = [table.read() for table in tables]
     strict = copy(tables[0])
     retention = RetentionEnforcer(
@@ -91,7 +93,7 @@ def test_a_stream_that_ignores_deletes_continues_after_old_days_were_deleted(tmp
     base = recover_partition(lab.storage, 0)
     assert base is not None
     retention.expire(base)
-    update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), YESTERDAY)
     assert [table.read(ignore_deletes=True) for table in tables] == seen
     with pytest.raises(AssertionError, match="were read before"):
         strict.read()
@@ -102,28 +104,57 @@ def test_a_stream_that_ignores_deletes_continues_after_old_days_were_deleted(tmp
 @pytest.mark.parametrize("is_merged", [False, True])
 def test_pseudonymised_rows_are_a_delta_data_change_even_after_a_compaction(tmp_path: Path, *, is_merged: bool) -> None:
     lab = local_lab(tmp_path)
-    update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), YESTERDAY)
     facts = Stream(tmp_path / "tables" / "facts")
     facts.read()
     units = [row["unit_id"] for row in pq.ParquetFile(min(tmp_path.glob("tables/facts/dt=*/*"))).read().to_pylist()]
     UnitRemover(lab.storage, units, clock=lab.clock, new_id=lab.new_id, rename=lambda _: "other").forget(0)
     if is_merged:
         compact_lake(lab.storage)
-    update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), YESTERDAY)
     with pytest.raises(AssertionError, match="were read before"):
         facts.read(ignore_deletes=True)
 
 
-def test_a_delta_streaming_reader_fails_if_read_and_unread_rows_were_compacted_together(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("age", "files"), [(DAY - 1, 5), (DAY, 2)])
+def test_files_stay_for_a_day_after_their_export(tmp_path: Path, age: int, files: int) -> None:
     lab = local_lab(tmp_path)
-    update_logs(str(tmp_path), NOON)
+    for time in (NOON - age, NOON - age // 2, NOON):
+        update_logs(str(tmp_path), time)
+    compact_lake(lab.storage)
+    assert len([*tmp_path.glob("tables/facts/dt=*/*")]) == files
+
+
+def test_a_stream_gets_the_rows_that_were_written_between_two_exports(tmp_path: Path) -> None:
+    lab = local_lab(tmp_path)
+    update_logs(str(tmp_path), NOON - MAX_EXPORT_PAUSE + 1)
     unjoined = Stream(tmp_path / "tables" / "unjoined")
     assert unjoined.read() == 2
     late(lab, 2)
     compact_lake(lab.storage)
-    assert LogChange("unjoined", 1, 2) in update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), NOON)
+    assert unjoined.read() == 4
+
+
+def test_compaction_ignores_an_abandoned_log_and_its_stream_then_fails(tmp_path: Path) -> None:
+    lab = local_lab(tmp_path)
+    update_logs(str(tmp_path), NOON - MAX_EXPORT_PAUSE)
+    unjoined = Stream(tmp_path / "tables" / "unjoined")
+    assert unjoined.read() == 2
+    late(lab, 2)
+    compact_lake(lab.storage)
+    assert LogChange("unjoined", 1, 2) in update_logs(str(tmp_path), YESTERDAY)
     with pytest.raises(AssertionError, match="were read before"):
         unjoined.read()
+
+
+def test_a_log_of_an_earlier_release_keeps_its_versions_long_enough(tmp_path: Path) -> None:
+    local_lab(tmp_path)
+    update_logs(str(tmp_path), NOON)
+    facts = tmp_path / "tables" / "facts"
+    DeltaTable(facts).alter.set_table_properties({"delta.logRetentionDuration": "interval 1 day"})
+    update_logs(str(tmp_path), NOON)
+    assert DeltaTable(facts).metadata().configuration["delta.logRetentionDuration"] == "interval 3 days"
 
 
 def local_lab(directory: Path) -> Lab:
@@ -144,7 +175,7 @@ def late(lab: Lab, files: int) -> None:
 
 @pytest.mark.slow
 def test_readers_get_all_rows_or_an_error_while_files_are_merged(lake: str) -> None:
-    assert update_logs(lake, NOON) == [LogChange(table, count, 0) for table, count in FILES.items()]
+    assert update_logs(lake, YESTERDAY) == [LogChange(table, count, 0) for table, count in FILES.items()]
     before = read(lake)
     assert [len(rows) for rows in before] == [8, 16, 2, 2, 2]
     errors = []
@@ -159,9 +190,9 @@ def test_readers_get_all_rows_or_an_error_while_files_are_merged(lake: str) -> N
     look("after it")
     assert errors
     merged = [LogChange("facts", 1, 4), LogChange("events", 1, 4)]
-    assert update_logs(lake, NOON) == [*merged, *(LogChange(table, 0, 0) for table in [*FILES][2:])]
+    assert update_logs(lake, YESTERDAY) == [*merged, *(LogChange(table, 0, 0) for table in [*FILES][2:])]
     assert read(lake) == before
-    assert {(change.added, change.removed) for change in update_logs(lake, NOON)} == {(0, 0)}
+    assert {(change.added, change.removed) for change in update_logs(lake, YESTERDAY)} == {(0, 0)}
 
 
 @pytest.mark.slow
@@ -181,7 +212,7 @@ def test_a_delta_log_with_many_updates_has_checkpoints_and_keeps_few_versions(tm
     """The checkpoint files must not be read as rows."""
     storage = open_storage(str(tmp_path))
     copy_lake(lab_with_small_files().storage, storage)
-    update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), YESTERDAY)
     log = tmp_path / "tables" / "facts" / "_delta_log"
     while not [*log.glob("*.checkpoint.parquet")]:
         for version in log.iterdir():
@@ -190,7 +221,7 @@ def test_a_delta_log_with_many_updates_has_checkpoints_and_keeps_few_versions(tm
         facts.create_write_transaction([], "append", facts.schema(), partition_by=["dt"])
     assert len([*log.glob("*.json")]) == 1
     compact_lake(storage)
-    assert update_logs(str(tmp_path), NOON)[0] == LogChange("facts", 1, 4)
+    assert update_logs(str(tmp_path), YESTERDAY)[0] == LogChange("facts", 1, 4)
     assert len(pl.scan_delta(log.parent).collect()) == 8
     with read_with_retries(tmp_path, lambda lake: lake.sql("SELECT count(*) FROM facts").fetchall()) as found:
         assert found == [(8,)]
@@ -199,8 +230,8 @@ def test_a_delta_log_with_many_updates_has_checkpoints_and_keeps_few_versions(tm
 
 def test_a_new_table_column_appears_in_the_delta_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     copy_lake(lab_with_small_files().storage, open_storage(str(tmp_path)))
-    update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), YESTERDAY)
     monkeypatch.setitem(TABLES, "facts", TABLES["facts"].append(pa.field("added", pa.string())))
-    update_logs(str(tmp_path), NOON)
+    update_logs(str(tmp_path), YESTERDAY)
     facts = pl.scan_delta(f"{tmp_path}/tables/facts").collect()
     assert facts["added"].null_count() == len(facts) == 8
