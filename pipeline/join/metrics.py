@@ -286,12 +286,12 @@ def _reduce(metric: DictionaryColumn, slot: Integers, value: Numbers) -> Numbers
     `metric` has one item per slot. `slot` and `value` have one item per reading.
     """
     result = np.zeros(len(metric.codes))
-    sizes = np.bincount(slot, minlength=len(result))
     examples = {(example.aggregate, example.kind): example for example in metric.values}
     for (aggregate, kind), example in examples.items():
         has_aggregate = metric.where(lambda metric, wanted=(aggregate, kind): (metric.aggregate, metric.kind) == wanted)
         rows = np.flatnonzero(has_aggregate[slot])
         if len(rows):
             readings = value[rows] if aggregate_traits(aggregate).reads_values else np.ones(len(rows))
+            sizes = np.bincount(slot[rows], minlength=len(result))
             np.copyto(result, aggregate_groups(example, readings, slot[rows], sizes), where=has_aggregate)
     return result
