@@ -169,6 +169,18 @@ def strip_dlq_headers(headers: Iterable[Header]) -> list[Header]:
     return [header for header in headers if not header[0].startswith(_DLQ_HEADER_PREFIXES)]
 
 
+def named_position(headers: Iterable[Header]) -> Position | None:
+    """Return the position of the refused record, if these are the headers of its dead letter."""
+    texts: dict[str, Any] = dict(headers)
+    try:
+        generation = _parse_int(texts.get(_SHARED_HEADERS["generation"], "1"), 2**31)
+        partition = _parse_int(texts[_SHARED_HEADERS["partition"]], 2**31)
+        offset = _parse_int(texts[_OFFSET_HEADER], 2**63)
+        return generation, str(texts[_SHARED_HEADERS["topic"]], "utf-8"), partition, offset
+    except (KeyError, TypeError, ValueError):
+        return None
+
+
 def replay_count(headers: Iterable[Header]) -> int:
     """Return how often a record was replayed, by its headers; 0 for an invalid count."""
     counts = [value or b"" for name, value in headers if name == REPLAY_COUNT_HEADER]

@@ -123,9 +123,16 @@ class ReplayLedger:
     def dismiss(self, letters: PositionSet, at: int, *, undo: bool = False) -> None:
         """Record that nobody will fix these letters. With `undo`, restore them."""
         action: LedgerAction = "restore" if undo else "dismiss"
+        self._record(self._replay_id, action, letters, at)
+
+    def note_sent_back(self, letters: PositionSet, at: int) -> None:
+        """Record that another tool has sent these letters. The history shows that as a replay of its own."""
+        self._record(f"{self._replay_id}-sent-back", "replay", letters, at)
+
+    def _record(self, command: str, action: LedgerAction, letters: PositionSet, at: int) -> None:
         self._batch_number += 1
-        # Only the `done` file lists the letters, so an interrupted dismissal has no effect.
-        self._write(_BEGUN, _LedgerFile(letters=[], ends={}, replay=self._replay_id, action=action, at=at))
+        # Only the `done` file lists the letters, so an interrupted command has no effect.
+        self._write(_BEGUN, _LedgerFile(letters=[], ends={}, replay=command, action=action, at=at))
         self.finish(letters)
 
     def _write(self, suffix: str, content: _LedgerFile) -> None:

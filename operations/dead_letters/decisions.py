@@ -59,7 +59,7 @@ DecisionCode = Literal[
 
 DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "send": "valid now",
-    "sent": "sent by an earlier replay",
+    "sent": "sent by an earlier replay, or by hand",
     "joined": "in a fact already",
     "late": "arrived after its window closed, but readouts count it without a replay",
     "counted": "its exposure is in the lake by now, so it needs no replay",

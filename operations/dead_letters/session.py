@@ -13,13 +13,15 @@ from contracts.columns import KINDS
 from contracts.dead_letters import DeadLetter
 from contracts.positions import PositionSet
 from operations.dead_letters.corrections import OldValues, RecordCorrection
-from operations.dead_letters.decisions import TOO_LATE_FOR_FACTS, ReplayDecision, ReplayJudge
+from operations.dead_letters.decisions import RESOLVED_CODES, TOO_LATE_FOR_FACTS, ReplayDecision, ReplayJudge
 from operations.dead_letters.reading import letter_kinds
 from operations.dead_letters.replay import find_replayed, replay_letters
+from operations.dead_letters.sent_back import SentBackLetters
 from operations.dead_letters.summary import ReplaySummary
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import RetryingProducer
 from pipeline.runtime.kafka.topic_reader import TopicReader
+from pipeline.runtime.kafka.topics import offsets_since
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import PartitionLog
@@ -53,6 +55,7 @@ class ReplaySession:
         self._correction = correction
         self._storage = open_storage(settings.lake)
         self._kinds = letter_kinds(settings)
+        self._sent_back = SentBackLetters(reader, settings.topics, partial(offsets_since, settings, settings.topics))
         self._ends = {
             topic: {number: span.end for number, span in reader.spans(topic).items()} for topic in settings.topics
         }
@@ -92,6 +95,11 @@ class ReplaySession:
 
         def decide(letters: Sequence[DeadLetter], sent: PositionSet, now: int) -> list[ReplayDecision]:
             decisions = judge.decide(letters, sent, now)
+            if by_hand := self._sent_back.among(_unsettled(letters, decisions)):
+                if outbox is not None:
+                    ledger.note_sent_back(by_hand, now)
+                sent.add_blocks(by_hand.blocks())
+                decisions = judge.decide(letters, sent, now)
             if any(decision.problem == TOO_LATE_FOR_FACTS for decision in decisions):
                 on_late()
             if self._correction.fields:
@@ -140,3 +148,9 @@ class ReplaySession:
         )
         for lineage in lineages(self._storage):
             remover.forget(lineage.partition)
+
+
+def _unsettled(letters: Sequence[DeadLetter], decisions: Sequence[ReplayDecision]) -> list[DeadLetter]:
+    """Return the letters that would be sent now, or that still need a fix."""
+    settled = RESOLVED_CODES - {"send"}
+    return [letter for letter, decision in zip(letters, decisions, strict=True) if decision.code not in settled]

@@ -6,11 +6,13 @@ import re
 import shlex
 from dataclasses import replace
 
-from confluent_kafka import OFFSET_END, TopicPartition
+from confluent_kafka import OFFSET_END, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from contracts.dead_letters import DLQ_SUFFIX
+from operations.dead_letters.reading import DeadLetterFilter, read_letters
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.topic_reader import KafkaReader
 from readout.observe.dead_letters import DeadLetterCounter
 from readout.observe.orphans import count_orphans
 from readout.show.web.dead_letters import dead_letters_page
@@ -94,3 +96,25 @@ def test_outcomes_with_a_wrong_clock_are_repaired_without_dead_letters(apache, t
     assert count_orphans(deployment.settings.lake, since=0) == []
     assert deployment.letters() == []
     run(deployment, "evidence verify")
+
+
+def test_dead_letters_that_were_sent_back_with_their_headers_are_settled_and_not_sent_again(apache, tmp_path):
+    deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1)
+    units = ("corrected", "still wrong", "untouched")
+    deployment.publish([exposure(unit, 0) for unit in units] + [outcome(unit, 1, flagKey="typo") for unit in units])
+    deployment.read_to_end()
+
+    settings = deployment.settings
+    corrected, still_wrong, _ = read_letters(KafkaReader(settings), settings.topics, DeadLetterFilter())
+    kafka_ui = Producer(settings.librdkafka())
+    for letter, flag in ((corrected, b"route"), (still_wrong, b"typo")):
+        kafka_ui.produce(letter.topic, letter.value.replace(b"typo", flag), letter.key, headers=letter.headers())
+    assert not kafka_ui.flush(30)
+    deployment.read_to_end()
+
+    assert "by hand" in run(deployment, "evidence dlq replay --set flagKey=route --dry-run")
+    assert run(deployment, "evidence dlq history") == "nothing was replayed or dismissed\n"
+    assert json.loads(run(deployment, "evidence dlq replay --set flagKey=route --json"))["sent"] == 2
+    assert run(deployment, "evidence dlq ls") == "no dead letters\n"
+    deployment.read_to_end("--close-windows")
+    assert [fact["outcomes"] for fact in deployment.rows("facts")] == [1, 1, 1]
