@@ -30,7 +30,13 @@ from sinks.committing.commit import detect_fencing, recover_partition
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef
 from sinks.folders import Folder
 from sinks.formats.arrays import Booleans, to_microseconds
-from sinks.formats.parquet import HIGH_CARDINALITY_COLUMNS, FileOrigin, origin_of_replacement, write_pieces
+from sinks.formats.parquet import (
+    HIGH_CARDINALITY_COLUMNS,
+    ROW_GROUP_ROWS,
+    FileOrigin,
+    origin_of_replacement,
+    write_pieces,
+)
 from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
 from sinks.formats.segments import RESIDUE, SEGMENT, open_segment, rewrite_state_files
 from sinks.formats.tables import TABLES, edit_count, read_table_file, replacement_name
@@ -41,6 +47,8 @@ from sinks.storage.file_cache import FileCache
 
 _MAX_ATTEMPTS: Final = 100  # a busy worker may commit first; each attempt takes about a second
 _CODED_TEXT: Final = pa.dictionary(pa.int32(), pa.string())
+_SEARCHED_AS_CODES: Final = {"unit_id", "values.key_value.key", "attributes.key_value.key", "metrics.key_value.key"}
+_MAX_SEARCHED_ROWS: Final = 3 * ROW_GROUP_ROWS  # in all threads, each of which holds a row group
 _PIECE_BYTES: Final = 1 << 20
 _COUNTED_COLUMNS: Final = frozenset({*POSITION_COLUMNS, "unit_id", "reason", "event_time", "last_exposure_at"})
 
@@ -119,6 +127,8 @@ class UnitRemover:
         """Search a partition for the units. Raises FileNotFoundError if workers have replaced a file."""
         tables = [file for file in table_files(self.storage, manifest) if self.units or file.table == "unjoined"]
         files = [*tables, *manifest.segments, *manifest.residue]
+        largest_group = min(max((file.rows for file in files), default=0), ROW_GROUP_ROWS)
+        threads = _MAX_SEARCHED_ROWS // max(largest_group, 1)
         searched = itertools.count(1)
 
         def search(file: StoredFile) -> _FileHits:
@@ -127,7 +137,7 @@ class UnitRemover:
             return hits
 
         matches = UnitMatches()
-        for file, hits in zip(files, parallel_map(search, files), strict=True):
+        for file, hits in zip(files, parallel_map(search, files, threads), strict=True):
             matches.add(hits.mentions)
             if hits.rows or hits.mentions.erased:
                 matches.files.add(file.name)
@@ -196,7 +206,7 @@ class UnitRemover:
     def _note_mentions(self, rows: pa.Table, is_chosen: Booleans, matches: UnitMatches) -> None:
         if self.mentions is None:
             return
-        for row in rows.filter(pa.array(self.mentions.candidates(rows) & ~is_chosen)).to_pylist():
+        for row in rows.take(np.flatnonzero(self.mentions.candidates(rows) & ~is_chosen)).to_pylist():
             if before := self.mentions.in_row(row):
                 after = self.mentions.in_row(self.mentions.erase_row(row))
                 matches.erased.update(before - after)
@@ -208,7 +218,7 @@ class UnitRemover:
             schema = TABLES[file.table]
             searched = {*MentionEraser.searched_columns(schema), *_COUNTED_COLUMNS, "stage"}
             columns = [name for name in schema.names if name in searched]
-            yield from read_table_file(self.storage, file, columns, _repeating_texts(schema))
+            yield from read_table_file(self.storage, file, columns, _repeating_texts(schema) | _SEARCHED_AS_CODES)
         elif isinstance(file, SegmentRef):
             for rows in open_segment(file, self.storage.source(file)).tables(SEGMENT.names):
                 yield with_positions(rows, manifest.generation, manifest.partition)

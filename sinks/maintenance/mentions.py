@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from sinks.formats.arrays import Booleans, map_entries
+from sinks.formats.arrays import Booleans, as_array, map_entries
 
 MIN_SEARCHED_ID_LENGTH: Final = 5
 """IDs with at least this many characters are also searched for inside longer texts."""
@@ -64,7 +64,7 @@ class MentionEraser:
             if words:
                 rarest = min(words, key=lambda word: (frequency[word], word.isalpha(), -len(word)))
                 self._by_word[rarest][spelling] = identifier
-        self._encoded = [spelling.encode() for spelling in spellings]
+        self._encoded = [spelling.encode() for spelling in {*ids, *spellings, "\\"}]
         self._word_set = pa.array([word.encode() for word in self._by_word], pa.binary())
         self._id_set = pa.array([identifier.encode() for identifier in ids], pa.binary())
 
@@ -78,7 +78,7 @@ class MentionEraser:
         """Return which rows may mention an ID. There can be false positives, but no false negatives."""
         may_mention = np.zeros(len(rows), np.bool_)
         for name in self.searched_columns(rows.schema):
-            may_mention |= self._search_array(rows[name].combine_chunks())
+            may_mention |= self._search_array(as_array(rows[name]))
         if self._numbers and "values" in rows.column_names:
             _, numbers, owners = map_entries(rows["values"])
             may_mention[owners[np.isin(numbers.to_numpy(), [*self._numbers])]] = True
@@ -179,27 +179,28 @@ class MentionEraser:
         kind = array.type
         if pa.types.is_string(kind) or pa.types.is_binary(kind):
             return self._search_texts(array.cast(pa.binary()))
-        if pa.types.is_dictionary(kind):
-            return np.append(self._search_array(array.dictionary), [False])[array.indices.fill_null(-1)]  # type: ignore[no-any-return]
         if pa.types.is_map(kind):
             return self._search_array(array.cast(pa.list_(pa.struct([kind.key_field, kind.item_field]))))
 
         is_hit = np.zeros(len(array), np.bool_)
-        if pa.types.is_list(kind):
-            is_hit[pc.list_parent_indices(array).to_numpy()[self._search_array(array.flatten())]] = True
+        if pa.types.is_dictionary(kind) and (in_texts := self._search_array(array.dictionary)).any():
+            is_hit = np.append(in_texts, [False])[array.indices.fill_null(-1)]
+        elif pa.types.is_list(kind) and (in_items := self._search_array(array.flatten())).any():
+            is_hit[pc.list_parent_indices(array).to_numpy()[in_items]] = True
         elif pa.types.is_struct(kind):
             for child in array.flatten():
                 is_hit |= self._search_array(child)
         return is_hit
 
     def _search_texts(self, texts: pa.Array) -> Booleans:
-        is_hit: Booleans = pc.is_in(texts, self._id_set).to_numpy(zero_copy_only=False, writable=True)
         validity, offsets, buffer = texts.buffers()
         data = buffer.to_pybytes() if buffer else b""
-        if b"\\" in data:
-            is_hit |= pc.match_substring(texts, "\\").fill_null(fill_value=False).to_numpy(zero_copy_only=False)
         if len(self._encoded) <= _MAX_IDS_FOR_BYTE_SEARCH and not any(spelling in data for spelling in self._encoded):
-            return is_hit
+            return np.zeros(len(texts), np.bool_)
+
+        is_hit: Booleans = pc.is_in(texts, self._id_set).to_numpy(zero_copy_only=False, writable=True)
+        if b"\\" in data:  # JSON escapes may hide an ID
+            is_hit |= pc.match_substring(texts, "\\").fill_null(fill_value=False).to_numpy(zero_copy_only=False)
 
         buffers = [validity, offsets, pa.py_buffer(data.translate(_WORDS_ONLY))]
         words = pc.ascii_split_whitespace(pa.Array.from_buffers(pa.string(), len(texts), buffers, offset=texts.offset))

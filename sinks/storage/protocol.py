@@ -195,12 +195,12 @@ def damaged_file_error(file: StoredFile) -> DamagedFile:
     return DamagedFile(f"{file.name} was changed after it was written; {damaged_file_fix(file.name)}")
 
 
-def parallel_map(function: Callable[[_A], _B], items: Iterable[_A]) -> list[_B]:
+def parallel_map(function: Callable[[_A], _B], items: Iterable[_A], max_threads: int = _THREADS) -> list[_B]:
     """Call the function for all items in a thread pool, and return the results in order."""
     arguments = [*items]
     if len(arguments) <= 1:
         return [*map(function, arguments)]
-    with ThreadPoolExecutor(min(len(arguments), _THREADS)) as pool:
+    with ThreadPoolExecutor(min(len(arguments), max_threads, _THREADS)) as pool:
         context = copy_context()  # it says whether reads are shared
         return [*pool.map(lambda argument: context.copy().run(function, argument), arguments)]
 
