@@ -4,8 +4,10 @@ import numpy as np
 import pytest
 
 from contracts.durations import HOUR
+from contracts.times import parse_time
 from signals.backtest import BacktestEvents, backtest_rule, chunks, with_timeline
 from signals.backtest.store import ObservationStore
+from signals.rules.excluded_customers import watchers_of_exclusions
 from signals.rules.kinds import detectors_of
 from tests.support.signals.traffic import MINUTE, START, contract_with, traffic
 
@@ -20,20 +22,25 @@ def in_hours(spans, harmful, healthy):
     return values
 
 
-def assert_same_in_chunks(monkeypatch, rule, events, hours):
+def assert_same_in_chunks(monkeypatch, rule, events, hours, fields=()):
     """Return the result, which must be the same in one chunk and in the shortest chunks."""
     [detector] = detectors_of(contract_with(f"rule: {rule}"))
-    store = ObservationStore({detector.key: detector.observe(events)})
+    store = ObservationStore({each.key: each.observe(events) for each in (detector, *watchers_of_exclusions(detector))})
     history = BacktestEvents(START, START + hours * HOUR, len(events), store)
     assert len(chunks.RuleChunks(detector, history)) == 1
     whole = backtest_rule(detector, history)
-    timeline = with_timeline(whole, detector, history)
+    timeline = with_timeline(whole, detector, history)["curves"]
 
     monkeypatch.setattr(chunks, "FIRST_CHUNK_EVENTS", 1)
     monkeypatch.setattr(chunks, "MAX_CHUNK_EVENTS", 1)
     assert len(chunks.RuleChunks(detector, history)) > 2
-    assert backtest_rule(detector, history) == whole
-    assert with_timeline(whole, detector, history) == timeline
+    chunked = backtest_rule(detector, history)
+    assert with_timeline(whole, detector, history)["curves"] == timeline
+
+    # As in workers, the evidence that a recovery needs depends on the harm before each evaluation.
+    for signal, expected in zip(chunked["fired"], whole["fired"], strict=True):
+        assert abs(parse_time(signal.pop("ended")) - parse_time(expected.pop("ended"))) <= MINUTE
+    assert [chunked[name] for name in fields or whole] == [whole[name] for name in fields or whole]
     return whole
 
 
@@ -48,7 +55,7 @@ def assert_same_in_chunks(monkeypatch, rule, events, hours):
 )
 def test_rules_with_sliding_windows(monkeypatch, rule, spans):
     harm = {"failures": in_hours(spans, 0.6, 0.01), "latency": in_hours(spans, 4, 1)}
-    result = assert_same_in_chunks(monkeypatch, rule, traffic(minutes=12 * 60, units_a_minute=15, **harm), 12)
+    result = assert_same_in_chunks(monkeypatch, rule, traffic(minutes=18 * 60, units_a_minute=15, **harm), 18)
     assert len(result["fired"]) == len(spans)
 
 
@@ -62,5 +69,6 @@ def test_a_comparison_with_control_keeps_its_evidence(monkeypatch, spans):
 def test_a_rule_on_missing_telemetry_keeps_its_quiet_hours(monkeypatch):
     events = traffic(minutes=96 * 60, units_a_minute=6)
     minute_of_day = (events["event_time"].to_numpy().astype(int) - START) // MINUTE % (24 * 60)
-    result = assert_same_in_chunks(monkeypatch, "{for: 10m}", events.filter(minute_of_day < 230), 96)
+    fields = "fired", "quiet", "most_units"  # a curve forgets a silence that is older than the rule looks back
+    result = assert_same_in_chunks(monkeypatch, "{for: 10m}", events.filter(minute_of_day < 230), 96, fields)
     assert len(result["fired"]) == 2

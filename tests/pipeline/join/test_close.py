@@ -10,9 +10,11 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pytest
 
+from contracts.aggregates import _TRAITS, aggregate_traits
 from contracts.columns import EVENT, KINDS, plain_schema
 from contracts.flags import ALLOWED_EARLINESS, Contract, load_contract
 from pipeline.join.close import DEAD_LETTERS
@@ -819,6 +821,18 @@ def test_a_metric_aggregates_the_outcomes_of_its_window(aggregate: str, value: f
     readings = [outcome(h, values={"x": x}) for h, x in [(2, 1.5), (3, 0.0), (1, 3.0)]]
     fact = the_fact(exposure(0), *readings, contract=contract)
     assert fact["metrics"] == [("m", value)]
+
+
+def test_a_new_aggregate_can_find_its_readings_by_the_sizes_of_their_groups(monkeypatch: pytest.MonkeyPatch) -> None:
+    def medians(values, group, sizes):
+        return values[np.lexsort((values, group))].take(np.cumsum(sizes) - (sizes + 1) // 2, mode="clip")
+
+    mean = aggregate_traits("mean")
+    monkeypatch.setitem(_TRAITS, "mean", mean._replace(reduction=mean.reduction._replace(of_groups=medians)))
+    metric = "{{event: done, field: x, kind: mean, aggregate: {}, window: 24h, goal: increase}}".format
+    contract = with_metrics(f"a: {metric('sum')}", f"b: {metric('mean')}")
+    readings = [outcome(1, values={"x": x}) for x in (9.0, 1.0, 2.0)]
+    assert the_fact(exposure(0), *readings, contract=contract)["metrics"] == [("a", 12.0), ("b", 2.0)]
 
 
 @pytest.mark.parametrize(("aggregate", "value"), [("first", 1.0), ("last", 2.0)])
