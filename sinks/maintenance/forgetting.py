@@ -34,6 +34,7 @@ from sinks.formats.parquet import (
     HIGH_CARDINALITY_COLUMNS,
     ROW_GROUP_ROWS,
     FileOrigin,
+    leaf_paths,
     origin_of_replacement,
     write_pieces,
 )
@@ -46,8 +47,6 @@ from sinks.storage import ChecksummedWriter, Storage, StoredFile, parallel_map
 from sinks.storage.file_cache import FileCache
 
 _MAX_ATTEMPTS: Final = 100  # a busy worker may commit first; each attempt takes about a second
-_CODED_TEXT: Final = pa.dictionary(pa.int32(), pa.string())
-_SEARCHED_AS_CODES: Final = {"unit_id", "values.key_value.key", "attributes.key_value.key", "metrics.key_value.key"}
 _MAX_SEARCHED_ROWS: Final = 3 * ROW_GROUP_ROWS  # in all threads, each of which holds a row group
 _PIECE_BYTES: Final = 1 << 20
 _COUNTED_COLUMNS: Final = frozenset({*POSITION_COLUMNS, "unit_id", "reason", "event_time", "last_exposure_at"})
@@ -218,7 +217,7 @@ class UnitRemover:
             schema = TABLES[file.table]
             searched = {*MentionEraser.searched_columns(schema), *_COUNTED_COLUMNS, "stage"}
             columns = [name for name in schema.names if name in searched]
-            yield from read_table_file(self.storage, file, columns, _repeating_texts(schema) | _SEARCHED_AS_CODES)
+            yield from read_table_file(self.storage, file, columns, _repeating_texts(schema))
         elif isinstance(file, SegmentRef):
             for rows in open_segment(file, self.storage.source(file)).tables(SEGMENT.names):
                 yield with_positions(rows, manifest.generation, manifest.partition)
@@ -260,9 +259,8 @@ class UnitRemover:
 
         path = self.storage.source(file)
         schema = pa.schema([TABLES[file.table].field(name) for name in pq.read_schema(path).names])
-        coded = _repeating_texts(schema)
-        schema = pa.schema([field.with_type(_CODED_TEXT) if field.name in coded else field for field in schema])
-        pieces = read_table_file(self.storage, file, TABLES[file.table].names, coded)
+        # No dictionary codes here: a dictionary would carry the erased texts into the new file.
+        pieces = read_table_file(self.storage, file, TABLES[file.table].names)
         new_origin = origin_of_replacement({file.name: path}, origin)
         part = len(self._replacements)
 
@@ -302,8 +300,9 @@ class UnitRemover:
 
 
 def _repeating_texts(schema: pa.Schema) -> set[str]:
-    """Return the columns to keep as dictionary codes, so that each distinct text is searched and written once."""
-    return {field.name for field in schema if field.type == pa.string()} - HIGH_CARDINALITY_COLUMNS - {"unit_id"}
+    """Return the leaf columns to read as dictionary codes, so that each distinct text is searched once."""
+    texts = [field for field in schema if not pa.types.is_primitive(field.type)]
+    return {leaf for field in texts for leaf in leaf_paths(field)} - HIGH_CARDINALITY_COLUMNS
 
 
 def _decode(rows: pa.Table) -> pa.Table:
