@@ -157,7 +157,6 @@ class FlagExport:
         results.add_table(directory / _UNITS)
 
         if layout != "none":
-            reader.progress("Exporting calls", None)
             compute_calls = partial(update_calls, reader, history.contract, scratch=directory)
             if layout == "daily":
                 self._add_daily_calls(results, compute_calls, existing, directory)

@@ -9,6 +9,7 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import date, timedelta
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Lock
@@ -35,10 +36,14 @@ from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.lake.flag_views import metric_columns
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
+from unit_metrics.tasks.progress import report_each
 from unit_metrics.tasks.reader import ROWS_PER_SQL_PART, SnapshotReader
 
 OutcomeValue = tuple[str, str]
 """The name of an outcome, and one of its fields."""
+
+ROWS_PER_PASS: Final = 2_000_000
+"""A larger partition is read several times, each time for a share of its units."""
 
 _ONE_PART: Final = Lock()
 _SORT_MB: Final = 500
@@ -89,6 +94,13 @@ _EARLIEST_CALLS: Final = """
 """
 
 
+class _Pass(NamedTuple):
+    """Selects one of several equal shares of the units."""
+
+    number: int
+    of: int
+
+
 class DayOfCalls(NamedTuple):
     """The calls of one day."""
 
@@ -133,7 +145,11 @@ class CallFiles:
         with reader.reopen(selection, ROWS_PER_SQL_PART) as selected:
             self.has_row_versions = selected.has_row_versions()
             whole_units = selected.undivided if self.has_row_versions else selected
-            for number, part in enumerate(whole_units.stream(partial(_read_part_in_turn, contract, start))):
+            passes = max(part.snapshot.rows for part in whole_units.parts) // ROWS_PER_PASS + 1
+            readers = [partial(_read_part_in_turn, contract, start, _Pass(number, passes)) for number in range(passes)]
+            parts = chain.from_iterable(map(whole_units.stream, readers))
+            count = passes * len(whole_units.parts)
+            for number, part in enumerate(report_each(parts, count, reader.progress, "Exporting calls")):
                 self._add(part, directory / str(number))
 
         of_metrics = {(metric.event, metric.field or "") for metric in contract.outcome_metrics}
@@ -190,15 +206,15 @@ class CallFiles:
             rows.write_parquet(str(file), compression="zstd")
 
 
-def _read_part_in_turn(contract: Contract, since: int, records: LakeRecords) -> PartCalls:
+def _read_part_in_turn(contract: Contract, since: int, units: _Pass, records: LakeRecords) -> PartCalls:
     """Read one part at a time in each process, with all cores. Memory then does not grow with the number of cores."""
     with _ONE_PART:
         records.connection.execute("RESET threads")
         configure_for_entries(records.connection, connections=1)
-        return _read_part(contract, since, records)
+        return _read_part(contract, since, units, records)
 
 
-def _read_part(contract: Contract, since: int, records: LakeRecords) -> PartCalls:
+def _read_part(contract: Contract, since: int, units: _Pass, records: LakeRecords) -> PartCalls:
     """Return a row for each call of the flag from a time on. Creates temporary tables in the connection."""
     connection = records.connection
     events = sorted({metric.event for metric in contract.outcome_metrics if metric.unit is None})
@@ -208,6 +224,7 @@ def _read_part(contract: Contract, since: int, records: LakeRecords) -> PartCall
             flag_key=contract.flag_key,
             window_us=contract.window.maximum,
             metric_events=events,
+            units=units,
             outcomes_since=since - DAY,
         )
     )

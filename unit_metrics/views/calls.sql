@@ -7,7 +7,7 @@
 CREATE OR REPLACE TEMP TABLE flag_{{ kind }}s AS
 SELECT kind, event, unit_id, variation, event_time, event_id, copy, checksum, generation, "offset", window_start, {{ columns }}
 FROM source.records
-WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}'
+WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}' AND (hash(unit_id) >> 32) % {{ units.of }} = {{ units.number }}
     AND event_time >= make_timestamptz({{ outcomes_since if kind == "outcome" else 0 }});
 
 -- Keep only the first copy of each event.

@@ -78,13 +78,14 @@ def test_missing_attributes_are_null_until_the_window_closes(scene):
     assert pq.read_table(scene.folder / "calls")["attributes"].to_pylist() == [[]] * 3
 
 
-def test_one_file_of_calls_is_the_same_if_it_is_sorted_in_pieces(scene, monkeypatch):
+def test_one_file_of_calls_is_the_same_if_it_is_read_and_sorted_in_pieces(scene, monkeypatch):
     def export():
         scene.new_export("file").run(datetime.now(UTC))
         return pq.read_table(scene.folder / "calls.parquet")
 
     at_once = export()
     monkeypatch.setattr("unit_metrics.views.calls.ROWS_PER_SQL_PART", 1)
+    monkeypatch.setattr("unit_metrics.views.calls.ROWS_PER_PASS", 2)
     assert export() == at_once
 
 
