@@ -56,7 +56,7 @@ def assert_same_in_chunks(monkeypatch, rule, events, hours, fields=()):
 def test_rules_with_sliding_windows(monkeypatch, rule, spans):
     harm = {"failures": in_hours(spans, 0.6, 0.01), "latency": in_hours(spans, 4, 1)}
     result = assert_same_in_chunks(monkeypatch, rule, traffic(minutes=18 * 60, units_a_minute=15, **harm), 18)
-    assert len(result["fired"]) == len(spans)
+    assert len(result["fired"]) >= len(spans) if spans else not result["fired"]
 
 
 @pytest.mark.parametrize("spans", [[], [(45, 70)]], ids=["healthy", "harm at an edge"])

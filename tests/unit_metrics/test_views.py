@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 import pytest
 
 from contracts.errors import DamagedFile, LakeError, StorageUnavailable
-from contracts.fates import MARKS
+from contracts.fates import MARKS_OF_ALL_RELEASES
 from contracts.times import format_time
 from operations.live_facts import create_live_facts
 from sinks.committing.lineage import Lineage, open_lake
@@ -474,7 +474,7 @@ def test_a_unit_counts_in_each_epoch_that_it_took_part_in(lake: _Lake) -> None:
     assert lake.ask("SELECT epoch, variation FROM units_f ORDER BY ALL") == [(1, "a"), (2, "b")]
 
 
-@pytest.mark.parametrize("mark", [mark for mark in MARKS if mark != "wrong_state"])
+@pytest.mark.parametrize("mark", [mark for mark in MARKS_OF_ALL_RELEASES if mark != "wrong_state"])
 def test_only_units_that_should_not_have_been_assigned_are_left_out(lake: _Lake, mark: str) -> None:
     unit = store_flag(lake)
     lake.publish("facts", unit("u", "a", NOON, flags=[mark], fallbacks=int(mark == "fallback_contaminated")))
