@@ -14,6 +14,7 @@ from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from sinks.views import connect
+from tests.support.metrics import model
 from tests.support.pipeline.lab import Lab, exposure, outcome, unit_event
 
 
@@ -248,18 +249,7 @@ def computed(sent, begun, hours):
     values = [x for _, x in inside]
     if not values:
         return {**dict.fromkeys(AGGREGATES), "count": 0, "happened": 0}
-    return {
-        "last": values[-1],
-        "first": values[0],
-        "any": max(x > 0 for x in values),
-        "all": min(x > 0 for x in values),
-        "sum": sum(values),
-        "max": max(values),
-        "min": min(values),
-        "mean": sum(values) / len(values),
-        "count": len(values),
-        "happened": 1,
-    }
+    return {name: aggregate(values) for name, aggregate in model.AGGREGATES.items()}
 
 
 @pytest.mark.slow
