@@ -61,14 +61,14 @@ def scope_since(
 
     first_offsets = {}
     for topic in manifest.topics.values():
-        lowest = min([last.next_offsets[topic.name], *(offset for name, offset in needed if name == topic.name)])
+        lowest = min([last.next_offsets.get(topic.name, 0), *(offset for name, offset in needed if name == topic.name)])
         first_offsets[topic.name] = max(lowest, topic.first_offset)  # an earlier generation had other offsets
 
     # A record's row is written after the record was read, so the files up to such a close have none of these rows.
     earlier = [
         close.seq
         for close in trusted
-        if all(close.next_offsets[topic] <= first_offsets[topic] for topic in first_offsets)
+        if all(close.next_offsets.get(topic, 0) <= first_offsets[topic] for topic in first_offsets)
     ]
     skipped_through = max(earlier, default=-1)
     selected = [

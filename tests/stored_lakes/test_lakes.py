@@ -11,6 +11,7 @@ import polars as pl
 import pyarrow.parquet as pq
 import pytest
 
+from contracts.fates import MARKS_OF_ALL_RELEASES
 from operations.audit.audit import audit
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import SCHEMA_VERSION
@@ -49,7 +50,12 @@ def assert_complete(release: Release) -> None:
 
 
 def _text(line, names) -> str:
-    return json.dumps({name: line[name] for name in sorted(names)} if isinstance(line, dict) else line)
+    if not isinstance(line, dict):
+        return json.dumps(line)
+    if newer_marks := {*line["flags"]}.difference(MARKS_OF_ALL_RELEASES):
+        marks = [mark for mark in line["flags"] if mark not in newer_marks]
+        line = line | {"flags": marks, "clean": not marks}
+    return json.dumps({name: line[name] for name in sorted(names)})
 
 
 @pytest.mark.slow

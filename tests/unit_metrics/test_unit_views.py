@@ -249,7 +249,7 @@ def computed(sent, begun, hours):
     values = [x for _, x in inside]
     if not values:
         return {**dict.fromkeys(AGGREGATES), "count": 0, "happened": 0}
-    return {name: aggregate(values) for name, aggregate in model.AGGREGATES.items()}
+    return {name: model.AGGREGATES[name](values) for name in AGGREGATES}
 
 
 @pytest.mark.slow
