@@ -22,7 +22,8 @@ def delayed_progress(after: float = _DELAY_S, hint: str = "") -> Iterator[Callab
     from rich import progress  # noqa: PLC0415 - only for terminals
     from rich.console import Console  # noqa: PLC0415
 
-    columns = progress.SpinnerColumn(), "{task.description}", progress.BarColumn(), progress.TaskProgressColumn()
+    step_name = progress.TextColumn("{task.description}", markup=False)  # it may name a user's rule
+    columns = progress.SpinnerColumn(), step_name, progress.BarColumn(), progress.TaskProgressColumn()
     ending = progress.TextColumn("{task.fields[hint]}", style="dim", markup=False)
     line = progress.Progress(*columns, ending, console=Console(stderr=True), transient=True, refresh_per_second=4)
     line.add_task("Opening the lake", total=None, hint=hint)
