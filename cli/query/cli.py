@@ -26,7 +26,7 @@ from unit_metrics.lake.warehouse_views import table_errors
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.views import connect
 
-_HINT: Final = "faster: units.parquet of `evidence export results`"
+_HINT: Final = "faster: units.parquet of `export results`"
 
 
 def query(

@@ -18,9 +18,9 @@ from sinks.committing.manifest import SCHEMA_VERSION
 from sinks.formats.tables import FACTS
 from sinks.snapshot import list_snapshot
 from sinks.time_selection import TimeSelection
+from sinks.views import connect
 from tests.support.lake.released import RELEASES, Release
 from tests.support.lake.rows import rewrite_steps
-from unit_metrics.views import connect
 
 
 class Killed(Exception):
