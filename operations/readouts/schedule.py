@@ -238,13 +238,17 @@ class ReadoutSchedule:
             self.newest[flag_key] = ScheduledReadout(result, inputs, self._lake.read_through, duration)
 
     def _store(self, flag_key: str, comparison: StoredComparison) -> bool:
-        """Store a slow comparison and return True, or delete the file of a flag that has become quick."""
+        """Store a slow comparison, or delete the file of a flag that has become quick.
+
+        Return whether the flag's comparisons are stored. That also holds if a deletion has overtaken this comparison.
+        """
         had_file = self.stamps.pop(flag_key, None) is not None
         stop_sharing()  # the listings are as old as the comparison
         with self._failures.attempt(f"store the readout of {flag_key} for the pages and commands"):
-            is_slow = comparison.observed and comparison.stamp.cost >= MIN_STORED_COST
+            is_slow = bool(comparison.observed) and comparison.stamp.cost >= MIN_STORED_COST
             if is_slow and write_stored(self._storage, flag_key, comparison):
                 self.stamps[flag_key] = comparison.stamp
             elif had_file and not is_slow:
                 self._storage.delete(stored_name(flag_key))
-        return flag_key in self.stamps
+            return is_slow
+        return False
