@@ -105,13 +105,13 @@ def exclude(
         planned = desk.read()
         split = split_without(planned, named)
         readout = session.readout_at_hand(flag)
+        session.print_age(readout)
     else:
         planned, readout, split = _proposed_exclusion(desk, named)
 
     print_result(
         safe_text(f"{flag}: {words.ACTIONS['exclude']}, which leaves {words.describe_split(split, planned.candidate)}.")
     )
-    session.print_age(readout)
     if readout and (evidence := describe_excluded(planned, readout, split)):
         print_result(safe_text(words.describe_loss(evidence)))
     _confirm(yes=yes)
@@ -222,6 +222,7 @@ def _proposed_exclusion(
     if readout.is_outdated and (unproposed or not proposed):
         return _proposed_exclusion(desk, named, "new")
 
+    session.print_age(readout)
     if not named and not proposed:
         raise StepNotPossible("the readout names no segment to exclude; name one, such as plan=enterprise")
     split = split_without(planned, named or proposed)

@@ -100,7 +100,8 @@ def _without_advice(result: BaseReadout) -> BaseReadout:
     result = with_steps(result, "pause" if "pause" in steps.values() else None, steps)
     if not isinstance(result, FullReadout):
         return msgspec.structs.replace(result, why_no_comparison=OUTDATED)
-    reasons = [ReasonRow(name, "outdated", None, OUTDATED) for name in steps]
+    reasons = [reason for reason in result.reasons if reason.rule == "rollback_rule"]
+    reasons += [ReasonRow(name, "outdated", None, OUTDATED) for name in steps]
     return msgspec.structs.replace(result, reasons=reasons, exclude=None)
 
 

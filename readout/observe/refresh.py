@@ -12,6 +12,7 @@ from contracts.times import to_microseconds
 from readout.observe.metadata import FlagMetadata
 from readout.observe.present import add_present
 from readout.observe.signals import observe_signals
+from readout.observe.timeline import with_present_steps
 from readout.observed import CandidateStats, ObservedRelease
 from sinks.snapshot import list_snapshot
 from sinks.storage import location_of, open_storage
@@ -60,6 +61,7 @@ def refresh_present(lake: str, comparison: ObservedComparison, now: datetime) ->
                 refreshed_at=now.astimezone(UTC),
                 is_outdated=earlier.is_outdated or history.contract.text != earlier.contract,
                 signals=[*observe_signals(reader, history, metadata.signals, metadata.reviews, to_microseconds(now))],
+                timeline=with_present_steps(earlier.timeline, history, metadata.steps),
                 candidates={name: _with_present_traffic(earlier, name, history) for name in earlier.candidates},
             )
             return add_present(observed, reader, history, metadata)

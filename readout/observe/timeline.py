@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
 from pydantic import BaseModel
 
 from contracts.durations import DAY, HOUR, MINUTE
@@ -49,8 +50,7 @@ class _FirstUse(NamedTuple):
 def read_timeline(population: ExperimentPopulation, metadata: FlagMetadata, now: int) -> ReleaseTimeline:
     """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago."""
     history = population.history
-    traffic = population.history.traffic
-    used = traffic.extent(history.span.intersection(history.covered).contains(traffic.first))
+    used = _span_of_calls(history)
     if used is None:
         return ReleaseTimeline()
 
@@ -63,6 +63,16 @@ def read_timeline(population: ExperimentPopulation, metadata: FlagMetadata, now:
         days=read_steps(population, spans),
         milestones=sorted(milestones, key=lambda milestone: milestone.at),
     )
+
+
+def with_present_steps(timeline: ReleaseTimeline, history: ExperimentHistory, steps: Sequence[Step]) -> ReleaseTimeline:
+    """Return the timeline of an earlier comparison, with the steps that were taken since."""
+    used = _span_of_calls(history)
+    if used is None or not timeline.days:
+        return timeline
+    others = [milestone for milestone in timeline.milestones if milestone.kind != "step"]
+    milestones = [*_steps(history, steps, used), *others]
+    return replace(timeline, milestones=sorted(milestones, key=lambda milestone: milestone.at))
 
 
 def describe_outages(history: ExperimentHistory, entered: TimeSpan, steps: Sequence[Step]) -> Iterator[str]:
@@ -105,6 +115,11 @@ def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
             used = _complete_span(used, declared, covered)
         since, until = (to_second(to_datetime(time)) for time in used) if used else (None, None)
         yield ExperimentRow(key=key, from_=since, until=until)
+
+
+def _span_of_calls(history: ExperimentHistory) -> TimeSpan | None:
+    traffic = history.traffic
+    return traffic.extent(history.span.intersection(history.covered).contains(traffic.first))
 
 
 def _complete_span(used: TimeSpan | None, declared: TimeSpan, covered: TimeSpan) -> TimeSpan | None:

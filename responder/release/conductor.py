@@ -174,6 +174,8 @@ class ReleaseConductor:
         """Publish a release's problems in the metrics, in notifications and in the lake."""
         flag_key = situation.flag.file.flag_key
         problems = find_problems(situation)
+        if situation.progress and situation.progress.is_outdated:  # it cannot tell whether the stage has passed
+            problems += [known for known in visit.problems or () if known.code == "stalled"]
         notices = [*requests_to_act(situation, problems)]
         self._send(situation, notices)
         if situation.service.outage:  # it is unknown whether earlier problems of the flag are solved

@@ -102,14 +102,14 @@ def is_deleted(readout: BaseReadout) -> bool:
 def _explain_next_step(readout: BaseReadout) -> str:
     if is_deleted(readout):
         return DELETED
+
+    signal_note = "A rollback rule has fired. " if any(signal.holds_release for signal in readout.signals) else ""
     if readout.is_outdated:
-        return OUTDATED
+        return signal_note + OUTDATED
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)
     if isinstance(readout, FullReadout):
         return " ".join([*reasons(readout), *closing_remarks(readout)])
-
-    signal_note = "A rollback rule has fired. " if any(signal.holds_release for signal in readout.signals) else ""
     return signal_note + (readout.why_no_comparison or "")
 
 

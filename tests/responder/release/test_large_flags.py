@@ -12,11 +12,12 @@ from cli.readout import readout as readout_command
 from cli.release.cli import release_app
 from contracts.durations import HOUR, MINUTE, SECOND
 from contracts.errors import EvidenceError
-from contracts.times import to_datetime
+from contracts.times import to_datetime, to_microseconds
 from operations.readouts.compute import ComputedReadout, compute_readout, compute_to_store, stored_readout
 from operations.readouts.reuse import find_comparison
 from operations.readouts.stored import MIN_STORED_COST, read_stored, stored_name
 from operations.serve.content import render_readout
+from readout.decide.explain import explanation
 from readout.show.web.page import page
 from sinks.maintenance.forgetting import UnitRemover
 from tests.support.flag_services.splits import FlagdFlag
@@ -107,6 +108,7 @@ def test_a_restart_and_an_incident_need_no_new_comparison(release):
     for part in ("signals", "rollbacks", "right_now", "before_rollback", "protection"):
         assert getattr(stored, part) == getattr(fresh, part) != getattr(compared, part), part
     assert stored.release.traffic == fresh.release.traffic
+    assert stored.timeline.milestones == fresh.timeline.milestones != compared.timeline.milestones
     assert release.process.readouts.newest[release.flag.key].result.signals == fresh.signals
 
 
@@ -124,6 +126,7 @@ def test_commands_and_pages_say_how_old_the_comparison_is(release):
     assert f"Compared {compared_at}, 20 minutes ago." in release.run("status")
     assert f"The comparison is from {compared_at}, 20 minutes ago." in page(release.stored())
     assert json.loads(release.run("status", "--json"))["compared_at"]
+    assert "20 minutes ago.\nerror: the readout shows no harm" in release.run("exclude", "plan=free", "--yes")
 
 
 def test_the_server_uses_it_and_the_command_readout_only_on_request(release, monkeypatch):
@@ -183,6 +186,33 @@ def test_a_comparison_is_not_stored_if_a_unit_is_forgotten_meanwhile(release):
     release.meanwhile = lambda: release.forget("user 1")
     release.respond(1)
     assert (release.comparisons, release.storage.list("readouts")) == (2, [])
+
+    release.meanwhile = lambda: None
+    release.respond(1)
+    assert release.has_stored()
+
+
+def test_an_outdated_comparison_names_the_signal_that_pauses_it(release):
+    release.forget("user 1")
+    release.raise_signal()
+    shown = release.stored(may_be_outdated=True)
+    assert (shown.next_step, explanation.brief(shown)) == ("pause", "A rollback rule has fired for candidate.")
+    assert explanation.summary(shown) == f"A rollback rule has fired. {explanation.OUTDATED}"
+
+
+def test_a_deletion_neither_ends_nor_repeats_the_alert_of_an_undecided_stage(release):
+    release.edit("event: done", "event: never_sent")
+    release.now = to_microseconds(release.desk.read().stage_deadline)
+    release.work()
+    release.respond(2)
+    alerts = release.inbox.alerts.copy()
+    assert "Stage undecided: answer-route" in alerts.values()
+
+    release.forget("user 1")
+    release.now += 2 * MINUTE
+    release.process.refresh_readouts()
+    release.process.conductor.step(release.clock)
+    assert release.inbox.alerts == alerts
 
 
 def test_it_is_used_until_the_next_comparison_is_an_hour_overdue(release):
