@@ -132,7 +132,8 @@ class ReplayJudge:
         for manifest in self._manifests.values():
             self._suppression.follow(manifest)
         self._settled = SettledLetters(settings.lake)
-        self._refused = _refused_positions(settings.lake)
+        self.refused = _refused_positions(settings.lake)
+        """The records that workers have refused."""
 
     def decide(self, letters: Sequence[DeadLetter], sent: PositionSet, now: int) -> list[ReplayDecision]:
         """Return a decision for each dead letter.
@@ -196,7 +197,7 @@ class ReplayJudge:
 
     def _fates(self, letters: Sequence[DeadLetter]) -> list[str]:
         """Return what became of each letter's record in the lake, such as `joined` or `late`; see decisions.sql."""
-        if all(letter.position in self._refused for letter in letters):  # spares a query of all events
+        if all(letter.position in self.refused for letter in letters):  # spares a query of all events
             return ["refused"] * len(letters)
 
         positions = {name: [getattr(letter, name) for letter in letters] for name in POSITION_COLUMNS}

@@ -23,7 +23,7 @@ from pipeline.runtime.kafka.producer import RetryingProducer
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.kafka.topics import offsets_since
 from pipeline.runtime.settings import Settings
-from sinks.committing.lineage import lineages
+from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import PartitionLog
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.replay_ledger import ReplayLedger
@@ -55,7 +55,10 @@ class ReplaySession:
         self._correction = correction
         self._storage = open_storage(settings.lake)
         self._kinds = letter_kinds(settings)
-        self._sent_back = SentBackLetters(reader, settings.topics, partial(offsets_since, settings, settings.topics))
+        generation = max((manifest.generation for manifest in newest_manifests(self._storage)), default=1)
+        self._sent_back = SentBackLetters(
+            reader, settings.topics, partial(offsets_since, settings, settings.topics), generation
+        )
         self._ends = {
             topic: {number: span.end for number, span in reader.spans(topic).items()} for topic in settings.topics
         }
@@ -95,7 +98,7 @@ class ReplaySession:
 
         def decide(letters: Sequence[DeadLetter], sent: PositionSet, now: int) -> list[ReplayDecision]:
             decisions = judge.decide(letters, sent, now)
-            if by_hand := self._sent_back.among(_unsettled(letters, decisions)):
+            if by_hand := self._sent_back.among(_unsettled(letters, decisions), judge.refused):
                 if outbox is not None:
                     ledger.note_sent_back(by_hand, now)
                 sent.add_blocks(by_hand.blocks())

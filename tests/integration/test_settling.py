@@ -100,21 +100,30 @@ def test_outcomes_with_a_wrong_clock_are_repaired_without_dead_letters(apache, t
 
 def test_dead_letters_that_were_sent_back_with_their_headers_are_settled_and_not_sent_again(apache, tmp_path):
     deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1)
-    units = ("corrected", "still wrong", "untouched")
+    attempts = {
+        "corrected": [b"route"],
+        "still wrong": [b"typo"],
+        "untouched": [],
+        "corrected at the second try": [b"typo", b"route"],
+        "corrected, then sent unchanged": [b"route", b"typo"],
+        "wrong twice": [b"typo", b"rout"],
+    }
+    units = [*attempts]
     deployment.publish([exposure(unit, 0) for unit in units] + [outcome(unit, 1, flagKey="typo") for unit in units])
     deployment.read_to_end()
 
     settings = deployment.settings
-    corrected, still_wrong, _ = read_letters(KafkaReader(settings), settings.topics, DeadLetterFilter())
+    letters = read_letters(KafkaReader(settings), settings.topics, DeadLetterFilter())
     kafka_ui = Producer(settings.librdkafka())
-    for letter, flag in ((corrected, b"route"), (still_wrong, b"typo")):
-        kafka_ui.produce(letter.topic, letter.value.replace(b"typo", flag), letter.key, headers=letter.headers())
+    for letter, flags in zip(letters, attempts.values(), strict=True):
+        for flag in flags:
+            kafka_ui.produce(letter.topic, letter.value.replace(b"typo", flag), letter.key, headers=letter.headers())
     assert not kafka_ui.flush(30)
     deployment.read_to_end()
 
     assert "by hand" in run(deployment, "evidence dlq replay --set flagKey=route --dry-run")
     assert run(deployment, "evidence dlq history") == "nothing was replayed or dismissed\n"
-    assert json.loads(run(deployment, "evidence dlq replay --set flagKey=route --json"))["sent"] == 2
+    assert json.loads(run(deployment, "evidence dlq replay --set flagKey=route --json"))["sent"] == 3
     assert run(deployment, "evidence dlq ls") == "no dead letters\n"
     deployment.read_to_end("--close-windows")
-    assert [fact["outcomes"] for fact in deployment.rows("facts")] == [1, 1, 1]
+    assert [fact["outcomes"] for fact in deployment.rows("facts")] == [1] * len(units)
