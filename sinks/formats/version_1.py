@@ -35,6 +35,12 @@ MISSING_COLUMN_DEFAULTS: Final[Mapping[str, Mapping[str, str]]] = {
 """The values of columns that some table files lack, in DuckDB's SQL."""
 
 
+def missing_fact_values(name: str) -> dict[str, int]:
+    """Return the `MISSING_COLUMN_DEFAULTS` of one file of facts, for readers without SQL."""
+    writer = re.search(_WRITER, name)
+    return {"failures": 0, "partition": int(writer[1]), "checkpoint": int(writer[2])} if writer else {}
+
+
 def upgrade_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a manifest as version 2 has them."""
     horizons = {

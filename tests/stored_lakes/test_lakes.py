@@ -88,6 +88,17 @@ def test_closing_the_windows_changes_no_event_of_events_once(release: Release) -
     assert read_events() == before
 
 
+@pytest.mark.parametrize("release", ["0.0.1", "0.0.2"], indirect=True)  # without and with these columns in its files
+def test_units_have_the_partition_and_checkpoint_of_their_facts(release: Release) -> None:
+    with connect(release.lake) as lake:
+        units = lake.sql(
+            "SELECT unit_id, partition, checkpoint FROM units_route WHERE checkpoint IS NOT NULL"
+        ).fetchall()
+        facts = lake.sql("SELECT unit_id, partition, checkpoint FROM facts").fetchall()
+    assert units
+    assert sorted(units) == sorted(facts)
+
+
 def test_a_selection_by_time_finds_every_row(release: Release) -> None:
     snapshot = list_snapshot(release.storage, "route")
     assert {file.table for file in snapshot.files} >= {"facts", "events", "unjoined", "refused"}

@@ -14,6 +14,7 @@ from sinks.committing.manifest import FileRef
 from sinks.formats.parquet import FILTER_COLUMNS, leaf_paths
 from sinks.formats.positions import POSITION_COLUMNS, is_before_ends
 from sinks.formats.tables import TABLES, absent_column
+from sinks.formats.version_1 import missing_fact_values
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import is_bucket
 from unit_metrics.lake.failures import translated_file_errors
@@ -48,9 +49,10 @@ class TableFileReader:
         A row group has the columns of the kinds that it may contain.
         """
         name = file.staged or file.name
+        defaults = missing_fact_values(file.name) if file.table == "facts" else {}
         with translated_file_errors(self.location, name), self._open(name, file.table) as source:
             for number in range(source.num_row_groups):
-                group = _RowGroup(source, number, TABLES[file.table])
+                group = _RowGroup(source, number, TABLES[file.table], defaults)
                 kinds = [kind for kind in by_kind if group.may_have("kind", kind)]
                 if kinds and group.may_have("flag_key", self.snapshot.flag):
                     columns = sorted({column for kind in kinds for column in by_kind[kind]})
@@ -88,6 +90,8 @@ class _RowGroup:
     source: pq.ParquetFile
     number: int
     schema: pa.Schema
+    defaults: Mapping[str, int]
+    """The values of some columns, if the file lacks them."""
 
     def may_have(self, column: str, text: str | None) -> bool:
         """Return whether a text is between the lowest and the highest text of a column. None matches any text."""
@@ -108,6 +112,8 @@ class _RowGroup:
             arrays[name] = pa.DictionaryArray.from_arrays(codes, pa.array([text], pa.string()), safe=False)
         for name in {*columns}.difference(arrays):
             arrays[name] = absent_column(self.schema.field(name), len(rows))
+            if name in self.defaults:
+                arrays[name] = arrays[name].fill_null(self.defaults[name])
         return pa.table([arrays[name] for name in columns], columns)
 
     def _only_text(self, column: str) -> str | None:
