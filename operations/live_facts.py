@@ -48,10 +48,18 @@ _VIEWS: Final = """
     LEFT JOIN source.contracts USING (contract_version);
 
     CREATE OR REPLACE VIEW open_units WITH (defer_binding) AS
+    WITH described AS (
+        -- A row is an exposure with all its attributes. A fact keeps only those that the flag file lists.
+        SELECT flag_key, unit_id, variation, event_time AS window_start, arg_min(attributes, "offset") AS entries
+        FROM source.open_events
+        WHERE kind = 'exposure' AND len(attributes) > 0
+        GROUP BY ALL
+    )
     SELECT
-        flag_key, unit_id, variation, state, window_start, exposures, fallbacks, failures, flags, attributes,
-        contract_version, partition, watermark
+        flag_key, unit_id, variation, state, window_start, exposures, fallbacks, failures, flags,
+        coalesce(map_from_entries(entries), attributes) AS attributes, contract_version, partition, watermark
     FROM source.provisional_facts
+    LEFT JOIN described USING (flag_key, unit_id, variation, window_start)
     LEFT JOIN manifests USING (partition)
     QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id ORDER BY window_start, variation);
 """

@@ -174,7 +174,8 @@ class ReleaseConductor:
         """Publish a release's problems in the metrics, in notifications and in the lake."""
         flag_key = situation.flag.file.flag_key
         problems = find_problems(situation)
-        if situation.progress and situation.progress.is_outdated:  # it cannot tell whether the stage has passed
+        # An outdated comparison cannot tell whether an overdue stage has passed.
+        if situation.is_past_deadline and situation.progress and situation.progress.is_outdated:
             problems += [known for known in visit.problems or () if known.code == "stalled"]
         notices = [*requests_to_act(situation, problems)]
         self._send(situation, notices)

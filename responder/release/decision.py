@@ -202,7 +202,7 @@ def _readout_objection(situation: ReleaseSituation, step: Step, progress: Releas
     is_start = not situation.history.split.serves_candidate
     seen_at = None if progress.candidate in progress.resumed else progress.candidate_seen_at
     has_run_since = is_start and seen_at and seen_at > step.approved_at
-    has_fresh_reason = step.why and situation.now < step.approved_us + situation.stage_deadline
+    has_fresh_reason = step.why and situation.now < step.approved_us + situation.max_pending_time
     if (has_run_since and not has_fresh_reason) or (step.by == BY_PLAN and not stage.is_automatic):
         return "Users have had the candidate without a step for that. To go ahead anyway, approve it with --why."
 

@@ -166,7 +166,7 @@ def _overdue_step(situation: ReleaseSituation) -> ReleaseProblem | None:
     if step is None or since is None:
         return None
 
-    deadline = REDUCTION_DEADLINE if step.kind in REDUCTIONS else situation.stage_deadline
+    deadline = REDUCTION_DEADLINE if step.kind in REDUCTIONS else situation.max_pending_time
     if situation.now < since + deadline:
         return None
     text = f"Step {step.position}, {step.kind}, was approved on {moment(step.approved_at)} UTC, and is not applied yet."

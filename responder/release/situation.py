@@ -163,7 +163,13 @@ class ReleaseSituation:
         return finish if is_due and not progress.pending else None
 
     @property
-    def stage_deadline(self) -> int:
+    def is_past_deadline(self) -> bool:
+        """Whether the running stage should have been decided by now."""
+        deadline = self.flag.stage_deadline
+        return deadline is not None and deadline <= self.timestamp
+
+    @property
+    def max_pending_time(self) -> int:
         """How long a stage may be pending. It may wait for a running comparison, and then for its own."""
         return STAGE_DEADLINE + 2 * (self.readout.duration if self.readout else 0)
 

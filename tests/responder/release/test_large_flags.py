@@ -200,7 +200,7 @@ def test_an_outdated_comparison_names_the_signal_that_pauses_it(release):
     assert explanation.summary(shown) == f"A rollback rule has fired. {explanation.OUTDATED}"
 
 
-def test_a_deletion_neither_ends_nor_repeats_the_alert_of_an_undecided_stage(release):
+def test_the_alert_of_an_undecided_stage_ends_with_the_next_stage_but_not_with_a_deletion(release):
     release.edit("event: done", "event: never_sent")
     release.now = to_microseconds(release.desk.read().stage_deadline)
     release.work()
@@ -213,6 +213,18 @@ def test_a_deletion_neither_ends_nor_repeats_the_alert_of_an_undecided_stage(rel
     release.process.refresh_readouts()
     release.process.conductor.step(release.clock)
     assert release.inbox.alerts == alerts
+
+    release.flag.set_by_hand(0.5)
+    release.process.conductor.step(lambda: release.now + MINUTE)
+    assert "Recorded step 2" in release.run("adopt", "--why", "the owner goes ahead", "--yes")
+    release.now += 2 * MINUTE
+    release.files.read()
+    release.process.roll_back()
+    release.process.record_presence()
+    release.process.refresh_readouts()
+    release.process.conductor.step(release.clock)
+    assert release.process.readouts.newest[release.flag.key].result.release.stage == "ab"
+    assert "Stage undecided: answer-route" not in release.inbox.alerts.values()
 
 
 def test_it_is_used_until_the_next_comparison_is_an_hour_overdue(release):
