@@ -80,35 +80,35 @@ site: build/site/venv/has-site ## build the manual's site in build/site/html; a 
 	build/site/venv/bin/zensical build --clean --strict
 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
-	$(BIN)/python -m benchmarks.third_day
-	$(BIN)/python -m benchmarks.fourth_week
-	$(BIN)/python -m benchmarks.closes
-	$(BIN)/python -m benchmarks.live 200 2000
-	$(BIN)/python -m benchmarks.outages
-	$(BIN)/python -m benchmarks.live 2000 --mixed
-	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 200000
-	$(BIN)/python -m benchmarks.soak --units 20000 --hours 240 --minutes 3
-	$(BIN)/python -m benchmarks.client_latency 5
-	$(BIN)/python -m benchmarks.relay --records 200000
-	$(BIN)/python -m benchmarks.importing 200000
-	$(BIN)/python -m benchmarks.bad_deploy
-	$(BIN)/python -m benchmarks.deployment --events 50000 --minutes 3
-	$(BIN)/python -m benchmarks.readout_size 300-users 30000-users 300000-users
-	$(BIN)/python -m benchmarks.flag_age
-	$(BIN)/python -m benchmarks.flag_age --finished --weeks 2 27 --users 2000
-	$(BIN)/python -m benchmarks.many_flags
-	$(BIN)/python -m benchmarks.planned_flags
+	$(BIN)/python -m benchmarks.speed.third_day
+	$(BIN)/python -m benchmarks.speed.fourth_week
+	$(BIN)/python -m benchmarks.speed.closes
+	$(BIN)/python -m benchmarks.speed.live 200 2000
+	$(BIN)/python -m benchmarks.speed.outages
+	$(BIN)/python -m benchmarks.speed.live 2000 --mixed
+	$(BIN)/python -m benchmarks.speed.end_to_end --rounds 1 --units 200000
+	$(BIN)/python -m benchmarks.speed.soak --units 20000 --hours 240 --minutes 3
+	$(BIN)/python -m benchmarks.speed.client_latency 5
+	$(BIN)/python -m benchmarks.speed.relay --records 200000
+	$(BIN)/python -m benchmarks.speed.importing 200000
+	$(BIN)/python -m benchmarks.speed.bad_deploy
+	$(BIN)/python -m benchmarks.speed.deployment --events 50000 --minutes 3
+	$(BIN)/python -m benchmarks.speed.readout_size 300-users 30000-users 300000-users
+	$(BIN)/python -m benchmarks.speed.flag_age
+	$(BIN)/python -m benchmarks.speed.flag_age --finished --weeks 2 27 --users 2000
+	$(BIN)/python -m benchmarks.speed.many_flags
+	$(BIN)/python -m benchmarks.speed.planned_flags
 
 bench-small: venv ## check in a few minutes that the main benchmarks still run; the figures are too small to compare
-	$(BIN)/python -m benchmarks.live 200 --minutes 0.5 --partitions 2
-	$(BIN)/python -m benchmarks.third_day 2 --minutes 1 --partitions 2
-	$(BIN)/python -m benchmarks.fourth_week 1 --days 3
-	$(BIN)/python -m benchmarks.end_to_end --rounds 1 --units 5000
-	$(BIN)/python -m benchmarks.client_latency 1
-	$(BIN)/python -m benchmarks.relay --records 5000
-	$(BIN)/python -m benchmarks.importing 5000
-	$(BIN)/python -m benchmarks.bad_deploy --records 5000
-	$(BIN)/python -m benchmarks.readout_size 300-users
+	$(BIN)/python -m benchmarks.speed.live 200 --minutes 0.5 --partitions 2
+	$(BIN)/python -m benchmarks.speed.third_day 2 --minutes 1 --partitions 2
+	$(BIN)/python -m benchmarks.speed.fourth_week 1 --days 3
+	$(BIN)/python -m benchmarks.speed.end_to_end --rounds 1 --units 5000
+	$(BIN)/python -m benchmarks.speed.client_latency 1
+	$(BIN)/python -m benchmarks.speed.relay --records 5000
+	$(BIN)/python -m benchmarks.speed.importing 5000
+	$(BIN)/python -m benchmarks.speed.bad_deploy --records 5000
+	$(BIN)/python -m benchmarks.speed.readout_size 300-users
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 	$(BIN)/python -m tests.support.kafka.brokers run

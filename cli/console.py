@@ -29,7 +29,7 @@ from contracts.errors import (
     StorageUnavailable,
     as_disk_full_error,
 )
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -10,18 +10,18 @@ from typing import Annotated, Final, Literal
 import typer
 
 from cli.console import ExitCode, JsonOption, enable_lossless_output, print_result
-from contracts.changes import ChangeEffect, ContractChange, changes
-from contracts.checklist import RULES, Severity, find_violations, secret_lines
 from contracts.durations import DAY
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnreadableTable
-from contracts.flag_reader import read_flag_file
+from contracts.flag_files.changes import ChangeEffect, ContractChange, changes
+from contracts.flag_files.checklist import RULES, Severity, find_violations, secret_lines
+from contracts.flag_files.reader import read_flag_file
 from contracts.flags import Contract, ContractBook, Metric, contract_of
-from contracts.formatting import count_of
-from contracts.planned_flags import PlannedFlag
-from contracts.schemas import event_schema, flag_file_schema, source_file_schema
-from contracts.source_files import Texts, check_sources, is_source_file
-from contracts.text import safe_text
-from contracts.yaml_lines import read_yaml
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
+from contracts.yaml.lines import read_yaml
+from operations.schemas import event_schema, flag_file_schema, source_file_schema
+from operations.source_files.fields import Texts, check_sources, is_source_file
 from pipeline.flags.directory import load_contracts, read_flag_texts
 from pipeline.runtime.settings import Settings, load
 from signals.signal import Signal

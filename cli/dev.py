@@ -9,7 +9,7 @@ import typer
 
 from cli.console import print_live, stop_on_signals
 from contracts.errors import SettingsError
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from operations.dev.session import DevOptions, DevSession
 from operations.dev.starter import BROKER_PORT
 from responder.flag_services import ServiceName

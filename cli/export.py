@@ -13,7 +13,7 @@ import typer
 from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, stop_on_signals
 from cli.progress import delayed_progress
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 from sinks.exports import record_export

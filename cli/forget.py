@@ -18,8 +18,8 @@ from rich.text import Text
 from cli.console import ExitCode, JsonOption, decode_argument, print_result, print_table
 from cli.progress import delayed_progress
 from contracts.errors import KafkaError, SettingsError, UnreadableTable
-from contracts.formatting import count_of
-from contracts.text import safe_text
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
 from operations.forget.external_data import ExternalCopy, await_workers, copies_outside, source_topics
 from operations.forget.request import ErasureRequest
 from pipeline.runtime.clock import Clock

@@ -13,7 +13,7 @@ from rich.console import Console
 from cli.console import ExitCode, JsonOption, output_width, print_result
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract
-from contracts.formatting import count_of
+from contracts.text.formatting import count_of
 from operations.gate.answers import EvaluationColumns
 from operations.gate.evaluation import read_evaluation
 from operations.gate.labels import VariationLabels
@@ -22,7 +22,7 @@ from pipeline.flags.directory import load_contracts, read_flag_files
 from pipeline.runtime.settings import load
 from readout.decide.gate.results import judge
 from readout.format import shortlist
-from readout.observe.gate_results import record_result
+from readout.observe.release.gate_results import record_result
 from readout.result import GateResult
 from readout.show.terminal import render_gate
 from sinks.committing.contract_store import ContractStore, stored_contracts

@@ -11,8 +11,8 @@ import typer
 
 from cli.console import ExitCode, JsonOption, print_result, progress_bar, write_output_file
 from cli.readout import readout
-from contracts.formatting import count_of
-from contracts.text import safe_text
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
 from operations.importing.choices import (
     ColumnRole,
     ImportAnswer,

@@ -9,8 +9,8 @@ import typer
 
 from cli.console import print_result
 from contracts.errors import ContractError, SettingsError
-from contracts.model_names import looks_self_hosted
-from contracts.release_plan import ReleaseGoal
+from contracts.flag_files.model_names import looks_self_hosted
+from contracts.releases.plan import ReleaseGoal
 from operations.dev.starter import TEST_LENGTH, Language, SpendingGuardrail, StarterFlag
 
 

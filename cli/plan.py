@@ -10,12 +10,12 @@ import typer
 
 from cli.console import JsonOption, print_result, print_table
 from cli.progress import delayed_progress
-from contracts.comparison import SummaryStats
 from contracts.durations import DAY, format_duration
 from contracts.errors import LakeError, SettingsError, UnknownFlag
 from contracts.flags import Contract, load_contract
-from contracts.formatting import amount, count_of, in_unit
-from contracts.margins import Margin
+from contracts.metrics.intervals import SummaryStats
+from contracts.metrics.margins import Margin
+from contracts.text.formatting import amount, count_of, in_unit
 from pipeline.flags.directory import load_contracts
 from pipeline.runtime.settings import load
 

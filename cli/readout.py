@@ -54,7 +54,7 @@ def readout(  # noqa: PLR0913, PLR0917 - options
     if save is not None:
         write_output_file(save, text_to_save(observed))
     if html is not None:
-        from readout.observe.step_readouts import read_release_readouts  # noqa: PLC0415
+        from readout.observe.release.step_readouts import read_release_readouts  # noqa: PLC0415
         from readout.show.web.page import page  # noqa: PLC0415
         from sinks.storage import open_storage  # noqa: PLC0415
 

@@ -13,8 +13,8 @@ import typer
 
 from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, progress_bar, stop_on_signals
 from contracts.errors import SettingsError
-from contracts.formatting import count_of
-from contracts.text import safe_text
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
 from operations.relay.metrics import serving_metrics
 from operations.relay.publisher import TopicTally
 from operations.relay.relay import Relay

@@ -10,7 +10,7 @@ import typer
 
 from cli.console import JsonOption, parse_duration_option, print_live, print_result, stop_on_signals
 from contracts.errors import SettingsError
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from operations.readouts.compute import compute_in_child, refresh_in_child
 from operations.readouts.isolation.processes import ReadoutProcesses
 from pipeline.runtime.clock import Clock

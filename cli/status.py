@@ -17,8 +17,8 @@ from rich.text import Text
 
 from cli.console import ExitCode, JsonOption, print_result, print_table
 from contracts.errors import SettingsError
-from contracts.formatting import duration
-from contracts.text import safe_text, shorten
+from contracts.text.formatting import duration
+from contracts.text.one_line import safe_text, shorten
 from contracts.times import format_time, to_microseconds
 from operations.status import PipelineStatus, read_status
 from pipeline.runtime.clock import Clock

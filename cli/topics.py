@@ -10,7 +10,7 @@ import typer
 from cli.console import ExitCode, JsonOption, confirm, print_result, progress_bar
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from operations.topics.adoption import AdoptionPlan
 from operations.topics.checks import find_problems

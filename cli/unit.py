@@ -21,7 +21,7 @@ from cli.console import (
     print_table,
 )
 from cli.progress import delayed_progress
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from pipeline.runtime.settings import load
 from readout.format import label, trace_address
 from readout.show.unit_words import headline, metric_value, numbers, timeline

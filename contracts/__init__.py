@@ -1,6 +1,8 @@
-"""The formats that all parts share: events, flag files, source files, columns and dead letters. No I/O, no Kafka.
+"""The evidence contract, and the formats that all packages share. No I/O, no Kafka.
 
-Start with `events`, which defines the fields of an event; `wire_forms` converts what services send into that form.
-`flag_files` defines the fields of a flag file, `flag_reader` parses and validates its text, and `flags` turns the
-result into a `Contract`.
+Start with `events`, which defines what services publish, and `flags`, which defines what a flag expects of them.
+A record that breaks the contract becomes one of the `dead_letters`; `fates` lists what can become of a valid record.
+
+Each subpackage has the details of one subject: `wire`, `flag_files`, `metrics` and `releases`. `text` and `yaml` parse
+and format what people write.
 """

@@ -17,9 +17,9 @@ import msgspec
 from msgspec.structs import replace
 from pydantic import ValidationError
 
-from contracts.positions import Position, format_position
 from contracts.records import Header, Headers, Record
 from contracts.times import format_time, parse_time
+from contracts.wire.positions import Position, format_position
 
 DLQ_SUFFIX: Final = ".dlq"
 

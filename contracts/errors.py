@@ -1,7 +1,7 @@
 """The errors that this software reports. Each message is one line that says what is wrong and how to fix it."""
 
-from contracts.limits import MAX_MESSAGE_LENGTH
-from contracts.text import shorten
+from contracts.text.one_line import shorten
+from contracts.wire.limits import MAX_MESSAGE_LENGTH
 
 
 class EvidenceError(Exception):

@@ -2,7 +2,7 @@
 
 An outcome or guardrail may name only its unit, and no flag. It then counts for each flag that has a metric on it.
 
-The decoder's fast reader and the JSON Schemas are made from these models. `contracts.wire_forms` brings other forms of
+The decoder's fast reader and the JSON Schemas are made from these models. `contracts.wire.forms` brings other forms of
 an event into this one. Names are snake_case here and camelCase in JSON. Types are strict: no number in a string, no
 time without a zone, no NaN. If a JSON object has a key twice, the last one counts. Lengths are numbers of Unicode code
 points.
@@ -29,9 +29,9 @@ from pydantic import (
 from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
-from contracts.columns import Kind
-from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.times import MIN_TIME, format_time, parse_time
+from contracts.wire.columns import Kind
+from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 
 HEARTBEAT_EVENT: Final = "ai_heartbeat"
 UNNAMED: Final = "none"

@@ -1,7 +1,7 @@
 """The contract that a flag file stands for: routes, metrics and states of an experiment.
 
 The version of a contract is the hash of its text. The lake keeps every version, so that each event is judged by the
-version it was read under. `contracts.flag_files` has the fields of the file.
+version it was read under. `contracts.flag_files.fields` has the fields of the file.
 """
 
 import dataclasses
@@ -16,12 +16,10 @@ from typing import ClassVar, Final, Literal
 
 from pydantic_core import from_json
 
-from contracts.aggregates import Aggregate, aggregate_traits
-from contracts.conditions import Condition
 from contracts.durations import DAY
 from contracts.errors import ContractError
-from contracts.exclusions import AttributeValue, Exclusion, read_exclusions
-from contracts.flag_files import (
+from contracts.flag_files.exclusions import AttributeValue, Exclusion, read_exclusions
+from contracts.flag_files.fields import (
     DEFAULT_CALL_EVENT,
     Assignment,
     Experiment,
@@ -37,19 +35,21 @@ from contracts.flag_files import (
     State,
     VariationRoute,
 )
-from contracts.flag_reader import read_flag_file
-from contracts.formatting import count_of
-from contracts.margins import Margin
-from contracts.model_names import model_name_pattern
-from contracts.relay_markers import UNREADABLE_PREFIX
-from contracts.release_plan import ReleasePlan
-from contracts.request_fields import COST_FIELD, StepRule, step_rule_of
-from contracts.route_settings import read_settings, step_models
-from contracts.spellings import call_field, find_number
+from contracts.flag_files.model_names import model_name_pattern
+from contracts.flag_files.reader import read_flag_file
+from contracts.metrics.aggregates import Aggregate, aggregate_traits
+from contracts.metrics.conditions import Condition
+from contracts.metrics.margins import Margin
+from contracts.metrics.request_fields import COST_FIELD, StepRule, step_rule_of
+from contracts.metrics.windows import MetricWindow
+from contracts.releases.plan import ReleasePlan
+from contracts.text.formatting import count_of
 from contracts.times import MAX_TIME, to_microseconds
-from contracts.windows import MetricWindow
-from contracts.wire_forms import as_text
-from contracts.yaml_lines import read_yaml
+from contracts.wire.forms import as_text
+from contracts.wire.markers import UNREADABLE_PREFIX
+from contracts.wire.route_settings import read_settings, step_models
+from contracts.wire.spellings import call_field, find_number
+from contracts.yaml.lines import read_yaml
 
 DEFAULT_WINDOW: Final = DAY  # the fact window of a flag without metrics
 ALLOWED_EARLINESS: Final = 10_000_000
@@ -344,7 +344,7 @@ class Contract:
 
     @property
     def plan(self) -> ReleasePlan | None:
-        """The release plan. `contracts.planned_flags` turns such a contract into one with states."""
+        """The release plan. `contracts.releases.planned_flags` turns such a contract into one with states."""
         return self.experiment.release if self.experiment else None
 
     @property

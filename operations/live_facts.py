@@ -15,7 +15,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import TIMESTAMP
+from contracts.wire.columns import TIMESTAMP
 from pipeline.join.close import close
 from pipeline.join.open_events import CloseInput
 from pipeline.runtime.settings import Settings, load

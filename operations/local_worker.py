@@ -6,9 +6,9 @@ from importlib.metadata import version
 from typing import Final
 from uuid import uuid4
 
-from contracts.columns import KINDS, Kind
 from contracts.flags import ContractBook
 from contracts.records import Record, TopicOffsets
+from contracts.wire.columns import KINDS, Kind
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
 from pipeline.partitions.suppression import SuppressionRules

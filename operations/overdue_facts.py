@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from contracts.durations import DAY
-from contracts.formatting import duration
+from contracts.text.formatting import duration
 from pipeline.join.watermark import EXPORT_PAUSE
 from pipeline.runtime.settings import Settings
 from pipeline.schedule.triggers import close_interval, first_due

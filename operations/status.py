@@ -10,8 +10,8 @@ from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.flags import Contract, ContractBook
-from contracts.formatting import duration
 from contracts.records import TopicOffsets
+from contracts.text.formatting import duration
 from contracts.times import to_microseconds
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
 from pipeline.checks.preflight import known_start_problems

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from contracts.flags import unit_kind
-from contracts.formatting import amount, in_unit, plural
+from contracts.text.formatting import amount, in_unit, plural
 from readout.live_result import ProvisionalMetric
 from readout.result import EffectRow
 

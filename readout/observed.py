@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final, Literal, NamedTuple, get_args
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
-from contracts.exclusions import Exclusion
+from contracts.flag_files.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
-from contracts.release_summaries import ReleaseSummary
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
+from contracts.releases.summaries import ReleaseSummary
 from readout.live_result import ModelHealth, ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow

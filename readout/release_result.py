@@ -6,10 +6,10 @@ from typing import Literal
 
 from msgspec import Struct
 
-from contracts.exclusions import AttributeValue
-from contracts.release_plan import Stage, StepKind
-from contracts.release_steps import OutageRecord, Split, Step
-from contracts.release_summaries import ReleaseSummary
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.plan import Stage, StepKind
+from contracts.releases.steps import OutageRecord, Split, Step
+from contracts.releases.summaries import ReleaseSummary
 
 
 class GroupTraffic(Struct, frozen=True):

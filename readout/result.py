@@ -9,11 +9,11 @@ from typing import Final, Literal
 
 from msgspec import Struct, field
 
-from contracts.exclusions import Exclusion
-from contracts.flag_files import Goal, State
+from contracts.flag_files.exclusions import Exclusion
+from contracts.flag_files.fields import Goal, State
 from contracts.flags import Role, Route
-from contracts.margins import Margin
-from contracts.release_summaries import ReleaseSummary
+from contracts.metrics.margins import Margin
+from contracts.releases.summaries import ReleaseSummary
 from readout.live_result import ModelHealth, ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ReleaseProgress
 from signals.responses import RollbackRecord

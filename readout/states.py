@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, get_args
 
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
 from readout.result import NextStep, ProofName
 
 

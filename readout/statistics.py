@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
-from contracts.comparison import SummaryStats, sequential_boundary, squared_error_margins
 from contracts.flags import Role
+from contracts.metrics.intervals import SummaryStats, sequential_boundary, squared_error_margins
 
 SPLIT_LEVEL: Final = 0.01
 """Below this p-value, a split is a sample ratio mismatch: a Bayes factor above 100."""
@@ -93,7 +93,7 @@ class ErrorBudget:
 
         Together with the sequential test's 2.5%, the total error rate is under 5% rather than 6%. Both analyses often
         err in the same experiments, and an experiment that ends uses only part of its sequential budget.
-        `benchmarks.decisions` measures the total.
+        `benchmarks.error_rates.decisions` measures the total.
         """
         return ConfidenceLevel(0.035 / max(self.candidates, 1))
 

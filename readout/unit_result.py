@@ -6,8 +6,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from contracts.columns import Kind
-from contracts.exclusions import Exclusion
+from contracts.flag_files.exclusions import Exclusion
+from contracts.wire.columns import Kind
 
 LeftOut = Literal["uncovered", "interrupted"]
 

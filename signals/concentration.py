@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from contracts.durations import DAY, MINUTE
 from contracts.events import UNNAMED
-from contracts.flag_files import FailureRule
+from contracts.flag_files.fields import FailureRule
 from contracts.flags import Contract
 from signals.incidents import Incident, last_end
 from signals.rules.harms import LIMIT_KEYS, Harm

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from contracts.errors import EvidenceError
-from contracts.limits import MAX_MESSAGE_LENGTH
-from contracts.text import shorten
+from contracts.text.one_line import shorten
+from contracts.wire.limits import MAX_MESSAGE_LENGTH
 
 log = logging.getLogger(__name__)
 

@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from contracts.checklist import max_rule_length
 from contracts.durations import DAY, HOUR, MINUTE, format_duration
-from contracts.formatting import duration
+from contracts.flag_files.checklist import max_rule_length
+from contracts.text.formatting import duration
 from signals.rules.detector import Detector, TimeRange
 from signals.rules.missing_telemetry import MissingTelemetryDetector
 from signals.rules.thresholds import ThresholdDetector

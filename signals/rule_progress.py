@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from contracts.flag_files import (
+from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
     FallbackRule,

@@ -15,8 +15,8 @@ from datetime import timedelta
 from typing import Final, NamedTuple, get_args
 
 from contracts.durations import HOUR, MINUTE, SECOND
-from contracts.formatting import count_of
-from contracts.text import safe_text
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
 from contracts.times import to_datetime, to_microseconds
 from sinks.pipeline_health import (
     FlagGuard,

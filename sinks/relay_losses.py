@@ -1,16 +1,32 @@
 """What the relay could not publish: its dead letters, and their counts, which a worker keeps in the lake."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from contracts.errors import DamagedFile
-from contracts.mapping import LostEvent
+from contracts.wire.columns import Kind
 from sinks.folders import Folder
 from sinks.storage import Storage
 
 _FILE: Final = f"{Folder.RELAY}/losses.json"
+
+
+class LostEvent(NamedTuple):
+    """What is known about an event that was lost because its source record could not be mapped.
+
+    A property that is None is unknown. For example, a loss without a flag may concern any flag.
+    """
+
+    kind: Kind | None = None
+    name: str | None = None
+    flag: str | None = None
+    """The key of a flag or an experiment."""
+    hour: int | None = None
+    """The start of the hour of its event time, in µs."""
+    is_published: bool = False
+    """Whether the event was published, and only lacks a value."""
 
 
 class RelayLetter(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal, NamedTuple
 import msgspec
 
 from contracts.errors import DamagedFile, EvidenceError
-from contracts.positions import PositionBlock, PositionSet, parse_position
+from contracts.wire.positions import PositionBlock, PositionSet, parse_position
 from sinks.folders import Folder
 from sinks.storage import Storage
 

@@ -9,12 +9,12 @@ from typing import Final, Self
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.changes import epochs, has_several_epochs
 from contracts.durations import DAY
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
+from contracts.flag_files.changes import epochs, has_several_epochs
 from contracts.flags import Contract
-from contracts.partitioners import murmur2_partition
 from contracts.times import to_datetime
+from contracts.wire.partitioners import murmur2_partition
 from sinks.committing.archives import ARCHIVE_SCHEMAS, file_list
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.first_windows import merge_first_windows, read_first_windows

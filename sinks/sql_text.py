@@ -5,7 +5,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.columns import TIMESTAMP
+from contracts.wire.columns import TIMESTAMP
 
 
 def quote_identifier(name: str) -> str:

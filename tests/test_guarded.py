@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 from rich.console import Console
 
-from benchmarks.canaries.play import play
-from benchmarks.canaries.scenarios import HARMS
-from benchmarks.canaries.traffic import Service
+from benchmarks.error_rates.canaries.play import play
+from benchmarks.error_rates.canaries.scenarios import HARMS
+from benchmarks.error_rates.canaries.traffic import Service
 from cli.status import render_status
 from contracts.durations import HOUR, MINUTE, SECOND
 from readout.show.headline import headline

@@ -11,10 +11,10 @@ from typing import Final
 import pytest
 import yaml
 
-from contracts.columns import KINDS
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import Contract
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.wire.columns import KINDS
 from evidence_pipeline import open_lake
 from examples.rollback_loop.model_server import model_server
 from operations.demo.broker import embedded_broker

@@ -7,7 +7,7 @@ from typing import Any, Final, Literal
 from benchmarks.releases.plan import Plan
 from benchmarks.releases.rollout import Rollout, flag_file
 from benchmarks.releases.scenario import DECISION_DAY, TEST_DAY, Scenario
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
 
 Json = Mapping[str, Any]
 

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from benchmarks.releases.plan import Plan
 from benchmarks.releases.scenario import DECISION_DAY, HOTFIX_DAY, Scenario, Situation, time_of
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
 
 FLAG_KEY: Final = "answer_model"
 

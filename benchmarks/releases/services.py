@@ -13,8 +13,8 @@ from benchmarks.releases.calls import Calls, Values
 from benchmarks.releases.plan import Plan
 from benchmarks.releases.rollout import FLAG_KEY, Rollout, routes_of
 from benchmarks.releases.scenario import RESPONSE_RATES, TEST_DAY, Scenario, microseconds_of, time_of
-from contracts.columns import Kind
 from contracts.durations import DAY
+from contracts.wire.columns import Kind
 
 _ANSWER_DAYS: Final = 5 / 86_400
 """Time from an exposure to its outcomes."""

@@ -6,10 +6,10 @@ from typing import Protocol
 
 from benchmarks.releases.scenario import microseconds_of
 from benchmarks.releases.services import Event
-from contracts.columns import KINDS
 from contracts.durations import DAY
 from contracts.flags import Contract, ContractBook
 from contracts.records import Record
+from contracts.wire.columns import KINDS
 from operations import local_worker
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore

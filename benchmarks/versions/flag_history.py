@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-from contracts.release_plan import StepKind
+from contracts.releases.plan import StepKind
 from operations.publishing import SyntheticMessage
 
 FLAG: Final = "answer"

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from benchmarks.versions.differences import Results
 from benchmarks.versions.installation import Installation
-from contracts.columns import KINDS
+from contracts.wire.columns import KINDS
 from operations.demo.broker import embedded_broker
 from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.settings import PREFIX

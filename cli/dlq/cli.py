@@ -19,9 +19,9 @@ from cli.dlq import output
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ContractBook
-from contracts.formatting import count_of
-from contracts.positions import PositionSet
-from contracts.text import safe_text
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
+from contracts.wire.positions import PositionSet
 from operations.dead_letters.corrections import OldValues, RecordCorrection
 from operations.dead_letters.reading import (
     DeadLetterFilter,

@@ -11,10 +11,10 @@ from rich.text import Text
 
 from contracts.dead_letters import REASONS, DeadLetter, read_problems, wrong_field
 from contracts.durations import MINUTE
-from contracts.formatting import duration
-from contracts.positions import Position, format_position
-from contracts.text import safe_bytes, safe_text, shorten
+from contracts.text.formatting import duration
+from contracts.text.one_line import safe_bytes, safe_text, shorten
 from contracts.times import format_time
+from contracts.wire.positions import Position, format_position
 from operations.dead_letters.corrections import OldValues
 from sinks.replay_ledger import LedgerAction, LedgerEntry
 

@@ -15,7 +15,7 @@ from cli.progress import delayed_progress
 from cli.query.formats import OutputFormat, format_result
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from operations.live_facts import create_live_facts
 from pipeline.runtime.settings import Settings, load

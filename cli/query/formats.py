@@ -11,7 +11,7 @@ import duckdb
 import pyarrow as pa
 from pyarrow import csv
 
-from contracts.text import safe_text, shorten
+from contracts.text.one_line import safe_text, shorten
 from sinks.query_streams import stream_batches
 from sinks.sql_text import literal
 

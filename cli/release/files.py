@@ -11,14 +11,14 @@ from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk
 from contracts.durations import DAY, format_duration
 from contracts.errors import SettingsError
-from contracts.planned_flags import DEFAULT_FINISH_AFTER, PlannedFlag, describe_route
-from contracts.release_plan import ReleaseGoal, StepKind
-from contracts.text import safe_text
+from contracts.releases.plan import ReleaseGoal, StepKind
+from contracts.releases.planned_flags import DEFAULT_FINISH_AFTER, PlannedFlag, describe_route
+from contracts.text.one_line import safe_text
 from operations.new_flag_file import save_flag_file
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import routes_to_keep
 from readout.decide.release.retired import describe_removable
-from readout.observe.release_checks import read_check
+from readout.observe.release.checks import read_check
 from responder.release.approvals import (
     StepNotPossible,
 )

@@ -14,13 +14,13 @@ from cli.console import JsonOption, parse_duration_option, print_result, print_t
 from cli.release import session
 from cli.release.session import FlagArgument, local_file, open_desk, read_release
 from contracts.errors import SettingsError, UnknownExperiment
-from contracts.planned_flags import PlannedFlag
-from contracts.release_plan import Milestone
-from contracts.release_steps import Step
-from contracts.text import safe_text
+from contracts.releases.plan import Milestone
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
+from contracts.text.one_line import safe_text
 from operations.readouts.compute import recent_readout
 from pipeline.runtime.settings import load
-from readout.observe.step_readouts import read_release_readouts
+from readout.observe.release.step_readouts import read_release_readouts
 from readout.result import FullReadout
 from readout.show import evidence_words
 from readout.show import release_words as words

@@ -11,7 +11,7 @@ from cli.console import print_result
 from cli.progress import delayed_progress
 from contracts.errors import SettingsError
 from contracts.flags import Contract
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 from operations.readouts.compute import compute_readout, recent_readout
 from pipeline.flags.directory import read_flag_files
 from pipeline.runtime.settings import load

@@ -10,13 +10,13 @@ from cli.console import ExitCode, confirm, decode_argument, print_result
 from cli.release import session
 from cli.release.session import FlagArgument, Freshness, open_desk, read_release
 from contracts.errors import SettingsError
-from contracts.exclusions import AttributeValue
-from contracts.limits import MAX_NAME_LENGTH
-from contracts.lookalikes import hidden_in_name
-from contracts.planned_flags import PlannedFlag, describe_route
-from contracts.release_plan import STAGES, Milestone, read_share
-from contracts.release_steps import Split, Step
-from contracts.text import safe_text
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.plan import STAGES, Milestone, read_share
+from contracts.releases.planned_flags import PlannedFlag, describe_route
+from contracts.releases.steps import Split, Step
+from contracts.text.lookalikes import hidden_in_name
+from contracts.text.one_line import safe_text
+from contracts.wire.limits import MAX_NAME_LENGTH
 from readout.decide.release.ending import describe_cleanup
 from readout.decide.release.resumption import describe_evidence, describe_excluded
 from readout.result import BaseReadout

@@ -15,8 +15,8 @@ from cli.progress import delayed_progress
 from cli.signals import terminal
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import Contract
-from contracts.formatting import count_of
-from contracts.text import safe_text
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
 from operations.dead_letters.reading import parse_time_or_age
 from pipeline.flags.directory import read_flag_files
 from pipeline.flags.in_use import with_steps

@@ -11,8 +11,8 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from contracts.formatting import amount, count_of
-from contracts.text import safe_text
+from contracts.text.formatting import amount, count_of
+from contracts.text.one_line import safe_text
 from contracts.times import format_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.format import trace_address

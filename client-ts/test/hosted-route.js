@@ -1,4 +1,4 @@
-/** The route that benchmarks/client_hosts serves. `/answer` records a run, `/plain` does not, `/stream` never ends. */
+/** The route that benchmarks/speed/client_hosts serves. `/answer` records a run, `/plain` does not, `/stream` never ends. */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { createOpenAI } from "@ai-sdk/openai";

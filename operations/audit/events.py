@@ -8,7 +8,7 @@ from contracts.records import Headers
 
 @dataclass(slots=True, eq=False)
 class AuditedEvent:
-    """One valid record, with columns of `contracts.columns.EVENT`."""
+    """One valid record, with columns of `contracts.wire.columns.EVENT`."""
 
     kind: str
     topic: str

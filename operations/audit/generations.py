@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 
 from contracts.durations import DAY
 from contracts.errors import LakeError
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from operations.audit.offsets import SCHEMAS, VIEWS
 from operations.audit.report import EARLIER_GENERATIONS, TOPIC_CHECKS, AuditReport
 from operations.audit.scratch import ScratchTables

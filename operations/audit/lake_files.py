@@ -10,7 +10,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.columns import EVENT, plain_schema
+from contracts.wire.columns import EVENT, plain_schema
 from operations.audit.report import AuditReport
 from operations.audit.scratch import ScratchTables
 from sinks.committing.lineage import Lineage

@@ -12,8 +12,8 @@ from typing import Any
 
 from contracts.fates import MARKS, MARKS_OF_ALL_RELEASES
 from contracts.flags import Contract, Metric
-from contracts.request_fields import CALL_FIELDS
-from contracts.spellings import call_field, canonical_field
+from contracts.metrics.request_fields import CALL_FIELDS
+from contracts.wire.spellings import call_field, canonical_field
 from operations.audit.events import AuditedEvent
 from operations.audit.packed_rows import RowList
 from operations.audit.rows import ROUNDING, TableRow, aggregate, fact_key, fact_metrics, position

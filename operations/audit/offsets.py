@@ -8,9 +8,9 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, plain_schema
 from contracts.dead_letters import ORIGIN_HEADER
 from contracts.records import Record
+from contracts.wire.columns import EVENT, plain_schema
 from operations.audit.events import AuditedEvent
 from operations.audit.report import AuditReport
 from operations.audit.scratch import ScratchTables

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
-from contracts.formatting import noun_for, plural
+from contracts.text.formatting import noun_for, plural
 from contracts.times import format_time
 from sinks.committing.manifest import Gap
 from sinks.storage import DAMAGED_FILE_FIX

@@ -8,9 +8,9 @@ from typing import Any, Final, assert_never
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
-from contracts.relay_markers import UNREADABLE_PREFIX
-from contracts.route_settings import read_settings, step_models
-from contracts.spellings import find_number
+from contracts.wire.markers import UNREADABLE_PREFIX
+from contracts.wire.route_settings import read_settings, step_models
+from contracts.wire.spellings import find_number
 from operations.audit.events import AuditedEvent
 from operations.audit.steps import find_steps, values_by_request
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from contracts.durations import HOUR, MINUTE, SECOND
 from contracts.flags import ALLOWED_EARLINESS, Metric
-from contracts.spellings import find_number
+from contracts.wire.spellings import find_number
 from operations.audit.events import AuditedEvent
 
 _MAX_PAUSE: Final = 5 * SECOND

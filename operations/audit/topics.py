@@ -11,13 +11,13 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, KINDS, Kind, plain_schema
 from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, ORIGIN_HEADER, DeadLetter, strip_dlq_headers
 from contracts.errors import OffsetsLost
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook
-from contracts.partitioners import murmur2_partition
 from contracts.records import Record
 from contracts.times import MAX_TIME
+from contracts.wire.columns import EVENT, KINDS, Kind, plain_schema
+from contracts.wire.partitioners import murmur2_partition
 from operations.audit.offsets import ReroutedRecords
 from operations.audit.report import TOPIC_CHECKS, AuditReport
 from operations.audit.scope import AuditScope

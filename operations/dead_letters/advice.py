@@ -15,16 +15,16 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from contracts.columns import Kind
 from contracts.dead_letters import DeadLetter, RecordRefusal, read_problems, wrong_field
 from contracts.durations import HOUR, MINUTE
 from contracts.events import MODELS, Event, Exposure
 from contracts.flags import Contract, ContractBook
-from contracts.lookalikes import closest_name
 from contracts.records import Record
-from contracts.spellings import is_same_field
+from contracts.text.lookalikes import closest_name
 from contracts.times import MAX_TIME, to_microseconds
-from contracts.wire_forms import FIELD_READERS, standardize
+from contracts.wire.columns import Kind
+from contracts.wire.forms import FIELD_READERS, standardize
+from contracts.wire.spellings import is_same_field
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.decisions import replay_headers, suggest_shift
 from operations.dead_letters.exposures import ExposureGap

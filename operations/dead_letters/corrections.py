@@ -14,16 +14,16 @@ from zoneinfo import ZoneInfo
 from msgspec.structs import replace
 from pydantic_core import from_json, to_json
 
-from contracts.columns import Kind
 from contracts.dead_letters import CHANGED_HEADER, TIMESTAMP_HEADER, DeadLetter
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
 from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.records import Header
-from contracts.spellings import canonical_field
 from contracts.times import format_time, parse_time
-from contracts.wire_forms import standardize
+from contracts.wire.columns import Kind
+from contracts.wire.forms import standardize
+from contracts.wire.spellings import canonical_field
 from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, open_envelope
 
 _EVENT_FIELDS: Final = {str(info.alias) for model in MODELS.values() for info in model.model_fields.values()}

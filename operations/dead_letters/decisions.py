@@ -21,17 +21,17 @@ from contracts.dead_letters import (
     RecordRefusal,
 )
 from contracts.flags import ContractBook
-from contracts.partitioners import murmur2_partition
-from contracts.positions import PositionSet
 from contracts.records import Header, Record
 from contracts.times import MAX_TIME, format_time
+from contracts.wire.partitioners import murmur2_partition
+from contracts.wire.positions import PositionSet
 from operations.dead_letters.corrections import NO_CORRECTION, RecordCorrection
 from operations.dead_letters.reading import letter_kinds
 from operations.dead_letters.settled import SettledLetters
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.suppression import SuppressionRules
 from pipeline.runtime.settings import Settings
-from readout.observe.orphans import POSITION_BLOCKS
+from readout.observe.data_quality.orphans import POSITION_BLOCKS
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from sinks.formats.positions import POSITION_COLUMNS

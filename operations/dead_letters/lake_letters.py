@@ -17,11 +17,11 @@ import duckdb
 import pyarrow as pa
 
 from contracts.dead_letters import TIMESTAMP_HEADER, DeadLetter, problem
-from contracts.positions import PositionSet, parse_position
 from contracts.times import format_time
+from contracts.wire.positions import PositionSet, parse_position
 from operations.dead_letters.reading import DeadLetterFilter
-from readout.observe.dead_letters import LETTER_TABLES, create_letter_view
-from readout.observe.orphans import POSITION_BLOCKS, letters_with_exposure
+from readout.observe.data_quality.dead_letters import LETTER_TABLES, create_letter_view
+from readout.observe.data_quality.orphans import POSITION_BLOCKS, letters_with_exposure
 from sinks.replay_ledger import ReplayLedger
 from sinks.snapshot import TableSelection
 from sinks.storage import open_storage

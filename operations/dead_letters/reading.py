@@ -4,12 +4,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import cast
 
-from contracts.columns import KINDS, Kind
 from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, REASONS, DeadLetter, wrong_field
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError, TopicsUnfit
-from contracts.positions import PositionSet, parse_position
 from contracts.times import parse_time
+from contracts.wire.columns import KINDS, Kind
+from contracts.wire.positions import PositionSet, parse_position
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
-from contracts.positions import PositionSet, parse_position
+from contracts.wire.positions import PositionSet, parse_position
 from operations.dead_letters.decisions import (
     ReplayDecision,
     replay_headers,

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 
 from contracts.dead_letters import DeadLetter
-from contracts.positions import PositionSet
+from contracts.wire.positions import PositionSet
 from operations.dead_letters.lake_letters import LakeLetters
 from operations.dead_letters.reading import DeadLetterFilter, former_topics, read_letters
 from pipeline.runtime.kafka.topic_reader import TopicReader

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from contracts.dead_letters import DeadLetter, named_position
 from contracts.durations import MINUTE
-from contracts.positions import Position, PositionSet
+from contracts.wire.positions import Position, PositionSet
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 
 _CLOCK_TOLERANCE: Final = 10 * MINUTE

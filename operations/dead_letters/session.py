@@ -9,9 +9,9 @@ from uuid import uuid4
 
 import numpy as np
 
-from contracts.columns import KINDS
 from contracts.dead_letters import DeadLetter
-from contracts.positions import PositionSet
+from contracts.wire.columns import KINDS
+from contracts.wire.positions import PositionSet
 from operations.dead_letters.corrections import OldValues, RecordCorrection
 from operations.dead_letters.decisions import RESOLVED_CODES, TOO_LATE_FOR_FACTS, ReplayDecision, ReplayJudge
 from operations.dead_letters.reading import letter_kinds

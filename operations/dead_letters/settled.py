@@ -3,7 +3,7 @@
 from functools import cached_property
 
 from contracts.dead_letters import DeadLetter
-from contracts.positions import PositionSet
+from contracts.wire.positions import PositionSet
 from sinks.committing.lineage import newest_manifests
 from sinks.replay_ledger import replayed_or_dismissed
 from sinks.storage import open_storage
@@ -29,7 +29,7 @@ class SettledLetters:
 
     @cached_property
     def _with_exposure(self) -> PositionSet:
-        from readout.observe.orphans import letters_with_exposure  # noqa: PLC0415 - loads DuckDB, which few runs need
+        from readout.observe.data_quality.orphans import letters_with_exposure  # noqa: PLC0415 - loads DuckDB, which few runs need
 
         if not newest_manifests(self._storage):  # this machine may have no lake
             return PositionSet()

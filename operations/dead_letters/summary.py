@@ -7,7 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.dead_letters import DeadLetter
-from contracts.text import safe_text, shorten
+from contracts.text.one_line import safe_text, shorten
 from operations.dead_letters.decisions import DECISION_MEANINGS, RESOLVED_CODES, DecisionCode, ReplayDecision
 
 _MAX_GROUPS: Final = 100  # limits the summary: error messages quote records, so they can all differ

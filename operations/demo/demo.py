@@ -20,11 +20,11 @@ from typing import Final
 
 from rich.console import Console
 
-from contracts.columns import KINDS
 from contracts.durations import MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, load_contract
 from contracts.times import to_datetime
+from contracts.wire.columns import KINDS
 from operations.child_processes import child_process
 from operations.demo.broker import broker_program, embedded_broker
 from operations.demo.planted import PlantedCounts, PlantedTraffic, generate_traffic

@@ -17,8 +17,8 @@ from typing import Any, Final
 from contracts.durations import DAY, HOUR, MINUTE, SECOND
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import Contract
-from contracts.partitioners import crc32_partition, murmur2_partition
 from contracts.times import format_time
+from contracts.wire.partitioners import crc32_partition, murmur2_partition
 from operations.demo.ramp import CANARY, INTERNAL, share_at
 from operations.demo.traffic import WORSE, EventFactory, encode
 from operations.publishing import ANY_PARTITION, SyntheticMessage

@@ -7,8 +7,8 @@ import signal
 import threading
 from collections.abc import Iterable, Iterator
 
-from contracts.columns import KINDS
 from contracts.flags import Contract
+from contracts.wire.columns import KINDS
 from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm
 from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.clock import Clock

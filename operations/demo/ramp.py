@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from contracts.durations import HOUR
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
 from contracts.times import to_datetime
 
 

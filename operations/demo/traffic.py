@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
-from contracts.flag_files import GuardrailRule
+from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import Contract, Metric, Route
 from contracts.times import format_time
 from operations.publishing import SyntheticMessage

@@ -4,13 +4,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from contracts.columns import Kind
 from contracts.events import HEARTBEAT_EVENT
+from contracts.flag_files.model_names import model_name_fix
 from contracts.flags import ContractBook, Metric
-from contracts.formatting import count_of
-from contracts.model_names import model_name_fix
 from contracts.records import Record
+from contracts.text.formatting import count_of
 from contracts.times import to_microseconds
+from contracts.wire.columns import Kind
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.runtime.settings import Settings
 from readout.format import join_names

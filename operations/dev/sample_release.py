@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from contracts.flags import Contract
-from contracts.release_plan import SHARE_DIGITS
+from contracts.releases.plan import SHARE_DIGITS
 from operations.demo.traffic import AnswerQuality, EventFactory, encode
 from operations.publishing import SyntheticMessage
 

@@ -18,10 +18,10 @@ from typing import Final
 
 from confluent_kafka import OFFSET_BEGINNING, Message, TopicPartition
 
-from contracts.columns import KINDS
 from contracts.errors import EvidenceError, SettingsError
 from contracts.flags import ContractBook
 from contracts.records import Record
+from contracts.wire.columns import KINDS
 from operations.child_processes import child_process
 from operations.demo.broker import embedded_broker, hold_port
 from operations.dev.event_log import EventLog

@@ -13,10 +13,10 @@ from urllib.parse import quote
 
 from ruamel.yaml import YAML
 
-from contracts.checklist import GROSS_HARM_RULE, UNANSWERED_RULE
 from contracts.errors import SettingsError
+from contracts.flag_files.checklist import GROSS_HARM_RULE, UNANSWERED_RULE
 from contracts.flags import Contract, load_contract
-from contracts.release_plan import ReleaseGoal
+from contracts.releases.plan import ReleaseGoal
 from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_rule, save_flag_file
 from pipeline.flags.directory import read_flag_files
 

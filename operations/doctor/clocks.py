@@ -8,7 +8,7 @@ import numpy as np
 
 from contracts.durations import MINUTE
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.formatting import count_of, duration
+from contracts.text.formatting import count_of, duration
 from contracts.times import format_time
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, SampledRefusal, SampledTopic, TopicsSample

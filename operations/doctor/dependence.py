@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from contracts.flags import Contract
-from contracts.formatting import count_of
+from contracts.text.formatting import count_of
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
 from operations.doctor.sample import FlagSample, SampledEvent, TopicsSample
 from operations.doctor.variations import MIN_DIFFERENCE, MIN_UNITS, SIGNIFICANCE_LEVEL

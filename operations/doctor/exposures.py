@@ -9,9 +9,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, Route
-from contracts.formatting import count_of
-from contracts.lookalikes import closest_name
-from contracts.route_settings import step_models
+from contracts.text.formatting import count_of
+from contracts.text.lookalikes import closest_name
+from contracts.wire.route_settings import step_models
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, SampleShare
 from operations.doctor.sample import FlagSample
 from pipeline.join.facts import FactBuilder

@@ -10,10 +10,10 @@ from typing import Any, Final, Literal, NamedTuple
 
 from rich.text import Text
 
-from contracts.formatting import count_of
-from contracts.metric_traits import PRICE_FIX
-from contracts.model_names import model_name_fix
-from contracts.text import safe_text
+from contracts.flag_files.model_names import model_name_fix
+from contracts.metrics.traits import PRICE_FIX
+from contracts.text.formatting import count_of
+from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from operations.doctor.sample import TopicsSample
 

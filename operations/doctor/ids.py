@@ -8,8 +8,8 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.relay_markers import VERSION_MARKER
-from contracts.text import shorten
+from contracts.text.one_line import shorten
+from contracts.wire.markers import VERSION_MARKER
 from operations.doctor.findings import (
     MIN_FAULTY_RECORDS,
     CheckResult,

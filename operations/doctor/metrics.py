@@ -8,12 +8,11 @@ from operator import attrgetter
 from statistics import median
 from typing import Final
 
-from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.durations import HOUR
 from contracts.flags import Metric
-from contracts.formatting import duration
-from contracts.lookalikes import closest_name
-from contracts.metric_traits import (
+from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
+from contracts.metrics.request_fields import COST_FIELD
+from contracts.metrics.traits import (
     TOKENS_FIX,
     counts_single_yes,
     filter_fix,
@@ -25,9 +24,10 @@ from contracts.metric_traits import (
     omission_fix,
     omitted_false_fix,
 )
-from contracts.request_fields import COST_FIELD
-from contracts.spellings import find_number, is_same_field
+from contracts.text.formatting import duration
+from contracts.text.lookalikes import closest_name
 from contracts.times import format_time
+from contracts.wire.spellings import find_number, is_same_field
 from operations.doctor.findings import (
     MIN_FAULTY_RECORDS,
     CheckResult,

@@ -9,10 +9,10 @@ import pyarrow as pa
 
 from contracts.events import MODELS
 from contracts.flags import ContractBook
-from contracts.formatting import count_of
-from contracts.lookalikes import closest_name
-from contracts.partitioners import crc32_partition, fnv1a_partition, murmur2_partition
-from contracts.text import safe_bytes, shorten
+from contracts.text.formatting import count_of
+from contracts.text.lookalikes import closest_name
+from contracts.text.one_line import safe_bytes, shorten
+from contracts.wire.partitioners import crc32_partition, fnv1a_partition, murmur2_partition
 from operations.doctor.clocks import wrong_time_unit
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.sample import SampledRefusal, SampledTopic, TopicsSample

@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, MINUTE
-from contracts.flag_files import (
+from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
     FallbackRule,
@@ -20,9 +20,9 @@ from contracts.flag_files import (
     SegmentRule,
     TelemetryRule,
 )
-from contracts.lookalikes import closest_name
-from contracts.request_fields import COST_FIELD, LATENCY_FIELD
-from contracts.spellings import find_number
+from contracts.metrics.request_fields import COST_FIELD, LATENCY_FIELD
+from contracts.text.lookalikes import closest_name
+from contracts.wire.spellings import find_number
 from operations.doctor.findings import CheckResult, DoctorFinding, DoctorNote, FindingDetail, NotChecked, PassedCheck
 from operations.doctor.sample import FlagSample
 from signals.rule_fit import describe_unnoticed, find_shortage, unnoticed_time

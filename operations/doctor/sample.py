@@ -13,13 +13,13 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, KINDS, Kind
 from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
 from contracts.durations import DAY, HOUR
 from contracts.errors import KafkaError
 from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
-from contracts.wire_forms import OddField
+from contracts.wire.columns import EVENT, KINDS, Kind
+from contracts.wire.forms import OddField
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_fields, extract_names
 from pipeline.join.preview import preview_join
@@ -130,7 +130,7 @@ class SampledTopic:
     unit_events: list[SampledEvent] = field(default_factory=list)
     """Events that name only their unit; their flag and variation are empty."""
     columns: list[pa.RecordBatch] = field(default_factory=list)
-    """`events` as the join reads them; see `contracts.columns`."""
+    """`events` as the join reads them; see `contracts.wire.columns`."""
     unit_columns: list[pa.RecordBatch] = field(default_factory=list)
     """`unit_events` as the join reads them."""
     complete_since: float = -math.inf

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from contracts.durations import DAY
-from contracts.formatting import duration
+from contracts.text.formatting import duration
 from operations.doctor.findings import CheckResult, DoctorFinding, NotChecked
 from operations.doctor.sample import FlagSample
 

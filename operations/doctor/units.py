@@ -7,7 +7,7 @@ from typing import Final
 
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import Metric
-from contracts.text import shorten
+from contracts.text.one_line import shorten
 from operations.doctor.findings import (
     MIN_FAULTY_RECORDS,
     CheckResult,

@@ -11,13 +11,13 @@ from typing import Final
 
 import numpy as np
 
-from contracts.comparison import ControlAndCandidate
-from contracts.formatting import percent
+from contracts.metrics.intervals import ControlAndCandidate
+from contracts.text.formatting import percent
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.sample import MIN_SILENT_UNITS, FlagSample, SampledEvent
 from operations.doctor.units import match_id_variants, shared_id
 from readout.decide.proofs.traffic_split import find_ratio_mismatch
-from readout.observe.splits import period_rows_of_times
+from readout.observe.traffic.splits import period_rows_of_times
 from readout.statistics import proportions_differ
 from unit_metrics.history.calendar import RECENT
 from unit_metrics.history.history import DeclaredSplit

@@ -10,10 +10,10 @@ import msgspec
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.errors import KafkaError, NotPermitted
 from contracts.flags import Metric
-from contracts.formatting import duration
 from contracts.records import TopicOffsets
-from contracts.source_files import check_sources
+from contracts.text.formatting import duration
 from operations.relay.sources import source_texts
+from operations.source_files.fields import check_sources
 from operations.status import partition_states
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.relay_progress import read_relay_progress

@@ -7,8 +7,8 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from contracts.surrogates import replace_half_pairs
-from contracts.wire_forms import standardize
+from contracts.wire.forms import standardize
+from contracts.wire.surrogates import replace_half_pairs
 from unit_metrics.views import read_with_retries
 
 Attribute = tuple[str, str]

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from contracts.conditions import Condition
+from contracts.metrics.conditions import Condition
 
 
 class EvaluationColumns(NamedTuple):

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, NamedTuple, Self, cast, get_args
 
-from contracts.conditions import Condition
 from contracts.errors import SettingsError
-from contracts.flag_files import Goal
+from contracts.flag_files.fields import Goal
+from contracts.metrics.conditions import Condition
 from unit_metrics.files.cells import DateOrder
 
 ColumnRole = Literal["unit", "variation", "time", "model", "failed", "request"]

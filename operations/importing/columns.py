@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from contracts.conditions import Condition
 from contracts.errors import UnreadableTable
 from contracts.events import Outcome
-from contracts.flag_files import Goal
+from contracts.flag_files.fields import Goal
+from contracts.metrics.conditions import Condition
 from operations.importing import names
 from operations.importing.choices import ColumnRole, ImportAnswer, ImportChoices, ImportQuestion, MetricChoice
 from operations.importing.names import leaf_name, snake_case

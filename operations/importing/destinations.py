@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 
-from contracts.columns import KINDS, Kind
 from contracts.dead_letters import DeadLetter
 from contracts.errors import WrongLake
 from contracts.flags import ContractBook
 from contracts.records import Record
+from contracts.wire.columns import KINDS, Kind
 from operations.importing.spool import EventSpool, ImportOverlap
 from operations.local_worker import NO_TOPIC, LocalWorker
 from operations.publishing import SyntheticMessage, publish

@@ -12,7 +12,7 @@ from functools import cached_property
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
-from contracts.formatting import amount
+from contracts.text.formatting import amount
 from operations.importing.columns import MAX_VARIATIONS, frequent_values
 from operations.importing.names import IDENTIFIER, leaf_name
 from sinks.sql_text import literal

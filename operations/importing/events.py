@@ -14,18 +14,18 @@ from typing import Any, Final
 import msgspec
 from pydantic import ValidationError
 
-from contracts.columns import Kind
-from contracts.conversions import as_text
 from contracts.events import MODELS, Event, Exposure, Outcome
 from contracts.flags import ContractBook
-from contracts.mapping import SourceMapping, mark_unreadable
-from contracts.record_paths import Fields
-from contracts.relay_markers import DELETED_MARKER, MARKER_PREFIX, SEQUENCE_MARKER
-from contracts.spellings import EVENT_FIELDS, canonical_field
 from contracts.times import MIN_TIME, to_datetime
-from contracts.wire_forms import FIELDS_KEPT_AS_VALUES, standardize
+from contracts.wire.columns import Kind
+from contracts.wire.forms import FIELDS_KEPT_AS_VALUES, standardize
+from contracts.wire.markers import DELETED_MARKER, MARKER_PREFIX, SEQUENCE_MARKER
+from contracts.wire.spellings import EVENT_FIELDS, canonical_field
 from operations.importing.spool import EventSpool, SkippedRow, SpooledEvent
 from operations.importing.starter import FieldProfile, FlagProfile
+from operations.source_files.conversions import as_text
+from operations.source_files.mapping import SourceMapping, mark_unreadable
+from operations.source_files.record_paths import Fields
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile

@@ -9,8 +9,8 @@ import pyarrow as pa
 
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract, ContractBook
-from contracts.limits import MAX_MESSAGE_LENGTH
-from contracts.text import shorten
+from contracts.text.one_line import shorten
+from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing.choices import ImportChoices
 from operations.importing.destinations import LocalLake
 from operations.importing.history import choices_of

@@ -9,12 +9,12 @@ import duckdb
 
 from contracts.errors import ContractError
 from contracts.flags import ContractBook
-from contracts.mapping import SourceMapping
-from contracts.record_paths import Fields
-from contracts.source_files import read_source_file
 from operations.importing.choices import ImportChoices
 from operations.importing.events import EventReader, has_events
 from operations.importing.spool import EventSpool, SkippedRow
+from operations.source_files.fields import read_source_file
+from operations.source_files.mapping import SourceMapping
+from operations.source_files.record_paths import Fields
 from pipeline.flags.directory import read_flag_texts
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects

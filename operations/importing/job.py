@@ -11,11 +11,11 @@ import duckdb
 import msgspec
 import pyarrow as pa
 
-from contracts.columns import Kind
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract, ContractBook
-from contracts.limits import MAX_MESSAGE_LENGTH
-from contracts.text import shorten
+from contracts.text.one_line import shorten
+from contracts.wire.columns import Kind
+from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing import replacing
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, choices_per_answer
 from operations.importing.destinations import KafkaDestination, LocalLake

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from contracts.flag_files import Goal
+from contracts.flag_files.fields import Goal
 from operations.importing.choices import ColumnRole, UnitAggregate
 
 CERTAIN_ROLES: Final[Mapping[ColumnRole, tuple[str, ...]]] = {

@@ -28,7 +28,7 @@ from unit_metrics.files.sheets import DataSheet, SheetColumn
 from unit_metrics.files.text import cite
 
 if TYPE_CHECKING:
-    from contracts.flag_files import Goal
+    from contracts.flag_files.fields import Goal
 
 _MAX_UNUSED_QUESTIONS: Final = 2  # more unused columns than this share one question
 _MAX_CATEGORIES: Final = 5  # a text column with more distinct values is not offered as a metric

@@ -12,8 +12,8 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import KINDS, Kind
 from contracts.times import MAX_TIME, MIN_TIME, format_time
+from contracts.wire.columns import KINDS, Kind
 from sinks.query_streams import stream_batches
 from unit_metrics.files.delimited import BadRow
 

@@ -10,12 +10,12 @@ from typing import Any, Final, NamedTuple
 
 from contracts.durations import parse_duration
 from contracts.errors import SettingsError
-from contracts.flag_files import Goal
+from contracts.flag_files.fields import Goal
 from contracts.flags import Contract, load_contract
-from contracts.formatting import duration
-from contracts.limits import MAX_MESSAGE_LENGTH, MAX_QUOTED_LENGTH
-from contracts.lookalikes import hidden_in_name
-from contracts.text import safe_text, shorten
+from contracts.text.formatting import duration
+from contracts.text.lookalikes import hidden_in_name
+from contracts.text.one_line import safe_text, shorten
+from contracts.wire.limits import MAX_MESSAGE_LENGTH, MAX_QUOTED_LENGTH
 from operations.importing.choices import ImportAnswer, ImportChoices, ImportQuestion, MetricChoice, UnitAggregate
 from operations.importing.columns import MAX_VARIATIONS
 from operations.importing.names import control_of, metric_defaults, snake_case

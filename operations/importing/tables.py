@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
-from contracts.columns import Kind
 from contracts.flags import Contract, Metric, unit_kind
-from contracts.limits import MAX_MESSAGE_LENGTH
-from contracts.source_files import ATTRIBUTE_PREFIX, EventEntry
-from contracts.text import shorten
+from contracts.text.one_line import shorten
 from contracts.times import format_time, parse_time
+from contracts.wire.columns import Kind
+from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing.choices import ColumnRole
 from operations.importing.columns import TableLayout
 from operations.importing.names import NO_FAILURE, snake_case
 from operations.importing.spool import EventSpool, SkippedRow
 from operations.importing.variations import no_variation_error, variation_sql
+from operations.source_files.fields import ATTRIBUTE_PREFIX, EventEntry
 from sinks.sql_text import literal
 from unit_metrics.files.cells import END_OF_DAY, is_midnight
 from unit_metrics.files.delimited import BadRow, BadRowHandler

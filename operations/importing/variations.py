@@ -7,8 +7,8 @@ from typing import Final
 
 from contracts.errors import UnreadableTable
 from contracts.flags import Contract, variations_serving
-from contracts.limits import MAX_MESSAGE_LENGTH
-from contracts.text import shorten
+from contracts.text.one_line import shorten
+from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from operations.importing.columns import TableLayout
 from sinks.sql_text import literal
 

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple, Self
 
 from contracts.durations import HOUR
 from contracts.flags import Contract
-from readout.observe.gate_results import gate_directory
-from readout.observe.release_checks import check_name
+from readout.observe.release.checks import check_name
+from readout.observe.release.gate_results import gate_directory
 from signals.responses import RollbackReader
 from signals.store import SignalStore
 from sinks.committing.cached_files import drop_unlisted

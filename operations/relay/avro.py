@@ -12,7 +12,7 @@ from typing import Any, Final
 import fastavro
 from fastavro.read import LOGICAL_READERS
 
-from contracts.record_paths import TYPE_FIELD
+from operations.source_files.record_paths import TYPE_FIELD
 
 _TYPE_PREFIX: Final = "evidence-"  # keeps our logical types apart, since fastavro registers them for the whole process
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 from datetime import date, timedelta
 from typing import Any, Final
 
-from contracts.conversions import unscaled_decimal
-from contracts.record_paths import Fields
+from operations.source_files.conversions import unscaled_decimal
+from operations.source_files.record_paths import Fields
 
 _EPOCH: Final = date(1970, 1, 1)
 

@@ -13,9 +13,9 @@ from typing import Any, Final
 import msgspec
 from confluent_kafka import Message
 
-from contracts.columns import KINDS, Kind
-from contracts.mapping import MappedEvent
-from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
+from contracts.wire.columns import KINDS, Kind
+from contracts.wire.markers import DELETED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
+from operations.source_files.mapping import MappedEvent
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import offsets_since, topic_offsets
 from pipeline.runtime.settings import Settings

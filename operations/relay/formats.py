@@ -10,12 +10,12 @@ import msgspec
 from confluent_kafka import Message
 
 from contracts.errors import SettingsError
-from contracts.record_paths import Fields, elements_of
 from contracts.records import strip_registry_framing
-from contracts.source_files import Format
-from contracts.surrogates import replace_half_pairs
+from contracts.wire.surrogates import replace_half_pairs
 from operations.relay.connect import with_logical_types
 from operations.relay.framing import UnreadableRecord, refuse_other_framings, split_frame, with_schema_id
+from operations.source_files.fields import Format
+from operations.source_files.record_paths import Fields, elements_of
 from pipeline.runtime.settings import Settings
 from sinks.extras import install_hint
 

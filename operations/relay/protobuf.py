@@ -16,9 +16,9 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
 
-from contracts.conversions import unscaled_decimal
-from contracts.record_paths import TYPE_FIELD, UNSET_SUFFIX
 from operations.relay.framing import UnreadableRecord
+from operations.source_files.conversions import unscaled_decimal
+from operations.source_files.record_paths import TYPE_FIELD, UNSET_SUFFIX
 
 _ROOT: Final = "evidence-source.proto"
 

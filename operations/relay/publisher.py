@@ -11,18 +11,18 @@ from confluent_kafka import KafkaError as Code
 from confluent_kafka import KafkaException, Message, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from contracts.columns import KINDS, Kind
 from contracts.errors import KafkaError, KafkaUnavailable
-from contracts.mapping import LostEvent, MappedEvent, MappedRecord, mark_unreadable
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
+from contracts.wire.columns import KINDS, Kind
 from operations.relay.corrections import SOURCE_HEADER, RetryCorrections
 from operations.relay.sources import record_id
+from operations.source_files.mapping import MappedEvent, MappedRecord, mark_unreadable
 from pipeline.runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic
 from pipeline.runtime.kafka.topics import TIMEOUT_S, offsets_of
 from pipeline.runtime.logs import CLIENT_LOG
 from pipeline.runtime.settings import Settings
-from sinks.relay_losses import RelayLetter
+from sinks.relay_losses import LostEvent, RelayLetter
 
 log = logging.getLogger(__name__)
 

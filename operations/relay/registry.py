@@ -16,10 +16,10 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.error import SchemaRegistryError
 
 from contracts.errors import RegistryUnavailable, SettingsError
-from contracts.source_files import Format
 from operations.relay.avro import avro_reader
 from operations.relay.framing import RecordPart, UnreadableRecord, split_frame
 from operations.relay.protobuf import protobuf_reader
+from operations.source_files.fields import Format
 from pipeline.runtime.settings import Settings
 
 RETRY_S: Final = 2.0

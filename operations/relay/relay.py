@@ -20,9 +20,9 @@ from confluent_kafka import KafkaError as Code
 
 from contracts.errors import EvidenceError, KafkaError, KafkaUnavailable, RegistryUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
-from contracts.relay_markers import DELETED_MARKER
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from contracts.times import to_microseconds
+from contracts.wire.markers import DELETED_MARKER
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import ReadRecord, RelayPublisher, TopicTally
 from operations.relay.sources import load_sources, no_sources_error, source_texts

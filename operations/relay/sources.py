@@ -6,11 +6,11 @@ from typing import Any, Final
 from confluent_kafka import Message
 
 from contracts.errors import SettingsError
-from contracts.mapping import MappedRecord, SourceMapping
-from contracts.record_paths import Fields
-from contracts.source_files import SourceFile, Texts, check_sources
 from operations.relay.formats import SourceDecoders, printable
 from operations.relay.framing import UnreadableRecord
+from operations.source_files.fields import SourceFile, Texts, check_sources
+from operations.source_files.mapping import MappedRecord, SourceMapping
+from operations.source_files.record_paths import Fields
 from pipeline.flags.directory import read_flag_texts
 from pipeline.runtime.settings import Settings
 

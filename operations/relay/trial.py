@@ -11,28 +11,28 @@ from typing import Any, Final
 import msgspec
 from confluent_kafka import Message
 
-from contracts.columns import Kind
 from contracts.dead_letters import RecordRefusal
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.flags import ContractBook, Metric
-from contracts.mapping import MappedEvent, mark_unreadable
-from contracts.record_paths import Fields, elements_of, list_paths, make_finder
 from contracts.records import Record
-from contracts.relay_markers import UNREADABLE_PREFIX
-from contracts.source_files import EventEntry, Format, paths_of
-from contracts.spellings import is_same_field
+from contracts.wire.columns import Kind
+from contracts.wire.markers import UNREADABLE_PREFIX
+from contracts.wire.spellings import is_same_field
 from operations.relay.connect import is_row_change
 from operations.relay.formats import SourceDecoders
 from operations.relay.framing import UnreadableRecord
 from operations.relay.publisher import encode_event
 from operations.relay.sources import RelaySource, load_sources, no_sources_error, source_texts, with_envelope
+from operations.source_files.fields import EventEntry, Format, paths_of
+from operations.source_files.mapping import MappedEvent, mark_unreadable
+from operations.source_files.record_paths import Fields, elements_of, list_paths, make_finder
 from pipeline.decode.validator import RecordValidator
 from pipeline.flags.directory import read_flag_files
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
-from readout.observe.relay import may_affect_flag
+from readout.observe.data_quality.relay import may_affect_flag
 
 _MAX_PATHS: Final = 300
 _OFFSETS_PER_RECORD: Final = 2  # a record may be followed by a transaction marker

@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from contracts.columns import TIMESTAMP
+from contracts.wire.columns import TIMESTAMP
 from readout.result import BaseReadout, EffectRow, FullReadout, MetricRow, SegmentRow
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import read_lake_id

@@ -18,7 +18,7 @@ from pipeline.flags.in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.live_result import ModelHealth, RecentActivity
-from readout.observe.step_readouts import read_release_readouts
+from readout.observe.release.step_readouts import read_release_readouts
 from readout.observe.unit.path import UnitLookup
 from readout.result import BaseReadout, FullReadout
 from readout.show.web.overview import FlagRow, summarize

@@ -18,7 +18,7 @@ from operations.serve.content import render_unit
 from operations.serve.readouts import CachedReadout
 from operations.serve.site import FRESH_S, SiteContent, if_ready
 from pipeline.runtime.clock import Clock
-from readout.observe.dead_letters import count_relay_letters
+from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.manual import manual_page, manual_pages
 from readout.show.web.model_health import health_section

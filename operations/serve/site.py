@@ -18,10 +18,10 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.dead_letter_result import OpenDeadLetters
 from readout.live_result import RecentActivity
-from readout.observe.dead_letters import DeadLetterCounter
+from readout.observe.data_quality.dead_letters import DeadLetterCounter
+from readout.observe.data_quality.orphans import count_orphans
+from readout.observe.data_quality.record_flow import count_records
 from readout.observe.live.activity import ActivityReader
-from readout.observe.orphans import count_orphans
-from readout.observe.record_flow import count_records
 from readout.pipeline_result import PipelineOverview
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineHealth

@@ -8,10 +8,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from contracts.columns import KINDS, Kind
 from contracts.errors import Fenced, OffsetsLost, WrongLake
 from contracts.records import TopicOffsets
 from contracts.times import record_time
+from contracts.wire.columns import KINDS, Kind
 from operations.topics.mirrors import MirroredOffsets, MirrorSearch
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.owned import VERSION

@@ -3,8 +3,8 @@
 from functools import partial
 from uuid import uuid4
 
-from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
+from contracts.wire.columns import KINDS
 from operations.topics.adoption import TopicAdoption
 from pipeline.checks.preflight import truncated_partitions
 from pipeline.decode.decoder import BatchDecoder

@@ -13,10 +13,10 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, Kind, plain_schema
 from contracts.durations import DAY
 from contracts.records import Record
 from contracts.times import MAX_TIME, record_time
+from contracts.wire.columns import EVENT, Kind, plain_schema
 from operations.audit.scratch import ScratchTables
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_names

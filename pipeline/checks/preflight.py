@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
-from contracts.columns import KINDS
 from contracts.errors import (
     DamagedFile,
     EvidenceError,
@@ -15,6 +14,7 @@ from contracts.errors import (
 )
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
+from contracts.wire.columns import KINDS
 from pipeline.read.continuity import check_continuity, check_group, lost_offsets_error, partition_count
 from pipeline.read.reused_offsets import ReadPosition, reused_offset_error, reused_offsets
 from pipeline.runtime.kafka.topics import out_of_range

@@ -20,14 +20,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pydantic_core import from_json
 
-from contracts.columns import EVENT, Kind
 from contracts.dead_letters import RecordRefusal, problem, refuse
 from contracts.events import MODELS
 from contracts.flags import ContractBook
-from contracts.numeric_ids import is_guessed_id
 from contracts.records import Headers, Record, strip_registry_framing
 from contracts.times import MAX_TIME, MIN_TIME, UNSET_TIMES, parse_times
-from contracts.wire_forms import OddField, OddText, unix_time
+from contracts.wire.columns import EVENT, Kind
+from contracts.wire.forms import OddField, OddText, unix_time
+from contracts.wire.numeric_ids import is_guessed_id
 from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope, repair_text
 from pipeline.decode.event_batch import NameCombinations, ValidRecords, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct

@@ -24,12 +24,12 @@ from typing import Any, Final
 import msgspec
 from pydantic_core import from_json, to_json
 
-from contracts.columns import Kind
 from contracts.dead_letters import Reason, ValidationProblem, problem
 from contracts.flags import ROUTE_DIMENSIONS, Contract, ContractBook, variations_serving
 from contracts.records import Headers, strip_registry_framing
-from contracts.surrogates import replace_half_pairs
-from contracts.wire_forms import Json
+from contracts.wire.columns import Kind
+from contracts.wire.forms import Json
+from contracts.wire.surrogates import replace_half_pairs
 
 NO_FLAGS: Final = ContractBook()
 

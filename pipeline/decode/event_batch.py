@@ -1,4 +1,4 @@
-"""Valid events as one Arrow batch of the columns in `contracts.columns`.
+"""Valid events as one Arrow batch of the columns in `contracts.wire.columns`.
 
 Flag, variation, event and route repeat from event to event. So each combination of them gets a number when it is first
 seen, and its contract is looked up once; the columns of names are made from the numbers.
@@ -17,9 +17,9 @@ import numpy.typing as npt
 import pyarrow as pa
 from zlib_ng.zlib_ng import crc32
 
-from contracts.columns import EVENT, TIMESTAMP, Kind
 from contracts.flags import Contract, ContractBook
 from contracts.records import Headers, Record
+from contracts.wire.columns import EVENT, TIMESTAMP, Kind
 from pipeline.decode.envelopes import InvalidRecord
 from pipeline.decode.fast_reader import FastReader, Struct
 from pipeline.decode.validator import resolve_assignment

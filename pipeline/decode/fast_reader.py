@@ -15,10 +15,10 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_args, 
 import msgspec
 from pydantic import StringConstraints
 
-from contracts.columns import Kind
 from contracts.events import MODELS, Event, EventTime, Number, Outcome
-from contracts.spellings import canonical_field
 from contracts.times import format_time
+from contracts.wire.columns import Kind
+from contracts.wire.spellings import canonical_field
 
 Struct = Any  # a struct made at run time: fields of the model in snake_case, and `metric_0`, `metric_1`, ...
 

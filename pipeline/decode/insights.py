@@ -11,8 +11,8 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.times import epoch_time
+from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from pipeline.decode.envelopes import FIELD_PROPERTIES, INSIGHT_MARK
 from pipeline.decode.fast_reader import FastReader
 from pipeline.decode.spellings import SpelledEvent

@@ -1,8 +1,8 @@
 """Gives the validator's results, but explains the fault of each shape of record only once."""
 
-from contracts.columns import Kind
 from contracts.dead_letters import RecordNames, RecordRefusal
 from contracts.records import Record
+from contracts.wire.columns import Kind
 from pipeline.decode.shapes import MAX_SHAPES, read_shape
 from pipeline.decode.validator import RecordValidator, ValidRecord, extract_names
 

@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 
 from pydantic_core import from_json
 
-from contracts.columns import Kind
 from contracts.flags import ContractBook
-from contracts.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.records import Record
-from contracts.spellings import canonical_field
 from contracts.times import MAX_TIME, MIN_TIME, parse_time
-from contracts.wire_forms import FIELD_READERS, Json, as_text, is_number, is_other_kind
+from contracts.wire.columns import Kind
+from contracts.wire.forms import FIELD_READERS, Json, as_text, is_number, is_other_kind
+from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.wire.spellings import canonical_field
 from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
 from pipeline.decode.validator import implied_time
 

@@ -2,7 +2,7 @@
 
 A producer spells all its events alike. So its *spelling* is learned from events that passed full validation, and
 compiled to a struct. The struct has the producer's field names, and accepts any value in the fields that need
-conversion. Only these fields go through `contracts.wire_forms`: 1 to 4 µs per event, instead of 40.
+conversion. Only these fields go through `contracts.wire.forms`: 1 to 4 µs per event, instead of 40.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -13,11 +13,8 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from contracts.columns import Kind
-from contracts.limits import MAX_RECORD_DEPTH
-from contracts.numeric_ids import guess_event_id
-from contracts.spellings import canonical_field
-from contracts.wire_forms import (
+from contracts.wire.columns import Kind
+from contracts.wire.forms import (
     FIELD_READERS,
     FIELDS_KEPT_AS_VALUES,
     NO_FALLBACK,
@@ -31,6 +28,9 @@ from contracts.wire_forms import (
     read_extra_field,
     unix_time,
 )
+from contracts.wire.limits import MAX_RECORD_DEPTH
+from contracts.wire.numeric_ids import guess_event_id
+from contracts.wire.spellings import canonical_field
 from pipeline.decode.fast_reader import FastReader, Struct, StructField, define_struct, is_plain_name
 
 SpelledEvent = tuple[Struct, tuple[OddField, ...]]

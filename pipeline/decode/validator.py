@@ -14,15 +14,15 @@ from typing import Any, Final, NamedTuple
 from pydantic import ValidationError
 from pydantic_core import from_json
 
-from contracts.columns import KINDS, Kind
 from contracts.dead_letters import TIMESTAMP_HEADER, RecordNames, RecordRefusal, problem, problems_of, refuse
 from contracts.events import Event
 from contracts.flags import Contract, ContractBook, variations_serving
-from contracts.limits import MAX_UNIT_ID_LENGTH
 from contracts.records import Headers, Record, TruncatedValue
-from contracts.surrogates import replace_half_pairs
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
-from contracts.wire_forms import OddField, read_event, standardize
+from contracts.wire.columns import KINDS, Kind
+from contracts.wire.forms import OddField, read_event, standardize
+from contracts.wire.limits import MAX_UNIT_ID_LENGTH
+from contracts.wire.surrogates import replace_half_pairs
 from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, invalid_field, open_envelope
 
 LOG_APPEND_TIME: Final = 1

@@ -16,7 +16,7 @@ from typing import Final
 
 from contracts.errors import ContractError, SettingsError
 from contracts.flags import Contract, ContractBook, read_contracts
-from contracts.limits import MAX_FLAG_FILE_BYTES
+from contracts.wire.limits import MAX_FLAG_FILE_BYTES
 
 log = logging.getLogger(__name__)
 

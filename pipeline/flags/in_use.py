@@ -18,7 +18,7 @@ from pathlib import Path
 
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import Contract, ContractBook
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import format_time, to_microseconds
 from pipeline.flags.directory import FlagFiles, FlagOrigins, read_flag_files
 from sinks.committing.contract_store import ContractRelease, ContractStore

@@ -11,10 +11,10 @@ import numpy as np
 import pyarrow as pa
 from pydantic_core import from_json
 
-from contracts.flag_files import DEFAULT_CALL_EVENT
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ContractBook
-from contracts.spellings import is_same_field
-from contracts.wire_forms import OddField, OddText
+from contracts.wire.forms import OddField, OddText
+from contracts.wire.spellings import is_same_field
 from pipeline.decode.decoder import DecodedBatch
 from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
 from pipeline.guard.signal_publisher import SignalPublisher

@@ -18,8 +18,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.records import strip_registry_framing
+from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from pipeline.join.dead_letters import needs_dead_letter
 from pipeline.join.facts import FACT_EVENT_COLUMNS, OPENER_COLUMNS, FactBuilder, kept_attributes
 from pipeline.join.fates import (

@@ -11,9 +11,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import TIMESTAMP
 from contracts.fates import MARKS, Mark
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract
+from contracts.wire.columns import TIMESTAMP
 from pipeline.join.metrics import OUTCOME_COLUMNS, FactMetrics
 from pipeline.join.steps import STEP_COLUMNS
 from sinks.formats.arrays import (

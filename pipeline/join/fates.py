@@ -14,8 +14,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import KINDS
 from contracts.fates import UNJOINED_REASONS
+from contracts.wire.columns import KINDS
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, pieces_at, rows_at
 from pipeline.join.windows import JoinWindows, find_openers
 from sinks.formats.arrays import (

@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from contracts.aggregates import aggregate_traits
-from contracts.conditions import Condition
 from contracts.flags import Contract, Metric
-from contracts.spellings import other_spellings
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.conditions import Condition
+from contracts.wire.spellings import other_spellings
 from pipeline.join.steps import FactSteps
 from sinks.formats.arrays import (
     DictionaryColumn,

@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.errors import OutOfMemory
-from contracts.limits import MAX_UNIT_ID_LENGTH
+from contracts.wire.limits import MAX_UNIT_ID_LENGTH
 from pipeline.join.due_times import DueTimes
 from pipeline.join.open_events import CloseInput, RowIds, row_id_spans, rows_at, rows_where
 from pipeline.join.selection import Selection

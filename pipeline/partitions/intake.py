@@ -10,7 +10,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Final
 
-from contracts.formatting import count_of
+from contracts.text.formatting import count_of
 from contracts.times import record_time
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
 from pipeline.runtime.clock import Clock

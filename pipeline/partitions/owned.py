@@ -16,9 +16,9 @@ from typing import Final
 import faust
 from faust.types import TP
 
-from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
+from contracts.wire.columns import KINDS
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.copy_barrier import ClosePermit
 from pipeline.partitions.reader import PartitionOptions, PartitionReader

@@ -16,9 +16,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, RecordRefusal, wrong_field
-from contracts.partitioners import partition_of_hashes, partitioner_of, unit_hashes
 from contracts.records import Record, record_checksum
 from contracts.times import MAX_TIME, format_time, record_time
+from contracts.wire.partitioners import partition_of_hashes, partitioner_of, unit_hashes
 from pipeline.decode.decoder import BatchDecoder, DecodedBatch
 from pipeline.decode.validator import extract_names
 from pipeline.join.watermark import JointWatermark
@@ -33,7 +33,7 @@ from sinks.formats.segments import UNIT_HASH
 from sinks.maintenance.tombstones import NOT_FORGOTTEN
 
 if TYPE_CHECKING:
-    from contracts.columns import Kind
+    from contracts.wire.columns import Kind
 
 DECODE_BYTES: Final = 2**20
 """The bytes that a worker collects before decoding. With about 2,000 records, the overhead per call is negligible."""

@@ -27,7 +27,7 @@ from contracts.durations import DAY, Duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.records import MAX_VALUE_BYTES
-from contracts.sizes import parse_size
+from contracts.text.sizes import parse_size
 from pipeline.runtime.tokens import TokenCache, TokenSource, tokens_for
 from signals.signal import SIGNALS_TOPIC
 from sinks.storage import is_bucket

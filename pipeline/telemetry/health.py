@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from contracts.formatting import count_of
+from contracts.text.formatting import count_of
 from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
 from signals.rule_progress import RuleGroup, RuleProgress
 from sinks.worker_reports import RelayReport

@@ -6,10 +6,10 @@ from datetime import datetime, timedelta
 from functools import cached_property
 from typing import Final
 
-from contracts.comparison import ControlAndCandidate, tuned_to
 from contracts.errors import EvidenceError
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric, RatioMetric
+from contracts.metrics.intervals import ControlAndCandidate, tuned_to
 from contracts.times import to_microseconds
 from readout.decide.checks import exposed_unequally, refused_unequally
 from readout.decide.comparison import ComparisonCriteria, compare, has_enough_values

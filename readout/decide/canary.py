@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Final, Self
 
 from contracts.flags import Contract
-from contracts.formatting import duration
+from contracts.text.formatting import duration
 from contracts.times import to_microseconds
 from readout.decide.objections import ReleaseObjection
 from readout.format import unit_name

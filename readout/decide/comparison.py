@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal
 
-from contracts.comparison import ControlAndCandidate, SummaryStats, units_needed
 from contracts.flags import Metric, RatioMetric, margin_problem
-from contracts.margins import DEFAULT_MARGIN, Margin
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats, units_needed
+from contracts.metrics.margins import DEFAULT_MARGIN, Margin
 from readout.decide.missing_data import MissingData, find_missing_data
 from readout.decide.optional_values import among_respondents
 from readout.observed import MetricSample, SamplePair

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
+from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.comparison import MetricComparison
 from readout.decide.plan import IntervalDesign, units_to_show
 from readout.format import to_second

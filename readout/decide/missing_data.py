@@ -18,10 +18,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final, Literal, NamedTuple
 
-from contracts.aggregates import aggregate_traits
-from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
-from contracts.metric_traits import is_expected_per_request, is_expense
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.traits import is_expected_per_request, is_expense
 from readout.decide.optional_values import is_optional
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import proportions_differ, rates_differ

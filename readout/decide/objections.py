@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from string import Formatter
 from typing import Any, Final, NamedTuple
 
-from contracts.formatting import amount, share
-from contracts.metric_traits import PRICE_FIX, TOKENS_FIX
-from contracts.model_names import model_name_fix
+from contracts.flag_files.model_names import model_name_fix
+from contracts.metrics.traits import PRICE_FIX, TOKENS_FIX
+from contracts.text.formatting import amount, share
 from readout.format import capitalize_first, change, day, moment, plain, shortlist
 from readout.result import ReasonCode
 

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
-from contracts.metric_traits import counts_single_yes, is_declared_optional, omissible_field
-from contracts.spellings import call_field
+from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.traits import counts_single_yes, is_declared_optional, omissible_field
+from contracts.wire.spellings import call_field
 from readout.decide.comparison import MetricComparison
 from readout.decide.optional_values import response_rates
 from readout.observed import FieldUse, MetricStats, SamplePair

@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.flags import Metric, RatioMetric
-from contracts.metric_traits import is_expense
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
+from contracts.metrics.traits import is_expense
 from readout.observed import MetricSample, SamplePair
 from readout.thresholds import EXPECTED_SHARE, NEARLY_ALL_SHARE
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
 from contracts.flags import ROUTE_DIMENSIONS, Contract
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import state_of

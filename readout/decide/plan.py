@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
-from contracts.comparison import SummaryStats, squared_error_margins, tuned_to, units_needed
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric, RatioMetric, Role
-from contracts.margins import DEFAULT_MARGIN, Margin
+from contracts.metrics.intervals import SummaryStats, squared_error_margins, tuned_to, units_needed
+from contracts.metrics.margins import DEFAULT_MARGIN, Margin
 from readout.decide.canary import canary_days
 from readout.decide.remedies import suggest_remedy
 from readout.observed import MetricStats, ObservedRelease, UnitUsage

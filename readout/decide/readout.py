@@ -10,9 +10,9 @@ from itertools import chain
 
 import msgspec
 
-from contracts.comparison import tuned_to
-from contracts.exclusions import Exclusion, exclusions_line
+from contracts.flag_files.exclusions import Exclusion, exclusions_line
 from contracts.flags import Contract, Metric, load_contract
+from contracts.metrics.intervals import tuned_to
 from contracts.times import to_microseconds
 from readout.decide.assessment import CandidateAssessment, assess, state_of
 from readout.decide.canary import CanarySize

@@ -4,7 +4,7 @@ from typing import Final
 
 from contracts.durations import DAY, format_duration
 from contracts.flags import Metric, RatioMetric
-from contracts.metric_traits import is_expense
+from contracts.metrics.traits import is_expense
 from readout.observed import UnitUsage
 
 _MAX_COUNTED_SHARE: Final = 0.5

@@ -5,9 +5,9 @@ The affected units count as 0, which makes the candidate look better, and the ov
 
 from collections.abc import Iterator
 
-from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric
-from contracts.metric_traits import silence_counts_as_gap
+from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.traits import silence_counts_as_gap
 from readout.observed import MetricSample, MetricStats, SamplePair, SegmentSamples
 from unit_metrics.history.silences import has_stopped
 

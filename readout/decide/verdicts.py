@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple, get_args
 
-from contracts.comparison import ControlAndCandidate
 from contracts.flags import Metric, RatioMetric, margin_problem
+from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.decide.missing_data import MissingData
 from readout.decide.omissions import Omission, find_omissions, find_only_answer

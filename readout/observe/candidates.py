@@ -7,24 +7,24 @@ from typing import Final
 
 import numpy as np
 
-from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY
 from contracts.flags import Metric, RatioMetric
+from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_datetime, to_microseconds
-from readout.observe.arrivals import new_customers_per_unit
-from readout.observe.calls import read_calls, with_recounted_rates
-from readout.observe.days import days_with_values
-from readout.observe.dilution import measure_dilution, measure_paused_share
-from readout.observe.field_use import read_field_use
-from readout.observe.influential_units import InfluenceFinder
+from readout.observe.data_quality.recount import needs_recount, read_doubted_ids
+from readout.observe.data_quality.sources import coverage_of
 from readout.observe.live.values import provisional_values
-from readout.observe.moves import count_moved, current_split
-from readout.observe.recount import needs_recount, read_doubted_ids
-from readout.observe.samples import MetricSampler
-from readout.observe.segments import Segment, find_segments
-from readout.observe.sources import coverage_of
-from readout.observe.splits import count_entry_seconds, find_imbalance, period_rows
-from readout.observe.usage import sample_after_attrition, sample_return_days, usage_of
+from readout.observe.metrics.arrivals import new_customers_per_unit
+from readout.observe.metrics.days import days_with_values
+from readout.observe.metrics.field_use import read_field_use
+from readout.observe.metrics.influential_units import InfluenceFinder
+from readout.observe.metrics.samples import MetricSampler
+from readout.observe.metrics.segments import Segment, find_segments
+from readout.observe.metrics.usage import sample_after_attrition, sample_return_days, usage_of
+from readout.observe.traffic.calls import read_calls, with_recounted_rates
+from readout.observe.traffic.dilution import measure_dilution, measure_paused_share
+from readout.observe.traffic.moves import count_moved, current_split
+from readout.observe.traffic.splits import count_entry_seconds, find_imbalance, period_rows
 from readout.observed import (
     INCIDENTS,
     RECENT_SEGMENTS,

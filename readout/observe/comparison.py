@@ -12,16 +12,17 @@ from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import assess
 from readout.format import join_names, round_significant
 from readout.live_result import ProvisionalMetric
-from readout.observe import records, timeline
-from readout.observe.analyst_query import analyst_query
-from readout.observe.arrivals import units_per_day
 from readout.observe.candidates import CandidateReader
-from readout.observe.exclusions import describe_exclusions
+from readout.observe.data_quality import records
+from readout.observe.data_quality.relay import with_relay_losses
 from readout.observe.live.values import read_provisional_metrics
 from readout.observe.metadata import FlagMetadata
-from readout.observe.preregistration import find_chosen_later, find_planned_end
-from readout.observe.relay import with_relay_losses
-from readout.observe.segments import choose_attributes, choose_segment_names, count_attribute_values
+from readout.observe.metrics.analyst_query import analyst_query
+from readout.observe.metrics.arrivals import units_per_day
+from readout.observe.metrics.segments import choose_attributes, choose_segment_names, count_attribute_values
+from readout.observe.release import timeline
+from readout.observe.release.preregistration import find_chosen_later, find_planned_end
+from readout.observe.traffic.exclusions import describe_exclusions
 from readout.observed import (
     INCIDENTS,
     ObservedRelease,

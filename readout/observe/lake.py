@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from contracts.flags import Contract
 from contracts.times import to_microseconds
-from readout.observe import timeline
 from readout.observe.comparison import add_comparison, add_unit_counts, select_population
 from readout.observe.metadata import FlagMetadata
 from readout.observe.present import add_present
 from readout.observe.refresh import ObservedComparison
+from readout.observe.release import timeline
+from readout.observe.release.signals import observe_signals
 from readout.observe.saved import SavedCheckpoints
-from readout.observe.signals import observe_signals
 from readout.observed import (
     ObservedRelease,
     RecordLosses,

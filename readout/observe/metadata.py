@@ -4,8 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Self
 
-from contracts.release_history import newest_records
-from contracts.release_steps import Step
+from contracts.releases.history import newest_records
+from contracts.releases.steps import Step
 from signals.signal import Signal
 from signals.store import IssueReview, SignalStore
 from sinks.committing.contract_store import ContractRelease, ContractStore, releases_of

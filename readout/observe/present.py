@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from contracts.release_steps import Step
-from contracts.release_summaries import summarize_releases
+from contracts.releases.steps import Step
+from contracts.releases.summaries import summarize_releases
 from contracts.times import to_microseconds
-from readout.observe.early_traffic import find_early_traffic
-from readout.observe.gate_results import current_results
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.model_health import read_model_health
 from readout.observe.live.protection import protection_of, rollbacks_in_effect
 from readout.observe.metadata import FlagMetadata
-from readout.observe.release_plan import observe_plan
+from readout.observe.release.gate_results import current_results
+from readout.observe.release.plan import observe_plan
+from readout.observe.traffic.early_traffic import find_early_traffic
 from readout.observed import (
     ObservedRelease,
 )

@@ -6,13 +6,13 @@ from typing import Final, Self
 
 import pyarrow as pa
 
-from contracts.comparison import ControlAndCandidate
 from contracts.durations import HOUR
+from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.observe.metadata import FlagMetadata
 from readout.observe.present import add_present
-from readout.observe.signals import observe_signals
-from readout.observe.timeline import with_present_steps
+from readout.observe.release.signals import observe_signals
+from readout.observe.release.timeline import with_present_steps
 from readout.observed import CandidateStats, ObservedRelease
 from sinks.snapshot import list_snapshot
 from sinks.storage import location_of, open_storage

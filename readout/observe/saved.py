@@ -11,9 +11,9 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from readout.observe.stored_names import from_stored_names, to_stored_names
 from readout.observed import (
     EMPTY_SAMPLE,

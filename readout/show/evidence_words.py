@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from contracts.release_summaries import ReleaseSummary
+from contracts.releases.summaries import ReleaseSummary
 from readout.format import change, format_value, interval, label, moment
 from readout.result import FullReadout, MetricRow
 from readout.show import metric_words

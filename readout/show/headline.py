@@ -5,7 +5,7 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NamedTuple
 
-from contracts.formatting import share
+from contracts.text.formatting import share
 from readout.decide.explain import explanation
 from readout.decide.explain.rollbacks import leading_rollback, stopped_variations
 from readout.format import clock_time, join_names

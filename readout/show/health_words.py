@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Final, Literal, NamedTuple
 
-from contracts.formatting import share
+from contracts.text.formatting import share
 from readout.decide.explain.explanation import manual_stop, unapproved_traffic
 from readout.decide.explain.rollbacks import leading_rollback, stopped_variations
 from readout.format import join_names

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from contracts.formatting import count_of, duration, share
+from contracts.text.formatting import count_of, duration, share
 from contracts.times import to_datetime
 from readout import format as figures
 from signals.incident_status import IncidentStatus

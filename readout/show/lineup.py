@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from contracts.formatting import count_of, share
+from contracts.text.formatting import count_of, share
 from readout.format import clock_time, unit_name
 from readout.result import BaseReadout
 

@@ -5,8 +5,8 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from contracts.durations import SECOND
-from contracts.formatting import amount, duration, share
-from contracts.request_fields import LATENCY_FIELD
+from contracts.metrics.request_fields import LATENCY_FIELD
+from contracts.text.formatting import amount, duration, share
 from readout.decide.explain.release_steps import command
 from readout.format import clock_time, format_value, join_names, shortlist
 from readout.live_result import ProtectionStatus, ProvisionalMetric, RecentActivity, RequestSummary, SourceStatus

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import Final
 
-from contracts.formatting import count_of, duration
+from contracts.text.formatting import count_of, duration
 from readout.decide.explain.explanation import (
     is_deleted,
     is_guessed,

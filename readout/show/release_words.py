@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
-from contracts.formatting import share
-from contracts.planned_flags import PlannedFlag, describe_role
-from contracts.release_plan import STAGES, StepKind
-from contracts.release_steps import Split, Step, StepStatus
-from contracts.release_summaries import ReleaseSummary
+from contracts.releases.plan import STAGES, StepKind
+from contracts.releases.planned_flags import PlannedFlag, describe_role
+from contracts.releases.steps import Split, Step, StepStatus
+from contracts.releases.summaries import ReleaseSummary
+from contracts.text.formatting import share
 from readout.decide.explain.release_steps import command, describe_result, describe_traffic
 from readout.format import join_names, moment
 from readout.release_result import ProposedStep, ReleaseProgress

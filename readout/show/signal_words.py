@@ -6,7 +6,7 @@ from pathlib import PurePath
 from typing import Any, Final
 
 from contracts.durations import format_duration
-from contracts.formatting import amount, count_of
+from contracts.text.formatting import amount, count_of
 from contracts.times import parse_time
 from readout import format as figures
 from readout.decide.explain.release_steps import command

@@ -8,7 +8,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from contracts.text import safe_text, shorten
+from contracts.text.one_line import safe_text, shorten
 from readout.decide.explain import gate_words, rollbacks, undecided
 from readout.format import clock_time, day, format_value, label, moment, plain, shortlist, trace_address
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from contracts.margins import Margin
+from contracts.metrics.margins import Margin
 from readout.decide.explain.undecided import (
     NEVER,
     OPEN_VERDICTS,

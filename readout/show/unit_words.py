@@ -10,7 +10,7 @@ from itertools import count
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from contracts.formatting import amount, in_unit
+from contracts.text.formatting import amount, in_unit
 from readout.format import moment
 from readout.unit_result import REASONS, LeftOut, MetricOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow
 

@@ -8,9 +8,9 @@ from http import HTTPStatus
 from typing import Final
 from uuid import uuid4
 
-from contracts.exclusions import AttributeValue
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from responder.flag_services.api import Forbidden
 from responder.flag_services.base import HttpService, Json, find_harmful, find_target, parse_timestamp, url_path
 from responder.flag_services.rollback import (

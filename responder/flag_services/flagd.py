@@ -14,8 +14,8 @@ from ruamel.yaml import YAML
 from ruamel.yaml.error import YAMLError
 
 from contracts.errors import SettingsError
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from responder.flag_services.base import find_harmful, find_target
 from responder.flag_services.flagd_splits import read_targeting, write_targeting
 from responder.flag_services.flagd_targeting import gives_only, replace_variants, variant_name

@@ -5,8 +5,8 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from responder.flag_services.api import BadRequest, Forbidden
 from responder.flag_services.base import HttpService, Json, check_environment, find_harmful, find_target, url_path
 from responder.flag_services.launchdarkly_splits import read_targeting, write_targeting

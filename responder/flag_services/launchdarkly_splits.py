@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
-from contracts.exclusions import AttributeValue
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Split
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Split
 from responder.flag_services.base import Json
 from responder.flag_services.splits import (
     Targeting,

@@ -8,7 +8,7 @@ from typing import Final, Protocol, runtime_checkable
 
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, variations_serving
-from contracts.planned_flags import describe_role
+from contracts.releases.planned_flags import describe_role
 from signals.signal import Signal
 
 CODE_DEFAULT: Final = "the default in your code"

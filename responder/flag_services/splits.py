@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from itertools import groupby, takewhile
 from typing import Any, Final, Protocol, runtime_checkable
 
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import variations_serving
-from contracts.planned_flags import PlannedFlag, describe_route
-from contracts.release_steps import Split, Step
+from contracts.releases.planned_flags import PlannedFlag, describe_route
+from contracts.releases.steps import Split, Step
 from responder.flag_services.rollback import RollbackRefused, rollback_target
 
 SEED_PREFIX: Final = "release-"

@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from responder.flag_services.api import BadRequest, NotFound
 from responder.flag_services.base import HttpService, Json, check_environment, parse_timestamp, url_path
 from responder.flag_services.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest

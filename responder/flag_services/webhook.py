@@ -4,8 +4,8 @@ import json
 
 import msgspec
 
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from responder.flag_services.base import HttpService
 from responder.flag_services.rollback import RollbackRequest
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
 from contracts.errors import SettingsError
-from contracts.text import safe_text, shorten
+from contracts.text.one_line import safe_text, shorten
 from responder.notifications.pagers import pager_of
 from sinks.extras import install_hint
 

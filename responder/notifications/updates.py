@@ -4,7 +4,7 @@ import hashlib
 from typing import Final, Literal, NamedTuple
 from urllib.parse import quote
 
-from contracts.release_steps import Step
+from contracts.releases.steps import Step
 from readout.show.release_words import describe_record
 from signals.signal import Signal
 

@@ -6,11 +6,11 @@ from datetime import datetime
 from msgspec.structs import replace
 
 from contracts.errors import EvidenceError, SettingsError
-from contracts.exclusions import AttributeValue
-from contracts.planned_flags import PlannedFlag
-from contracts.release_history import ReleaseHistory
-from contracts.release_plan import Milestone, Stage, StepKind
-from contracts.release_steps import ADOPTED, Split, Step
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.history import ReleaseHistory
+from contracts.releases.plan import Milestone, Stage, StepKind
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import ADOPTED, Split, Step
 from readout.release_result import ProposedStep, ReleaseProgress
 from readout.show import release_words as words
 from sinks.committing.step_store import log_id

@@ -10,11 +10,11 @@ from functools import partial
 from typing import Final
 
 from contracts.durations import HOUR, MINUTE
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from contracts.times import to_datetime
 from readout.format import sentence
-from readout.observe.release_checks import write_check
+from readout.observe.release.checks import write_check
 from readout.release_result import ReleaseCheck, ReleaseProblem
 from responder.flag_services.rollback import (
     RollbackRefused,

@@ -19,9 +19,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from contracts.durations import MINUTE
-from contracts.planned_flags import PlannedFlag
-from contracts.release_plan import REDUCTIONS
-from contracts.release_steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step, StepTerms, route_changes
+from contracts.releases.plan import REDUCTIONS
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import BY_PLAN, BY_RESPONDER, WRITE_TIME, Step, StepTerms, route_changes
 from readout.decide.explain.release_steps import UNAPPROVED, WITHDRAWN
 from readout.format import sentence
 from readout.release_result import ReleaseProgress

@@ -5,10 +5,10 @@ from datetime import datetime
 from time import monotonic, sleep
 
 from contracts.errors import EvidenceError, UnknownFlag
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
-from contracts.release_summaries import ReleaseSummary, summarize_releases
-from readout.observe.step_readouts import keep_readout
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
+from contracts.releases.summaries import ReleaseSummary, summarize_releases
+from readout.observe.release.step_readouts import keep_readout
 from readout.result import BaseReadout
 from responder.release.approvals import StepNotPossible, new_stop
 from responder.release.tracker import last_plan

@@ -16,8 +16,8 @@ from ruamel.yaml.comments import CommentedMap
 from contracts.durations import format_duration
 from contracts.errors import SettingsError
 from contracts.flags import Contract, load_contract
-from contracts.planned_flags import PlannedFlag
-from contracts.yaml_edits import EditableYaml, add_exclusions, add_retired, append_field, inline, remove_field, unfold
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.yaml.edits import EditableYaml, add_exclusions, add_retired, append_field, inline, remove_field, unfold
 from operations.new_flag_file import AS_GOOD_MARGIN
 from responder.release.approvals import StepNotPossible
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from contracts.release_plan import REDUCTIONS
-from contracts.release_steps import BY_PLAN
+from contracts.releases.plan import REDUCTIONS
+from contracts.releases.steps import BY_PLAN
 from readout.decide.explain import release_steps
 from readout.decide.release.ending import describe_cleanup
 from readout.release_result import ProblemCode, ReleaseProblem

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from contracts.durations import MINUTE
-from contracts.model_names import model_name_fix
-from contracts.planned_flags import describe_route
-from contracts.release_history import last_stage_step
-from contracts.release_plan import REDUCTIONS
-from contracts.release_steps import Split, Step
+from contracts.flag_files.model_names import model_name_fix
+from contracts.releases.history import last_stage_step
+from contracts.releases.plan import REDUCTIONS
+from contracts.releases.planned_flags import describe_route
+from contracts.releases.steps import Split, Step
 from contracts.times import to_datetime
 from readout.decide.explain.release_steps import WITHDRAWN, command
 from readout.format import join_names, moment, sentence

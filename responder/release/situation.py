@@ -9,9 +9,9 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from contracts.durations import MINUTE
-from contracts.planned_flags import PlannedFlag
-from contracts.release_history import ReleaseHistory
-from contracts.release_steps import BY_PLAN, NOBODY, Split, Step
+from contracts.releases.history import ReleaseHistory
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import BY_PLAN, NOBODY, Split, Step
 from contracts.times import to_datetime
 from operations.readouts.schedule import ScheduledReadout
 from readout.release_result import GroupTraffic, ProposedStep, ReleaseProgress

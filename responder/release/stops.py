@@ -5,9 +5,9 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from contracts.planned_flags import PlannedFlag
-from contracts.release_history import ReleaseHistory
-from contracts.release_steps import BY_RESPONDER, WRITE_TIME, Step
+from contracts.releases.history import ReleaseHistory
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import BY_RESPONDER, WRITE_TIME, Step
 from contracts.times import to_datetime
 from readout.format import sentence
 from readout.result import NextStep

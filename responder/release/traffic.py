@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from contracts.durations import DAY, HOUR
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import EVERYONE, NOBODY, Split
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import EVERYONE, NOBODY, Split
 from readout.decide.release.excess import UnitExposure, find_excess
 from readout.release_result import GroupTraffic
 from responder.traffic.answers import find_failing, find_replacement

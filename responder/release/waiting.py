@@ -2,9 +2,9 @@
 
 from typing import Literal, NamedTuple
 
-from contracts.planned_flags import PlannedFlag
-from contracts.release_history import since_resumption
-from contracts.release_plan import STAGES, Milestone
+from contracts.releases.history import since_resumption
+from contracts.releases.plan import STAGES, Milestone
+from contracts.releases.planned_flags import PlannedFlag
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import describe_approval
 from readout.result import STOP_STEPS, BaseReadout

@@ -6,10 +6,10 @@ from typing import Final
 
 from contracts.durations import MINUTE
 from contracts.flags import Contract
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from operations.readouts.schedule import ReadoutDemand, ReadoutSchedule
-from readout.observe.step_readouts import keep_readout
+from readout.observe.release.step_readouts import keep_readout
 from readout.result import NextStep
 from responder.flag_services.rollback import (
     FlagDisabled,

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from contracts.durations import HOUR
-from contracts.release_plan import REDUCTIONS
+from contracts.releases.plan import REDUCTIONS
 from readout.decide.explain import explanation
 from readout.result import BaseReadout
 from responder.notifications.notifier import Notification, Notifier

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from contracts.durations import MINUTE, SECOND
-from contracts.formatting import count_of
+from contracts.text.formatting import count_of
 from readout.format import join_names
 from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import Outbox

@@ -14,8 +14,8 @@ from typing import Final
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from contracts.times import MAX_TIME, to_microseconds
 from responder.flag_services.rollback import (
     ChangedAfterSignal,

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, TypeAlias
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import EvidenceError
 from contracts.flags import UNUSED_STATES, Contract
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import to_datetime
 from responder.flag_services.splits import SplitService, Targeting
 from responder.release.situation import ServiceReport

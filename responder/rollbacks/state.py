@@ -12,8 +12,8 @@ from enum import StrEnum, auto
 from typing import Final, Self, cast
 
 from contracts.durations import DAY, HOUR, MINUTE
-from contracts.formatting import duration
-from contracts.release_steps import WRITE_TIME, Step
+from contracts.releases.steps import WRITE_TIME, Step
+from contracts.text.formatting import duration
 from responder.notifications.updates import ReportedStatus
 from responder.policy import ResponsePolicy
 from responder.traffic.rollbacks import RollbackEvidence

@@ -15,9 +15,9 @@ from contracts.errors import KafkaError
 from contracts.events import HEARTBEAT_UNIT_PREFIX, UNNAMED, Outcome
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, ContractBook
 from contracts.records import Record
-from contracts.surrogates import replace_half_pairs
 from contracts.times import record_time
-from contracts.wire_forms import as_text
+from contracts.wire.forms import as_text
+from contracts.wire.surrogates import replace_half_pairs
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_names
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from contracts.columns import KINDS
 from contracts.flags import Contract
+from contracts.wire.columns import KINDS
 from signals.backtest.store import ObservationStore
 from signals.route_histories import RouteHistories
 from signals.rules.against_control import ControlComparisonDetector

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import msgspec
 
-from contracts.changes import is_shared_change
 from contracts.durations import HOUR, MINUTE
+from contracts.flag_files.changes import is_shared_change
 from contracts.flags import Contract
 from signals.evaluation.recent import RecentEvents
 from signals.failures import Failures

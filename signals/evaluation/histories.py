@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from contracts.durations import DAY, HOUR
+from contracts.flag_files.model_names import is_same_model
 from contracts.flags import Contract
-from contracts.model_names import is_same_model
 from signals.failures import Failures
 from signals.route_histories import RouteHistories, read_histories, write_histories
 from signals.rules.route_traffic import RouteTraffic, summarised_through

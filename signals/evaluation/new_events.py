@@ -10,8 +10,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, TIMESTAMP, Kind
 from contracts.durations import DAY
+from contracts.wire.columns import EVENT, TIMESTAMP, Kind
 from signals.signal import OffsetRange, Signal
 from sinks.committing.archives import table_files
 from sinks.committing.lineage import Lineage

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.columns import Kind
 from contracts.flags import Contract
+from contracts.wire.columns import Kind
 from signals.failures import Failures
 from signals.rules.detector import OutageDetector, columns_of_all, published_at
 from signals.rules.kinds import detectors_of

@@ -6,8 +6,8 @@ from typing import ClassVar, Self, TypeVar
 
 import pyarrow as pa
 
-from contracts.changes import is_shared_change
-from contracts.flag_files import ComparisonRule, SegmentRule
+from contracts.flag_files.changes import is_shared_change
+from contracts.flag_files.fields import ComparisonRule, SegmentRule
 from contracts.flags import Contract, Metric, RatioMetric
 from signals.rules.detector import Detector, wait_of
 from signals.rules.queries import by_variation_sql

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 
 from contracts.durations import DAY, HOUR, MINUTE
-from contracts.flag_files import ComparisonRule
-from contracts.formatting import amount, duration
+from contracts.flag_files.fields import ComparisonRule
+from contracts.text.formatting import amount, duration
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import ChartScale, RuleSeries, SavedState, SignalNumbers, TimeRange, wait_as_numbers
 from signals.signal import Signal

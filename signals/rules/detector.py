@@ -15,10 +15,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import Kind
 from contracts.durations import MINUTE
-from contracts.flag_files import RollbackRule, TelemetryRule
+from contracts.flag_files.fields import RollbackRule, TelemetryRule
 from contracts.flags import Contract
+from contracts.wire.columns import Kind
 from signals.rules.queries import signal_events_sql, signal_window_sql
 from signals.signal import TARGET_IS_HEALTHIER, Action, Evidence, RuleKind, Signal, SignalScope, signal_id
 from signals.statistics.closures import Closures

@@ -14,8 +14,8 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import MINUTE
-from contracts.exclusions import AttributeValue, Exclusion
-from contracts.flag_files import FailureRule, GrossHarmRule
+from contracts.flag_files.exclusions import AttributeValue, Exclusion
+from contracts.flag_files.fields import FailureRule, GrossHarmRule
 from contracts.flags import Contract
 from signals.rules.detector import Detector
 from signals.rules.requests import FailureRateDetector

@@ -8,8 +8,8 @@ from typing import Any, Final, Self
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE, SECOND
-from contracts.flag_files import GrossHarmRule
-from contracts.formatting import amount, duration, in_unit
+from contracts.flag_files.fields import GrossHarmRule
+from contracts.text.formatting import amount, duration, in_unit
 from contracts.times import format_time
 from signals.rules.detector import (
     ChartScale,

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.flag_files import GrossHarmRule
+from contracts.flag_files.fields import GrossHarmRule
 from signals.rules.detector import TimeRange
 from signals.signal import HarmKind, Signal
 from signals.statistics.gross_harm import Tolerance, normal_values

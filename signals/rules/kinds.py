@@ -1,6 +1,6 @@
 """The kinds of rollback rules."""
 
-from contracts.flag_files import (
+from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
     FallbackRule,

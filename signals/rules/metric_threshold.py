@@ -6,11 +6,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.columns import Kind
 from contracts.durations import DAY, HOUR
-from contracts.flag_files import MetricRule
+from contracts.flag_files.fields import MetricRule
 from contracts.flags import Metric
-from contracts.formatting import percent
+from contracts.text.formatting import percent
+from contracts.wire.columns import Kind
 from signals.rules.detector import WAITED_MINUTES, ChartScale, RuleSeries, TimeRange, wait_of
 from signals.rules.queries import by_variation_sql
 from signals.rules.threshold_watch import watch_variations

@@ -10,8 +10,8 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import DAY, MINUTE
-from contracts.flag_files import State, TelemetryRule
-from contracts.formatting import duration
+from contracts.flag_files.fields import State, TelemetryRule
+from contracts.text.formatting import duration
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
 from signals.rules.queries import signal_events_sql
 from signals.signal import Signal

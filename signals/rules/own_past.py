@@ -12,9 +12,9 @@ from typing import Final, Literal, NamedTuple
 import numpy as np
 
 from contracts.durations import DAY, HOUR
-from contracts.flag_files import GrossHarmRule
-from contracts.formatting import amount, duration, in_unit, share
-from contracts.model_names import parse_model
+from contracts.flag_files.fields import GrossHarmRule
+from contracts.flag_files.model_names import parse_model
+from contracts.text.formatting import amount, duration, in_unit, share
 from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange
 from signals.rules.harms import LIMIT_KEYS, RULE_FIELDS, count_endings, describe_endings, harmed_requests_sql
 from signals.rules.queries import by_variation_sql

@@ -6,9 +6,9 @@ from typing import ClassVar, Final, TypeVar, cast
 
 import numpy as np
 
-from contracts.flag_files import FailureRule, FallbackRule
+from contracts.flag_files.fields import FailureRule, FallbackRule
 from contracts.flags import Metric
-from contracts.formatting import percent
+from contracts.text.formatting import percent
 from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange
 from signals.rules.queries import by_variation_sql
 from signals.rules.threshold_watch import watch_variations

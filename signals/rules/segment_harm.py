@@ -15,12 +15,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.aggregates import aggregate_traits
-from contracts.comparison import sequential_boundary, tuned_to, units_needed
 from contracts.durations import DAY, HOUR
-from contracts.flag_files import SegmentRule
-from contracts.formatting import amount
-from contracts.margins import Margin
+from contracts.flag_files.fields import SegmentRule
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.intervals import sequential_boundary, tuned_to, units_needed
+from contracts.metrics.margins import Margin
+from contracts.text.formatting import amount
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import ChartScale, RuleSeries, SignalNumbers, TimeRange, wait_as_numbers
 from signals.signal import Signal

@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import MINUTE
-from contracts.flag_files import GuardrailRule
+from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import Contract
-from contracts.formatting import with_article
+from contracts.text.formatting import with_article
 from contracts.times import format_time
 from signals.failures import Failures
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at

@@ -13,9 +13,9 @@ from typing import Literal, TypeVar
 import numpy as np
 
 from contracts.durations import MINUTE
-from contracts.flag_files import FailureRule, FallbackRule, MetricRule
+from contracts.flag_files.fields import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
-from contracts.formatting import amount, duration, percent
+from contracts.text.formatting import amount, duration, percent
 from signals.rules.detector import Detector, SignalNumbers
 from signals.signal import Signal
 from signals.statistics.surges import RequestLog

@@ -21,7 +21,7 @@ from typing import Final, Self
 import numpy as np
 
 from contracts.durations import HOUR, MINUTE
-from contracts.margins import Margin
+from contracts.metrics.margins import Margin
 from signals.unit_values.readings import UnitValues
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats

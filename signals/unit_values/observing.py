@@ -21,12 +21,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.aggregates import aggregate_traits
-from contracts.columns import Kind
-from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.flags import Contract, Metric, RatioMetric
-from contracts.relay_markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.times import MAX_TIME
+from contracts.wire.columns import Kind
+from contracts.wire.markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
 from signals.unit_values.observations import (
     ALWAYS_SAMPLED_UNIT,
     EXCLUDED,

@@ -8,8 +8,8 @@ from collections.abc import Collection
 from itertools import pairwise
 from typing import Literal, NamedTuple
 
-from contracts.aggregates import aggregate_traits
 from contracts.flags import Contract, Metric, RatioMetric
+from contracts.metrics.aggregates import aggregate_traits
 from contracts.times import format_time
 from signals.unit_values.observing import RANDOMISED_STATES
 from signals.unit_values.sliding import LOOKBACK

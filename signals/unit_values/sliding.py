@@ -5,9 +5,9 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.aggregates import aggregate_traits
 from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS, Metric
+from contracts.metrics.aggregates import aggregate_traits
 from signals.unit_values.observations import EXCLUDED, UNTESTED, EventArrays
 from signals.unit_values.readings import MetricReadings, UnitValues, follows_within
 from signals.unit_values.timeline import MetricTimeline

@@ -7,10 +7,10 @@ from typing import Final
 
 import numpy as np
 
-from contracts.aggregates import aggregate_traits
 from contracts.durations import DAY
-from contracts.flag_files import Goal
+from contracts.flag_files.fields import Goal
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
+from contracts.metrics.aggregates import aggregate_traits
 from signals.unit_values.observations import IGNORED, OFFLINE, EventArrays
 from signals.unit_values.observing import states_at
 from signals.unit_values.readings import MetricReadings, UnitValues, deduplicate_readings, follows_within

@@ -10,10 +10,10 @@ import msgspec
 
 from contracts.errors import ContractError, DamagedFile, LakeError
 from contracts.flags import Contract, load_contract
-from contracts.planned_flags import PlannedFlag
-from contracts.stored_flags import load_validated_contract
+from contracts.releases.planned_flags import PlannedFlag
 from sinks.committing.manifest import Manifest
 from sinks.committing.step_store import StepStore
+from sinks.committing.stored_flags import load_validated_contract
 from sinks.committing.withdrawals import PlanWithdrawals
 from sinks.folders import Folder
 from sinks.formats.file_index import flag_tag

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from contracts.errors import DamagedFile
 from contracts.flags import Contract
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Step
 from sinks.folders import Folder
 from sinks.storage import DAMAGED_FILE_FIX, Storage
 from sinks.storage.directory_cache import DirectoryCache

@@ -10,9 +10,9 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import plain_type
-from contracts.conditions import Condition
-from contracts.spellings import call_field, other_spellings
+from contracts.metrics.conditions import Condition
+from contracts.wire.columns import plain_type
+from contracts.wire.spellings import call_field, other_spellings
 
 Integers = npt.NDArray[np.int64]
 Booleans = npt.NDArray[np.bool_]

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from contracts.columns import plain_type
+from contracts.wire.columns import plain_type
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest, Range, staging_prefix
 from sinks.folders import Folder
 from sinks.formats.arrays import DictionaryColumn, is_run_start

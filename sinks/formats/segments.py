@@ -25,8 +25,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, TIMESTAMP
-from contracts.partitioners import unit_hashes
+from contracts.wire.columns import EVENT, TIMESTAMP
+from contracts.wire.partitioners import unit_hashes
 from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
 from sinks.formats.arrays import Integers

@@ -14,9 +14,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.durations import DAY
 from contracts.flags import ROUTE_DIMENSIONS
+from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
 from sinks.formats.file_index import FileIndex

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.partitioners import unit_hashes
+from contracts.wire.partitioners import unit_hashes
 
 if TYPE_CHECKING:
     from sinks.storage import Storage

@@ -23,8 +23,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from contracts.columns import plain_schema
 from contracts.errors import Fenced, LakeError, StorageUnavailable
+from contracts.wire.columns import plain_schema
 from sinks.committing.archives import table_files
 from sinks.committing.commit import detect_fencing, recover_partition
 from sinks.committing.manifest import SCHEMA_VERSION, FileRef, Manifest, SegmentRef

@@ -24,7 +24,7 @@ import pyarrow as pa
 
 from contracts.errors import Fenced
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.partitioners import partition_of_hashes
+from contracts.wire.partitioners import partition_of_hashes
 from sinks.committing.archives import (
     FATES_WITHOUT_ROWS,
     add_ranges,

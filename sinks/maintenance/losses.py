@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.errors import DamagedFile
-from contracts.partitioners import partition_of_hashes
+from contracts.wire.partitioners import partition_of_hashes
 from sinks.committing.archives import FATES_WITHOUT_ROWS, add_ranges, ranges_by_log, read_ranges, table_files
 from sinks.committing.commit import ManifestCommitter
 from sinks.committing.lineage import newest_manifests

@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.pauses import PausedTest
+from benchmarks.error_rates.pauses import PausedTest
 from contracts.durations import DAY
 from unit_metrics.kernel.spans import TimeSpan
 

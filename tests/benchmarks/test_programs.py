@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 import benchmarks
-from benchmarks.soak import MEASURES, Measure, judge, plot
-from benchmarks.testbed import child_of, cpu_seconds, resident_bytes
-from benchmarks.watched import readings
+from benchmarks.harness.testbed import child_of, cpu_seconds, resident_bytes
+from benchmarks.harness.watched import readings
+from benchmarks.speed.soak import MEASURES, Measure, judge, plot
 
 MODULES = [
     module.name

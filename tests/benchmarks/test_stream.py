@@ -6,10 +6,10 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks import batch
-from benchmarks.stream import PLAIN, Shape, Stream
-from contracts.columns import KINDS
+from benchmarks.harness import batch
+from benchmarks.workloads.stream import PLAIN, Shape, Stream
 from contracts.flags import load_contract
+from contracts.wire.columns import KINDS
 from sinks.storage import LocalStorage
 from tests.support.pipeline.lab import Lab
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.watched import LoopMonitor
+from benchmarks.harness.watched import LoopMonitor
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from contextlib import suppress
 import openai
 import pytest
 
-from benchmarks.outages.play import Plan, play
-from contracts.columns import KINDS
+from benchmarks.speed.outages.play import Plan, play
 from contracts.events import Exposure, Outcome
+from contracts.wire.columns import KINDS
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
 from examples.rollback_loop.model_server import model_server as example_model_server
 from tests.support import ROOT

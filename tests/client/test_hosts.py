@@ -1,4 +1,4 @@
-"""The clients in real servers: a selection of `python -m benchmarks.client_hosts check`, and corners of gevent."""
+"""The clients in real servers: a selection of `python -m benchmarks.speed.client_hosts check`, and corners of gevent."""
 
 import subprocess
 import sys
@@ -6,8 +6,8 @@ import textwrap
 
 import pytest
 
-from benchmarks.client_hosts import trials
-from benchmarks.client_hosts.hosts import hosted
+from benchmarks.speed.client_hosts import trials
+from benchmarks.speed.client_hosts.hosts import hosted
 from tests.support.client.topics import Topics
 
 pytestmark = pytest.mark.slow

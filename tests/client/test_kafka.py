@@ -15,7 +15,7 @@ import pytest
 from confluent_kafka import KafkaError, Producer
 from confluent_kafka import Message as Record
 
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, Message
 from pipeline.runtime.settings import Settings
 from tests.support.client.assignments import RAN, assigned

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.changes import ContractChange, changes, effect_of, epoch_key
+from contracts.flag_files.changes import ContractChange, changes, effect_of, epoch_key
 from contracts.flags import ContractBook, load_contract
 from tests.support.pipeline.records import EXAMPLE
 

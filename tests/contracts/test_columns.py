@@ -2,8 +2,8 @@
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, KINDS, NUMBERS, plain_schema
 from contracts.events import MODELS
+from contracts.wire.columns import EVENT, KINDS, NUMBERS, plain_schema
 
 
 def test_file_schemas_store_dictionary_columns_as_strings() -> None:

@@ -4,8 +4,8 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from contracts.conditions import Condition
 from contracts.flags import Metric
+from contracts.metrics.conditions import Condition
 from sinks.formats.arrays import meet_conditions
 from unit_metrics.lake.conditions import cell_matches_sql, conditions_sql
 

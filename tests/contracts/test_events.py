@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from contracts.columns import Kind
 from contracts.events import MODELS, Exposure, Guardrail, Outcome, json_schema
+from contracts.wire.columns import Kind
 from tests.support.pipeline.records import VALID, value_of
 
 

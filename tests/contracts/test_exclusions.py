@@ -2,9 +2,9 @@
 
 import pytest
 
-from contracts.changes import epoch_key
 from contracts.errors import ContractError
-from contracts.exclusions import AttributeValue, exclusions_line
+from contracts.flag_files.changes import epoch_key
+from contracts.flag_files.exclusions import AttributeValue, exclusions_line
 from contracts.flags import load_contract
 
 

@@ -5,7 +5,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from contracts.errors import ContractError
-from contracts.flag_reader import read_flag_file
+from contracts.flag_files.reader import read_flag_file
 from contracts.flags import load_contract, read_contracts
 from tests.support.pipeline.records import EXAMPLE
 

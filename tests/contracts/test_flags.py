@@ -7,9 +7,9 @@ import pytest
 
 from contracts.durations import HOUR
 from contracts.errors import ContractError
-from contracts.flag_files import SegmentRule
+from contracts.flag_files.fields import SegmentRule
 from contracts.flags import DEFAULT_WINDOW, ContractBook, Metric, RatioMetric, Route, load_contract, read_contracts
-from contracts.margins import Margin
+from contracts.metrics.margins import Margin
 from tests.support import ROOT
 from tests.support.pipeline.records import CONTRACT, EXAMPLE
 

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.durations import format_duration, parse_duration
-from contracts.formatting import amount, count_of, duration, with_article
+from contracts.text.formatting import amount, count_of, duration, with_article
 
 
 @pytest.mark.parametrize(

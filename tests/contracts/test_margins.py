@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.margins import Margin
+from contracts.metrics.margins import Margin
 
 
 @pytest.mark.parametrize(

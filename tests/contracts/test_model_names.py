@@ -5,9 +5,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from contracts.changes import epoch_key
+from contracts.flag_files.changes import epoch_key
+from contracts.flag_files.model_names import looks_self_hosted
 from contracts.flags import Route, load_contract
-from contracts.model_names import looks_self_hosted
 from tests.support.pipeline.records import EXAMPLE
 
 

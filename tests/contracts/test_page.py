@@ -9,10 +9,10 @@ import yaml
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from contracts import flag_files
-from contracts.changes import effect_of
-from contracts.checklist import RULES
-from contracts.flag_files import FlagFile
+from contracts.flag_files import fields as flag_files
+from contracts.flag_files.changes import effect_of
+from contracts.flag_files.checklist import RULES
+from contracts.flag_files.fields import FlagFile
 from contracts.flags import load_contract
 from tests.support.pages import ROOT, blocks, docs
 from tests.support.pipeline.records import EXAMPLE

@@ -6,7 +6,7 @@ from aiokafka.partitioner import murmur2
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.partitioners import crc32_partition, fnv1a_partition, murmur2_partition, partitioner_of, unit_hashes
+from contracts.wire.partitioners import crc32_partition, fnv1a_partition, murmur2_partition, partitioner_of, unit_hashes
 
 _MOST = 2**31 - 1
 

@@ -4,7 +4,7 @@ import pytest
 
 from contracts.errors import ContractError
 from contracts.flags import load_contract
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 
 FLAG = "flag:\n  key: f\n  type: string\n  variations: {control: a, candidate: b}\n"
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.positions import PositionSet, format_position, parse_position
+from contracts.wire.positions import PositionSet, format_position, parse_position
 
 OFFSETS = st.sampled_from([0, 1, 63, 64, 65, 127, 10**17])
 POSITIONS = st.tuples(st.integers(1, 2), st.sampled_from(["a", "b.c"]), st.integers(0, 1), OFFSETS)

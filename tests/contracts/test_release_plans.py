@@ -4,12 +4,12 @@ from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
-from contracts.changes import changes
-from contracts.checklist import find_violations
 from contracts.errors import ContractError
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.changes import changes
+from contracts.flag_files.checklist import find_violations
+from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import ContractBook, load_contract
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import to_microseconds
 from responder.release.approvals import new_step
 from tests.support.rehearsal import PLAN

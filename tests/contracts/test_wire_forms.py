@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 from pydantic_core import from_json
 
-from contracts.columns import Kind
 from contracts.events import MODELS
-from contracts.wire_forms import OddField, read_event
+from contracts.wire.columns import Kind
+from contracts.wire.forms import OddField, read_event
 from tests.support.pipeline.records import VALID, value_of
 
 

@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from contracts.errors import ContractError
-from contracts.yaml_lines import read_yaml
+from contracts.yaml.lines import read_yaml
 
 NESTED = "a: &a [x]\n" + "".join(f"{b}: &{b} [{','.join([f'*{a}'] * 9)}]\n" for a, b in pairwise("abcdefghijk"))
 """Ten lines that stand for three thousand million values."""

@@ -12,8 +12,8 @@ import pytest
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
 from contracts.dead_letters import DLQ_SUFFIX, ORIGIN_HEADER
-from contracts.partitioners import crc32_partition, murmur2_partition
 from contracts.times import format_time
+from contracts.wire.partitioners import crc32_partition, murmur2_partition
 from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, Letter, exposure, guardrail, outcome, pair
 from tests.support.kafka.brokers import ApacheKafka

@@ -10,10 +10,10 @@ from typing import Final
 import pytest
 from confluent_kafka import Consumer, Message, TopicPartition
 
-from contracts.columns import KINDS
 from contracts.errors import KafkaUnavailable
 from contracts.flags import load_contract
-from contracts.partitioners import murmur2_partition
+from contracts.wire.columns import KINDS
+from contracts.wire.partitioners import murmur2_partition
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import PlantedTraffic, generate_traffic
 from operations.demo.publish import run_traffic

@@ -16,7 +16,7 @@ import pytest
 from confluent_kafka import Consumer, Message, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from evidence_pipeline import open_lake
 from tests.support.commands import running
 from tests.support.kafka.brokers import JAVA, ApacheKafka, BrokerMissing, kafka_jars

@@ -10,13 +10,13 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 
 from contracts.errors import RegistryUnavailable
-from contracts.partitioners import murmur2_partition
-from contracts.source_files import read_source_file
 from contracts.times import format_time, parse_time, to_datetime
+from contracts.wire.partitioners import murmur2_partition
 from operations.relay import relay as relay_module
 from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
 from operations.relay.relay import Relay
 from operations.relay.retry import RelayRetry, retire_relay
+from operations.source_files.fields import read_source_file
 from operations.status import read_status
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS

@@ -21,7 +21,7 @@ from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters
 from pipeline.runtime.kafka.topics import offsets_of
 from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
 from readout.decide.readout import readout
-from readout.observe.dead_letters import count_relay_letters
+from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.observe.lake import observe
 from readout.show.web.dead_letters import dead_letters_page
 from sinks.relay_losses import read_relay_losses

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pytest
 
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, insight

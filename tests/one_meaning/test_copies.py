@@ -3,7 +3,7 @@
 
 import pytest
 
-from contracts.relay_markers import VERSION_MARKER
+from contracts.wire.markers import VERSION_MARKER
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric
 from tests.support.readout.slicing import PartitionedPlay
 from tests.support.readout.units import read_unit_path

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from contracts.checklist import find_violations
+from contracts.flag_files.checklist import find_violations
 from operations.results.api import open_lake
 from tests.support.readout.releases import BEGIN, Play, row
 from tests.support.readout.units import read_unit_path

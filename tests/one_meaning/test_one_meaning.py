@@ -12,8 +12,8 @@ from typing import get_args
 import pytest
 from pydantic.alias_generators import to_snake
 
-from contracts.aggregates import AGGREGATES
-from contracts.flag_files import MetricDefinition, RatioDefinition
+from contracts.flag_files.fields import MetricDefinition, RatioDefinition
+from contracts.metrics.aggregates import AGGREGATES
 from contracts.times import to_microseconds
 from operations.results.api import open_lake
 from signals.backtest import read_history

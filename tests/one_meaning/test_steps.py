@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 
 from contracts.durations import HOUR, SECOND
-from contracts.request_fields import CALL_FIELDS
+from contracts.metrics.request_fields import CALL_FIELDS
 from contracts.times import to_microseconds
 from operations.audit.audit import audit
 from operations.results.api import open_lake

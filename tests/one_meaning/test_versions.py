@@ -3,7 +3,8 @@
 import pytest
 
 from contracts.durations import DAY, HOUR
-from contracts.relay_markers import (
+from contracts.times import to_microseconds
+from contracts.wire.markers import (
     DELETED_MARKER,
     INSERTED_MARKER,
     SEQUENCE_MARKER,
@@ -11,7 +12,6 @@ from contracts.relay_markers import (
     UNREADABLE_PREFIX,
     VERSION_MARKER,
 )
-from contracts.times import to_microseconds
 from signals.backtest import read_history
 from signals.rules.detector import TimeRange
 from signals.rules.kinds import detectors_of

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
-from contracts.positions import PositionSet
+from contracts.wire.positions import PositionSet
 from operations.forget.request import ErasureRequest, ErasureResult
 from sinks.replay_ledger import ReplayLedger
 from tests.support.kafka.memory_cluster import Killed, World

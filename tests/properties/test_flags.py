@@ -1,6 +1,6 @@
 """The flags of the generated streams cover every aggregate that a flag file can use."""
 
-from contracts.aggregates import AGGREGATES
+from contracts.metrics.aggregates import AGGREGATES
 from tests.support.join.flags import CONTRACTS
 
 

@@ -19,10 +19,10 @@ from cli import deprecated
 from cli.console import ExitCode
 from cli.main import COMMANDS, load_command
 from contracts.events import json_schema
-from contracts.schemas import flag_file_schema
 from evidence_client import growthbook, openfeature, optimizely, statsig
 from operations.relay.metrics import RELAY_METRICS
 from operations.results.export import ExportDestination, FlagExport
+from operations.schemas import flag_file_schema
 from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
 from responder.respond.metrics import RESPONDER_METRICS

@@ -4,7 +4,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from readout.observe.sums import ALL_ROWS, sum_calls_up_to
+from readout.observe.metrics.sums import ALL_ROWS, sum_calls_up_to
 from unit_metrics.cohorts.values import GroupValues
 
 

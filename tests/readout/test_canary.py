@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from contracts.times import to_microseconds
 from readout.decide.explain import explanation
 from readout.decide.readout import readout

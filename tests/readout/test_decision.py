@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from contracts.comparison import ControlAndCandidate
+from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.checks import grade_evidence, refused_unequally
 from readout.decide.readout import readout
 from readout.observed import EMPTY_SAMPLE, ObservedSignal, RecordLosses, RequestStats, SegmentSamples, SourceCoverage

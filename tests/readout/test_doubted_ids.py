@@ -7,8 +7,8 @@ from uuid import NAMESPACE_OID, uuid5
 import pytest
 
 from contracts.durations import MINUTE
-from contracts.relay_markers import VERSION_MARKER
 from contracts.times import format_time
+from contracts.wire.markers import VERSION_MARKER
 from tests.support.flag_services.splits import FLAGS
 from tests.support.readout.releases import SOLVED, Play, metric, row, said, status
 from tests.support.readout.slicing import PartitionedPlay, PicklingEngine, slice_finely

@@ -3,8 +3,8 @@
 import pytest
 
 from contracts.durations import MINUTE
-from contracts.exclusions import AttributeValue
-from contracts.release_steps import Split
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.steps import Split
 from readout.decide.release.excess import UnitExposure, find_excess
 
 PRO = AttributeValue("plan", "pro")

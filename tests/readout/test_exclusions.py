@@ -2,8 +2,8 @@
 
 import pytest
 
-from contracts.exclusions import AttributeValue
-from contracts.yaml_lines import read_yaml
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.yaml.lines import read_yaml
 from tests.support.readout.releases import Play, said
 
 pytestmark = pytest.mark.slow

@@ -4,12 +4,12 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from benchmarks.gate import COST, QUALITY, SITUATIONS, pass_rate
+from benchmarks.error_rates.gate import COST, QUALITY, SITUATIONS, pass_rate
 from readout.decide.explain import explanation, gate_words
 from readout.decide.gate.intervals import confidence_limit
 from readout.decide.gate.results import judge
 from readout.decide.gate.scores import PairedScore
-from readout.observe.gate_results import record_result
+from readout.observe.release.gate_results import record_result
 from readout.result import GateResult
 from readout.show.web.page import page
 from tests.support.readout.releases import Play, at, said

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.decisions import segment_holds
+from benchmarks.error_rates.decisions import segment_holds
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.observed import InfluentialUnit, SegmentSamples

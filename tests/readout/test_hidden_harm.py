@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observed import MetricSample, SegmentSamples
@@ -90,7 +90,7 @@ def test_the_segments_that_exposures_name_are_checked_once(tmp_path, names, attr
 
 @pytest.mark.slow
 def test_named_segments_of_a_large_lake_are_found_in_a_sample_and_compared_in_full(tmp_path, monkeypatch):
-    monkeypatch.setattr("readout.observe.segments._SAMPLE_SIZE", 1_000)
+    monkeypatch.setattr("readout.observe.metrics.segments._SAMPLE_SIZE", 1_000)
     play = Play(tmp_path)
     with_plans(play, 0, 5, 3_500, enterprise=(0.1, 1), others=(0.8, 1), names="segments")
     play.work()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.decisions import Visits
+from benchmarks.error_rates.decisions import Visits
 from contracts.errors import EvidenceError
 from readout.show import undecided_words
 from tests.support.readout.releases import COST, MINUTE, Play, at, metric, row, said

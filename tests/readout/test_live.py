@@ -7,13 +7,13 @@ import msgspec
 import numpy as np
 import pytest
 
-from contracts.comparison import ControlAndCandidate
+from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.decide.explain import explanation
 from readout.live_result import RequestSummary
 from readout.observe.live.activity import ActivityReader
 from readout.observe.live.protection import protection_of
-from readout.observe.splits import period_rows_of_times
+from readout.observe.traffic.splits import period_rows_of_times
 from readout.show import words
 from readout.show.incidents import ongoing_incidents
 from readout.show.live_words import describe_protection, source_hints

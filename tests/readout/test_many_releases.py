@@ -8,8 +8,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from contracts.durations import DAY, HOUR
-from contracts.partitioners import murmur2_partition
 from contracts.times import to_microseconds
+from contracts.wire.partitioners import murmur2_partition
 from operations.results.export import ExportDestination, FlagExport
 from readout.decide.explain import explanation
 from readout.decide.readout import readout

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from cli.main import main
-from contracts.comparison import SummaryStats, half_width
 from contracts.flags import load_contract
-from contracts.margins import Margin
+from contracts.metrics.intervals import SummaryStats, half_width
+from contracts.metrics.margins import Margin
 from operations.dev.starter import StarterFlag
 from readout.decide.plan import (
     IntervalDesign,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.comparison import ControlAndCandidate
+from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.readout import readout
 from tests.support.readout.observations import BETTER, in_state, with_candidate
 from tests.support.readout.releases import COST, MINUTE, Play, metric, split, status

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from contracts.yaml_lines import read_yaml
+from contracts.yaml.lines import read_yaml
 from evidence_client import Assignment, Evidence, MemoryPublisher, Route
 from readout.decide.plan import plan, planning_inputs
 from readout.observe.lake import observe

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from readout.decide.explain.explanation import summary
 from readout.decide.readout import readout
 from readout.format import interval

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 import numpy as np
 import pytest
 
-from contracts.exclusions import AttributeValue
-from contracts.release_steps import Split
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.steps import Split
 from readout.decide.release.traffic import UnitCount, judge_traffic
 
 START = datetime(2026, 6, 7, tzinfo=UTC)

@@ -6,9 +6,16 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from benchmarks.decisions import total_errors
-from benchmarks.intervals import KINDS, SPLITS, false_passes, false_verdicts, small_test_errors, units_for_power
-from contracts.comparison import ControlAndCandidate, SummaryStats, half_width, sequential_boundary
+from benchmarks.error_rates.decisions import total_errors
+from benchmarks.error_rates.intervals import (
+    KINDS,
+    SPLITS,
+    false_passes,
+    false_verdicts,
+    small_test_errors,
+    units_for_power,
+)
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats, half_width, sequential_boundary
 from readout.statistics import (
     CandidateEffect,
     ErrorBudget,

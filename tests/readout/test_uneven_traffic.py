@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from contracts.comparison import SummaryStats
+from contracts.metrics.intervals import SummaryStats
 from readout.decide.explain import explanation
 from readout.decide.readout import readout
 from readout.show import undecided_words

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from contracts.metric_traits import PRICE_FIX
+from contracts.metrics.traits import PRICE_FIX
 from contracts.times import format_time
 from readout.decide.explain.explanation import summary
 from tests.support.flag_services.splits import FLAGS

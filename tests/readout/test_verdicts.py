@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
 from contracts.flags import Metric, Role
-from contracts.margins import Margin
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
+from contracts.metrics.margins import Margin
 from readout.decide.comparison import ComparisonCriteria
 from readout.decide.verdicts import VerdictContext, judge
 from readout.observed import EMPTY_SAMPLE, MetricSample, MetricStats

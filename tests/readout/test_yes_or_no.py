@@ -8,7 +8,7 @@ from typing import NamedTuple
 import numpy as np
 import pytest
 
-from contracts.aggregates import AGGREGATES, aggregate_traits
+from contracts.metrics.aggregates import AGGREGATES, aggregate_traits
 from tests.support.readout.releases import MINUTE, Play, metric, row, said
 
 pytestmark = pytest.mark.slow

@@ -1,12 +1,12 @@
-"""The short form of the scorecard in `benchmarks.canaries`: each scenario on one service, in turn."""
+"""The short form of the scorecard in `benchmarks.error_rates.canaries`: each scenario on one service, in turn."""
 
 from itertools import cycle
 
 import numpy as np
 import pytest
 
-from benchmarks.canaries.play import play, play_healthy_release
-from benchmarks.canaries.scenarios import HARMLESS, HARMS, SERVICES
+from benchmarks.error_rates.canaries.play import play, play_healthy_release
+from benchmarks.error_rates.canaries.scenarios import HARMLESS, HARMS, SERVICES
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from benchmarks.comparison_alarms import FLAG, Release, detector_of, fires, hours_to_signal, traffic
+from benchmarks.error_rates.comparison_alarms import FLAG, Release, detector_of, fires, hours_to_signal, traffic
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.errors import StorageUnavailable
 from contracts.flags import load_contract

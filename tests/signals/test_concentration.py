@@ -5,7 +5,7 @@ import json
 import numpy as np
 import pytest
 
-from benchmarks.incident_places import EVERYWHERE, IN_EU, REGION, count_answers
+from benchmarks.error_rates.incident_places import EVERYWHERE, IN_EU, REGION, count_answers
 from contracts.durations import SECOND
 from contracts.times import parse_time
 from readout.show.incident_words import describe_place

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from benchmarks.rollback_alarms import alarms, minutes_to_signal
+from benchmarks.error_rates.rollback_alarms import alarms, minutes_to_signal
 
 
 @pytest.mark.slow

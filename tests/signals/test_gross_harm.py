@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.canaries.traffic import ZERO
+from benchmarks.error_rates.canaries.traffic import ZERO
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import ContractError
 from contracts.flags import load_contract

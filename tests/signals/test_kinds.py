@@ -3,7 +3,7 @@
 import ast
 from typing import get_args
 
-from contracts.flag_files import RollbackRule
+from contracts.flag_files.fields import RollbackRule
 from hatch_build import PACKAGES
 from signals.rules.kinds import AnyDetector
 from signals.signal import RuleKind

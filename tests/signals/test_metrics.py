@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from benchmarks.comparison_alarms import Release, fires, hours_to_signal
+from benchmarks.error_rates.comparison_alarms import Release, fires, hours_to_signal
 from contracts.durations import DAY, HOUR, MINUTE
 from signals.rules.detector import TimeRange
 from signals.rules.episodes import find_signal_changes

@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.columns import EVENT
+from contracts.wire.columns import EVENT
 from signals.unit_values.observations import concatenate
 from tests.support.signals.incidents import DETECTORS
 

@@ -2,8 +2,8 @@
 
 import re
 
-from benchmarks.canaries.traffic import ZERO
-from benchmarks.comparison_alarms import FLAG as COMPARED
+from benchmarks.error_rates.canaries.traffic import ZERO
+from benchmarks.error_rates.comparison_alarms import FLAG as COMPARED
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from signals.rules.detector import TimeRange

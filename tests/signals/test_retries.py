@@ -7,7 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from benchmarks.canaries.traffic import ZERO
+from benchmarks.error_rates.canaries.traffic import ZERO
 from contracts.durations import SECOND
 from contracts.flags import load_contract
 from signals.rules.detector import TimeRange

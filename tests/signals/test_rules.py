@@ -7,7 +7,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from tests.support.signals.rules import HARM, RULES, harmful, raised
 from tests.support.signals.traffic import MINUTE, START, events, traffic
 

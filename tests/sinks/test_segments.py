@@ -3,7 +3,7 @@
 import pyarrow as pa
 import pytest
 
-from contracts.columns import plain_schema
+from contracts.wire.columns import plain_schema
 from sinks.formats.segments import (
     RESIDUE,
     in_memory_segment,

@@ -3,8 +3,8 @@
 import json
 import random
 
-from contracts.partitioners import crc32_partition, fnv1a_partition
 from contracts.times import format_time
+from contracts.wire.partitioners import crc32_partition, fnv1a_partition
 from tests.support.doctor_traffic import (
     BEGIN,
     HOUR,

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.columns import KINDS, Kind
 from contracts.flags import Contract, ContractBook, load_contract
-from contracts.partitioners import murmur2_partition
 from contracts.records import Record
 from contracts.times import format_time, parse_time
+from contracts.wire.columns import KINDS, Kind
+from contracts.wire.partitioners import murmur2_partition
 from operations.demo.traffic import EventFactory, encode
 from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import DoctorReport

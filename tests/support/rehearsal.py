@@ -16,7 +16,7 @@ from readout.decide.readout import readout
 from readout.decide.release.proposal import with_release
 from readout.decide.release.resumption import find_outage
 from readout.observe.lake import observe
-from readout.observe.release_checks import read_check
+from readout.observe.release.checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
 from responder.policy import ResponsePolicy

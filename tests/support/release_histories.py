@@ -27,16 +27,16 @@ from msgspec import structs
 
 from contracts.durations import DAY, MINUTE
 from contracts.errors import EvidenceError
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import load_contract
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import format_time, parse_time, to_datetime, to_microseconds
 from operations.readouts.schedule import ScheduledReadout
 from pipeline.runtime.settings import Settings
 from readout.decide.readout import readout
 from readout.decide.release.proposal import release_progress
 from readout.decide.release.resumption import find_outage
-from readout.observe.release_checks import read_check
+from readout.observe.release.checks import read_check
 from readout.observed import EarlyTraffic, ObservedRelease
 from readout.release_result import ObservedPlan, SplitTraffic
 from responder.flag_services.api import Forbidden

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from benchmarks.canaries.traffic import Requests
+from benchmarks.error_rates.canaries.traffic import Requests
 
 FLAG = """\
 flag:

@@ -12,8 +12,8 @@ import pytest
 
 from contracts.durations import HOUR
 from contracts.flags import ALLOWED_EARLINESS
+from contracts.metrics.windows import MetricWindow
 from contracts.times import to_microseconds
-from contracts.windows import MetricWindow
 from tests.support.readout.lakes import BEGIN
 from tests.support.readout.releases import MODELS, Play, metric
 from tests.support.readout.slicing import slice_finely

@@ -4,7 +4,7 @@
 import duckdb
 import pytest
 
-from contracts.relay_markers import DELETED_MARKER, VERSION_MARKER
+from contracts.wire.markers import DELETED_MARKER, VERSION_MARKER
 from tests.support.pages import Terminal, blocks, docs, exchanges, rehearse
 from tests.support.readout.releases import MINUTE, Play, at
 

@@ -14,9 +14,9 @@ from deltalake import write_deltalake
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from contracts import limits
 from contracts.errors import ContractError, UnreadableTable
 from contracts.flags import Table, load_contract
+from contracts.wire import limits
 from tests.support.pages import docs
 from unit_metrics.files.delimited import CsvFile, refuse
 from unit_metrics.files.ids import read_ids

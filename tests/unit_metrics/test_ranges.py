@@ -4,7 +4,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from contracts.windows import MetricWindow
+from contracts.metrics.windows import MetricWindow
 from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.ranges import EntryWindows, sort_by_unit
 

@@ -6,10 +6,10 @@ from contextlib import closing
 import pyarrow as pa
 import pytest
 
-from contracts.columns import KINDS
 from contracts.errors import DamagedFile
-from contracts.relay_markers import VERSION_MARKER
 from contracts.times import to_microseconds
+from contracts.wire.columns import KINDS
+from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import map_lookup
 from sinks.snapshot import take_snapshot, with_newer_files
 from tests.support.lake.released import RELEASES, Release

@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from contracts.aggregates import AGGREGATES
 from contracts.flags import load_contract
+from contracts.metrics.aggregates import AGGREGATES
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage

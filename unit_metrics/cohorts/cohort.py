@@ -7,8 +7,8 @@ from typing import Final, NamedTuple, TypeVar
 
 import numpy as np
 
-from contracts.comparison import ControlAndCandidate
 from contracts.durations import SECOND
+from contracts.metrics.intervals import ControlAndCandidate
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.periods import Period, find_periods

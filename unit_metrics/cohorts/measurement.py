@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from contracts.aggregates import aggregate_traits
-from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import Metric, RatioMetric
-from contracts.metric_traits import silence_counts_as_gap
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.traits import silence_counts_as_gap
 from sinks.committing.manifest import merge_ranges
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.cohorts.cohort import Cohort

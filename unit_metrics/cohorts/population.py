@@ -5,9 +5,9 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final
 
-from contracts.comparison import ControlAndCandidate
 from contracts.durations import DAY
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
+from contracts.metrics.intervals import ControlAndCandidate
 from sinks.formats.arrays import Booleans
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.horizon import DataHorizon

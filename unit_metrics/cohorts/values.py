@@ -9,7 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import Metric
-from contracts.metric_traits import is_expense
+from contracts.metrics.traits import is_expense
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.measuring import ONLY_UNREADABLE

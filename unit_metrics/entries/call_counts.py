@@ -9,8 +9,8 @@ import pyarrow as pa
 
 from contracts.durations import DAY, SECOND
 from contracts.flags import Contract
-from contracts.spellings import call_field
-from contracts.windows import MetricWindow
+from contracts.metrics.windows import MetricWindow
+from contracts.wire.spellings import call_field
 from sinks.formats.arrays import Booleans, is_run_start
 from unit_metrics.kernel.call_outcomes import (
     ANSWER_FAULTS,

@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.windows import MetricWindow
+from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, Rows
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.packed_columns import PackedColumn, count_rows, pack, unpack

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.errors import StorageUnavailable
-from contracts.windows import MetricWindow
+from contracts.metrics.windows import MetricWindow
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.windows import MetricWindow
+from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import as_attempts, find_steps
 from unit_metrics.entries.chunks import CALL_ORDER, CALLS_PER_CHUNK, estimate_bytes, mark_duplicates

@@ -10,8 +10,8 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.metric_traits import may_ignore_zeros
-from contracts.windows import MetricWindow
+from contracts.metrics.traits import may_ignore_zeros
+from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers, filter_array, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group

@@ -8,9 +8,9 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.flags import Contract
-from contracts.relay_markers import VERSION_MARKER
+from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
+from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
 from unit_metrics.entries.measuring import UNNAMED

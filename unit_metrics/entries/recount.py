@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.windows import MetricWindow
+from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.call_counts import as_attempts, as_outcomes
 from unit_metrics.entries.chunks import CALL_ORDER, mark_duplicates

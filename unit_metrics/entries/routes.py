@@ -8,8 +8,8 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 import numpy.typing as npt
 
+from contracts.flag_files.model_names import is_snapshot_of
 from contracts.flags import Route
-from contracts.model_names import is_snapshot_of
 from sinks.formats.arrays import DictionaryColumn, Integers
 from unit_metrics.history.call_reports import CallReport, RouteReport
 from unit_metrics.history.history import ExperimentHistory

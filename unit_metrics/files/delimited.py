@@ -11,7 +11,7 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from contracts.errors import UnreadableTable
-from contracts.limits import MAX_HEADER_LINES, MAX_LINE_LENGTH, MAX_TABLE_COLUMNS
+from contracts.wire.limits import MAX_HEADER_LINES, MAX_LINE_LENGTH, MAX_TABLE_COLUMNS
 
 _SEPARATORS: Final = "\t;,|"
 _DOTTED_DATE: Final = re.compile(r"\d\d?\.\d\d?\.(\d\d){1,2}([ ,].*)?")

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from contracts.errors import UnreadableTable
-from contracts.limits import MAX_UNIT_ID_LENGTH
+from contracts.wire.limits import MAX_UNIT_ID_LENGTH
 from unit_metrics.files.cells import ID
 from unit_metrics.files.listing import DataFile
 from unit_metrics.files.sheets import open_sheets

@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 from pydantic_core import from_json
 
 from contracts.errors import UnreadableTable
-from contracts.limits import MAX_LINE_LENGTH
-from contracts.surrogates import replace_half_pairs
+from contracts.wire.limits import MAX_LINE_LENGTH
+from contracts.wire.surrogates import replace_half_pairs
 from unit_metrics.files.delimited import BadRow, BadRowHandler
 from unit_metrics.files.listing import DataFile
 from unit_metrics.files.text import read_lines, read_pieces

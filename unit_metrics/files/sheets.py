@@ -13,8 +13,8 @@ import duckdb
 import pyarrow as pa
 
 from contracts.errors import UnreadableTable, as_disk_full_error
-from contracts.limits import MAX_MESSAGE_LENGTH, MAX_TABLE_COLUMNS
-from contracts.text import safe_text, shorten
+from contracts.text.one_line import safe_text, shorten
+from contracts.wire.limits import MAX_MESSAGE_LENGTH, MAX_TABLE_COLUMNS
 from sinks.query_streams import stream_batches
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage import parallel_map

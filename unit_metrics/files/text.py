@@ -10,8 +10,8 @@ from typing import Any, Final
 import pyarrow as pa
 
 from contracts.errors import UnreadableTable
-from contracts.limits import MAX_LINE_LENGTH, MAX_QUOTED_LENGTH
-from contracts.text import shorten
+from contracts.text.one_line import shorten
+from contracts.wire.limits import MAX_LINE_LENGTH, MAX_QUOTED_LENGTH
 from unit_metrics.files.listing import DataFile
 
 _BUFFER_BYTES: Final = 1 << 22  # each read from a bucket is a request

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from contracts.route_settings import read_settings
+from contracts.wire.route_settings import read_settings
 from sinks.formats.arrays import DictionaryColumn
 
 RouteReport = tuple[str | None, str | None, str | None, str | None]

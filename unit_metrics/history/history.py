@@ -13,9 +13,9 @@ from typing import Final, Literal, NamedTuple, Self
 import duckdb
 import numpy as np
 
-from contracts.changes import is_shared_change
 from contracts.errors import UnknownExperiment
-from contracts.flag_files import State
+from contracts.flag_files.changes import is_shared_change
+from contracts.flag_files.fields import State
 from contracts.flags import Contract, Route, unit_kind
 from sinks.formats.arrays import Booleans, DictionaryColumn
 from sinks.snapshot import LakeSnapshot

@@ -10,10 +10,10 @@ from itertools import pairwise, takewhile
 from typing import Final, Literal
 
 from contracts.durations import DAY
-from contracts.flag_files import State
+from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric
-from contracts.formatting import duration
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.text.formatting import duration
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest
 from sinks.maintenance.retention import RetentionPolicy

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from contracts.durations import DAY
 from contracts.flags import Contract
-from contracts.relay_markers import VERSION_MARKER
+from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
 from unit_metrics.history.attribute_names import AttributeSketches, classify_attributes, sketch_attributes
 from unit_metrics.history.time_steps import StepCounts

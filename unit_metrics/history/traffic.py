@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 
 from contracts.durations import MINUTE
 from contracts.flags import ROUTE_COLUMNS
-from contracts.route_settings import HELPER_MODELS, STEP_MODELS
+from contracts.wire.route_settings import HELPER_MODELS, STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.history.call_reports import REPORT_COLUMNS, CallReport, encode_reports
 from unit_metrics.history.time_steps import StepCounts

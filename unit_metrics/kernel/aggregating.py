@@ -7,8 +7,8 @@ aggregates are also available as SQL.
 import numpy as np
 import numpy.typing as npt
 
-from contracts.aggregates import AggregateReduction, aggregate_traits
 from contracts.flags import Metric, RatioMetric
+from contracts.metrics.aggregates import AggregateReduction, aggregate_traits
 from sinks.formats.arrays import Integers
 
 Numbers = npt.NDArray[np.float64]

@@ -7,7 +7,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.partitioners import unit_hashes
+from contracts.wire.partitioners import unit_hashes
 from sinks.formats.arrays import Booleans, Integers, as_array, expand_ranges, to_mask
 
 Floats = npt.NDArray[np.float64]

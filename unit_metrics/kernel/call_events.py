@@ -12,10 +12,10 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract, Route
-from contracts.relay_markers import VERSION_MARKER
-from contracts.route_settings import STEP_MODELS
+from contracts.wire.columns import EVENT
+from contracts.wire.markers import VERSION_MARKER
+from contracts.wire.route_settings import STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import NEVER, hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import (

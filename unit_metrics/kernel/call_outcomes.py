@@ -15,10 +15,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import HOUR
-from contracts.flag_files import DEFAULT_CALL_EVENT
+from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ALLOWED_EARLINESS, Contract
-from contracts.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
-from contracts.spellings import call_field
+from contracts.metrics.request_fields import COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
+from contracts.wire.spellings import call_field
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, as_array, number_lookup
 from unit_metrics.kernel.arrays import NEVER, Floats, find_hashes, hash_rows, hash_texts, is_set, unit_time_keys
 from unit_metrics.kernel.calls import Attempts, Codes

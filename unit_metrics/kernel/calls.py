@@ -10,7 +10,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import ROUTE_COLUMNS, Contract, Route
-from contracts.route_settings import step_models
+from contracts.wire.route_settings import step_models
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
 from unit_metrics.kernel.arrays import hash_texts, is_set, order_by_unit
 from unit_metrics.kernel.event_rows import EventRows

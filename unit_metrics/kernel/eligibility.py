@@ -7,7 +7,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.exclusions import AttributeValue, Exclusion
+from contracts.flag_files.exclusions import AttributeValue, Exclusion
 from contracts.flags import Contract, unit_kind
 from sinks.formats.arrays import Booleans, DictionaryColumn, as_array, map_lookup
 from sinks.sql_text import literal

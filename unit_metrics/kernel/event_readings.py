@@ -7,11 +7,11 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.aggregates import aggregate_traits
-from contracts.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.flags import Metric
-from contracts.relay_markers import UNREADABLE_PREFIX
-from contracts.spellings import other_spellings
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
+from contracts.wire.markers import UNREADABLE_PREFIX
+from contracts.wire.spellings import other_spellings
 from sinks.formats.arrays import Booleans, DictionaryColumn, filter_array, map_entries, map_lookup, number_lookup
 from unit_metrics.kernel.arrays import Floats
 

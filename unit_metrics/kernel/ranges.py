@@ -14,7 +14,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.windows import MetricWindow
+from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
 from unit_metrics.kernel.arrays import NEVER, is_set, min_by_group, unit_time_keys
 

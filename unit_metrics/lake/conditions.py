@@ -3,10 +3,10 @@
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from contracts.conditions import BOOLEAN_WORDS, GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.flags import Metric
-from contracts.relay_markers import UNREADABLE_PREFIX
-from contracts.spellings import call_field, normalise_name
+from contracts.metrics.conditions import BOOLEAN_WORDS, GUARDRAIL_CONDITION_FIELDS, Condition
+from contracts.wire.markers import UNREADABLE_PREFIX
+from contracts.wire.spellings import call_field, normalise_name
 from sinks.sql_text import literal, quote_identifier
 
 _MAX_EXACT_INT: Final = 2**53  # a double cannot represent every larger integer

@@ -17,9 +17,9 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
-from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.errors import EvidenceError
 from contracts.flags import Contract
+from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.call_events import CALL_COLUMNS, CallEvents

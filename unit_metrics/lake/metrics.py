@@ -4,11 +4,11 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from contracts.aggregates import AggregateTraits, aggregate_traits
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
-from contracts.metric_traits import is_expected_per_request
-from contracts.relay_markers import UNREADABLE_PREFIX
-from contracts.windows import MetricWindow
+from contracts.metrics.aggregates import AggregateTraits, aggregate_traits
+from contracts.metrics.traits import is_expected_per_request
+from contracts.metrics.windows import MetricWindow
+from contracts.wire.markers import UNREADABLE_PREFIX
 from unit_metrics.kernel.aggregating import aggregate_sql, as_counted_sql
 from unit_metrics.lake.conditions import conditions_sql, field_sql, in_entries, in_map, number_sql
 

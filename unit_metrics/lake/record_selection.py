@@ -7,7 +7,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.columns import KINDS, Kind
+from contracts.wire.columns import KINDS, Kind
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask, to_microseconds
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.kernel.arrays import hash_rows

@@ -12,7 +12,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
-from contracts.relay_markers import VERSION_MARKER
+from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
 from sinks.formats.positions import POSITION_COLUMNS
 from sinks.query_streams import stream_batches

@@ -9,7 +9,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT
+from contracts.wire.columns import EVENT
 from sinks.committing.manifest import Manifest, SegmentRef
 from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error

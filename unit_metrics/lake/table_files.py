@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.columns import EVENT, Kind
+from contracts.wire.columns import EVENT, Kind
 from sinks.committing.manifest import FileRef
 from sinks.formats.parquet import FILTER_COLUMNS, leaf_paths
 from sinks.formats.positions import POSITION_COLUMNS, is_before_ends

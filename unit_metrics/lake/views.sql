@@ -80,7 +80,7 @@ SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") A
 FROM unjoined
 WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL;
 
--- A row is an event without a flag that no later version replaces or deletes. See contracts/relay_markers.py.
+-- A row is an event without a flag that no later version replaces or deletes. See contracts/wire/markers.py.
 CREATE VIEW source.current_unit_events WITH (defer_binding) AS
 WITH versions AS NOT MATERIALIZED (
     FROM unit_events WHERE "values"['evidence.version'] IS NOT NULL

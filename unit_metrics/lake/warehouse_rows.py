@@ -7,10 +7,10 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.columns import TIMESTAMP
-from contracts.conditions import Condition
 from contracts.errors import UnreadableTable
 from contracts.flags import Table
+from contracts.metrics.conditions import Condition
+from contracts.wire.columns import TIMESTAMP
 from sinks.storage import is_bucket, location_of
 from unit_metrics.files.cells import END_OF_DAY, ID, NUMBER, TIME, is_date, is_midnight
 from unit_metrics.files.listing import DataFile, find_files

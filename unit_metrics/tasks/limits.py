@@ -16,7 +16,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from contracts.errors import SettingsError
-from contracts.sizes import parse_size
+from contracts.text.sizes import parse_size
 from sinks.storage.temporary import translate_temporary_file_errors
 
 CONTAINER: Final = Path("/sys/fs/cgroup")

@@ -9,7 +9,7 @@ from typing import Any, Final, Self, TypeVar
 import duckdb
 
 from contracts.errors import FilesReplaced
-from contracts.relay_markers import VERSION_MARKER
+from contracts.wire.markers import VERSION_MARKER
 from sinks.snapshot import LakeSnapshot, group_partitions, locate_files, manifests_of_unit, with_newer_files
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection

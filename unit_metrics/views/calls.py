@@ -22,7 +22,7 @@ import pyarrow.parquet as pq
 
 from contracts.durations import DAY
 from contracts.flags import Contract, Route
-from contracts.relay_markers import MARKER_PREFIX
+from contracts.wire.markers import MARKER_PREFIX
 from sinks.formats.arrays import DictionaryColumn
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors

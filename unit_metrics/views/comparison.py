@@ -14,8 +14,8 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
-from contracts.columns import TIMESTAMP
 from contracts.flags import Contract, Metric
+from contracts.wire.columns import TIMESTAMP
 from sinks.formats.arrays import Booleans, map_lookup
 from unit_metrics.cohorts.cohort import UnitWeights
 from unit_metrics.cohorts.measurement import measure

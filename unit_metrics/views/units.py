@@ -13,9 +13,9 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
-from contracts.columns import TIMESTAMP
 from contracts.durations import DAY
 from contracts.flags import Contract, Metric
+from contracts.wire.columns import TIMESTAMP
 from sinks.formats.arrays import DictionaryColumn
 from sinks.time_selection import TimeSelection
 from unit_metrics.entries.epoch_entries import EpochTask

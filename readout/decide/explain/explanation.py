@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Final
 
-from contracts.formatting import amount
-from contracts.release_steps import Step
-from contracts.release_summaries import ReleaseSummary
+from contracts.releases.steps import Step
+from contracts.releases.summaries import ReleaseSummary
+from contracts.text.formatting import amount
 from readout.decide.explain.reasons import reasons
 from readout.decide.explain.release_steps import (
     describe_approval,

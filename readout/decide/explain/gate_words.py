@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from contracts.formatting import count_of
+from contracts.text.formatting import count_of
 from readout.format import change, join_names, plain
 from readout.result import GateResult, GateStatus, looks_better
 

@@ -4,10 +4,10 @@ import shlex
 from collections.abc import Mapping
 from typing import Final
 
-from contracts.formatting import share
-from contracts.release_plan import StepKind
-from contracts.release_steps import Step
-from contracts.release_summaries import ReleaseSummary
+from contracts.releases.plan import StepKind
+from contracts.releases.steps import Step
+from contracts.releases.summaries import ReleaseSummary
+from contracts.text.formatting import share
 from readout.format import moment
 from readout.release_result import GroupTraffic, ReleaseProblem, SplitTraffic
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from contracts.flags import Contract
-from contracts.formatting import count_of
+from contracts.text.formatting import count_of
 from contracts.times import to_microseconds
 from readout.decide.explain.gate_words import ask_for_result, headline, summary
 from readout.format import moment

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.flag_files import GateScore
-from contracts.margins import Margin
+from contracts.flag_files.fields import GateScore
+from contracts.metrics.margins import Margin
 from readout.decide.gate.intervals import TAIL_PROBABILITY, CasePairs, MeanDifference, confidence_limit, mean_difference
 from readout.format import finite_or_none
 from readout.result import CaseRow, ScoreRow, Verdict

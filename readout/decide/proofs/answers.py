@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from contracts.flags import Metric
-from contracts.formatting import amount
-from contracts.margins import DEFAULT_MARGIN, Margin
+from contracts.metrics.margins import DEFAULT_MARGIN, Margin
+from contracts.text.formatting import amount
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
 from readout.decide.objections import ReleaseObjection

@@ -5,8 +5,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from contracts.flags import Metric, RatioMetric, margin_problem
-from contracts.formatting import amount, share
-from contracts.metric_traits import (
+from contracts.metrics.traits import (
     absent_event_fix,
     needs_prices,
     needs_usage,
@@ -14,6 +13,7 @@ from contracts.metric_traits import (
     omitted_false_fix,
     optional_fix,
 )
+from contracts.text.formatting import amount, share
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData
 from readout.decide.objections import ReleaseObjection

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from contracts.flags import Metric, RatioMetric
-from contracts.formatting import count_of
-from contracts.text import shorten
+from contracts.text.formatting import count_of
+from contracts.text.one_line import shorten
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, looks_worse
 from readout.decide.objections import ReleaseObjection

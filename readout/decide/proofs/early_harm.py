@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from contracts.aggregates import aggregate_traits
-from contracts.flag_files import ComparisonRule
+from contracts.flag_files.fields import ComparisonRule
 from contracts.flags import Metric, RatioMetric
-from contracts.margins import Margin
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.metrics.margins import Margin
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare
 from readout.decide.objections import ReleaseObjection

@@ -5,8 +5,8 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from contracts.formatting import amount, noun_for, share
-from contracts.margins import Margin
+from contracts.metrics.margins import Margin
+from contracts.text.formatting import amount, noun_for, share
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, has_margin
 from readout.decide.objections import ReleaseObjection

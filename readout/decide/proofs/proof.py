@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from contracts.flags import Metric
-from contracts.margins import Margin
+from contracts.metrics.margins import Margin
 from readout.decide.objections import ReleaseObjection
 from readout.result import ProofName, ProofStatus
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from contracts.comparison import units_needed
+from contracts.metrics.intervals import units_needed
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import ReleaseObjection
 from readout.format import unit_name

@@ -7,8 +7,7 @@ value is far worse, and that neither a segment nor recent traffic shows harm.
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from contracts.aggregates import aggregate_traits
-from contracts.flag_files import (
+from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
     FallbackRule,
@@ -20,7 +19,8 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flags import Metric, RatioMetric
-from contracts.formatting import amount
+from contracts.metrics.aggregates import aggregate_traits
+from contracts.text.formatting import amount
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import has_enough_values
 from readout.decide.objections import ReleaseObjection

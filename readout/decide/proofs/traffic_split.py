@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from contracts.formatting import share
+from contracts.text.formatting import share
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.proof import Proof

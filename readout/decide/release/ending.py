@@ -4,9 +4,9 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from contracts.exclusions import AttributeValue
-from contracts.planned_flags import PlannedFlag, describe_route
-from contracts.release_steps import Split
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.planned_flags import PlannedFlag, describe_route
+from contracts.releases.steps import Split
 from readout.decide.decision import with_steps
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import WITHDRAWN

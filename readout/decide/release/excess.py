@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from contracts.durations import HOUR, MINUTE
-from contracts.exclusions import AttributeValue
-from contracts.release_steps import Split
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.steps import Split
 from readout.decide.release.traffic import evidence_against_plan
 from readout.release_result import GroupTraffic
 

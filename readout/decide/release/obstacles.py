@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
-from contracts.formatting import noun_for
-from contracts.planned_flags import PlannedFlag
-from contracts.release_plan import Stage
+from contracts.releases.plan import Stage
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.text.formatting import noun_for
 from readout.decide.explain import explanation, gate_words
 from readout.decide.explain.release_steps import WITHDRAWN, describe_traffic
 from readout.format import join_names

@@ -5,13 +5,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import load_contract
-from contracts.planned_flags import PlannedFlag
-from contracts.release_history import last_stage_step
-from contracts.release_plan import SHARE_DIGITS, StepKind
-from contracts.release_steps import OutageRecord, Split, Step
-from contracts.release_summaries import summarize_releases
+from contracts.releases.history import last_stage_step
+from contracts.releases.plan import SHARE_DIGITS, StepKind
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import OutageRecord, Split, Step
+from contracts.releases.summaries import summarize_releases
 from readout.decide.explain import explanation
 from readout.decide.explain.release_steps import command
 from readout.decide.release.ending import describe_cleanup, propose_finish, without_orders

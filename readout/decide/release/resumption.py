@@ -5,10 +5,10 @@ A provider's failures say nothing about the users before them. Any other harm do
 
 from collections.abc import Iterable
 
-from contracts.exclusions import AttributeValue
-from contracts.planned_flags import PlannedFlag
-from contracts.release_history import last_stage_step
-from contracts.release_steps import OutageRecord, Split, Step
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.history import last_stage_step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import OutageRecord, Split, Step
 from contracts.times import to_datetime
 from readout.format import moment, unit_name
 from readout.result import BaseReadout, FullReadout

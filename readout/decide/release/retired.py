@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 from datetime import datetime, timedelta
 
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 from readout.format import join_names
 
 

@@ -10,8 +10,8 @@ from datetime import datetime
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from contracts.exclusions import AttributeValue
-from contracts.release_steps import Split
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.releases.steps import Split
 from readout.release_result import GroupTraffic, SplitTraffic
 from readout.thresholds import MIN_UNITS_FOR_ROUTE
 

@@ -8,7 +8,7 @@ from typing import Final, get_args
 import numpy as np
 
 from contracts.durations import DAY, MINUTE, SECOND
-from contracts.flag_files import (
+from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
     FallbackRule,
@@ -21,7 +21,7 @@ from contracts.flag_files import (
     TelemetryRule,
 )
 from contracts.flags import Contract
-from contracts.request_fields import COST_FIELD, LATENCY_FIELD
+from contracts.metrics.request_fields import COST_FIELD, LATENCY_FIELD
 from contracts.times import to_microseconds
 from readout.live_result import ModelHealth, ProtectionStatus, RecentActivity
 from readout.observed import ObservedSignal

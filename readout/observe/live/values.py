@@ -12,8 +12,8 @@ from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime
 from readout.format import finite_or_none, to_second
 from readout.live_result import ProvisionalMetric, ProvisionalValue, SourceStatus
-from readout.observe.samples import estimate
-from readout.observe.sums import ALL_ROWS, SampleSums, sum_sample
+from readout.observe.metrics.samples import estimate
+from readout.observe.metrics.sums import ALL_ROWS, SampleSums, sum_sample
 from readout.observed import metrics_by_role
 from unit_metrics.cohorts.measurement import time_until_due
 from unit_metrics.cohorts.population import ExperimentPopulation

@@ -4,8 +4,8 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Final
 
-from contracts.exclusions import Exclusion
-from contracts.formatting import with_article
+from contracts.flag_files.exclusions import Exclusion
+from contracts.text.formatting import with_article
 from readout.format import capitalize_first, day, join_names, moment
 from readout.unit_result import REASONS, RecordOfUnit, UnitWindow
 

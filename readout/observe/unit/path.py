@@ -12,8 +12,8 @@ import msgspec
 
 from contracts.errors import UnknownUnit
 from contracts.flags import Contract
-from contracts.partitioners import murmur2_partition
 from contracts.times import format_time
+from contracts.wire.partitioners import murmur2_partition
 from readout.observe.unit.explanations import NO_FLAG
 from readout.observe.unit.under_flag import Row, UnitRows, as_assigned_unit, as_other_units
 from readout.unit_result import PathOfUnit, RecordOfUnit, UnitUnderFlag, UnitWindow

@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from contracts.aggregates import aggregate_traits
 from contracts.flags import Metric
+from contracts.metrics.aggregates import aggregate_traits
 from contracts.times import to_datetime, to_microseconds
 from readout.observe.unit.entry import UnitEntry
 from readout.observe.unit.explanations import (

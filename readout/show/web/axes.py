@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from contracts.formatting import duration
+from contracts.text.formatting import duration
 from readout.format import moment
 
 MIN_COUNT_AXIS: Final = 2  # a shorter axis would have ticks at fractions

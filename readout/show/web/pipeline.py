@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from contracts.formatting import count_of, digits
+from contracts.text.formatting import count_of, digits
 from readout.dead_letter_result import OpenDeadLetters
 from readout.format import moment, plain, shortlist
 from readout.pipeline_result import PipelineOverview, RecordFlow

@@ -5,7 +5,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
-from contracts.formatting import digits, share
+from contracts.text.formatting import digits, share
 from readout.format import format_value, is_percentage, label, moment, with_unit
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.show.incidents import incidents_in

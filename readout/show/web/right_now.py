@@ -9,7 +9,7 @@ from typing import Final
 
 from markupsafe import Markup
 
-from contracts.formatting import digits, share
+from contracts.text.formatting import digits, share
 from readout.live_result import RecentActivity, RequestSummary
 from readout.show import live_words as words
 from readout.show.headline import describe_outages

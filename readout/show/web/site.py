@@ -11,7 +11,7 @@ from urllib.parse import quote
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
-from contracts.formatting import amount, count_of
+from contracts.text.formatting import amount, count_of
 from contracts.times import to_datetime
 from readout import format as figures
 from readout.show.live_words import ago

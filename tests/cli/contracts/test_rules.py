@@ -6,7 +6,7 @@ from datetime import date
 import pytest
 
 from cli.contracts import RuleFinding, check_files
-from contracts.checklist import RULES, secret_lines
+from contracts.flag_files.checklist import RULES, secret_lines
 from tests.support.pipeline.records import EXAMPLE
 
 DURING = date(2026, 6, 20)

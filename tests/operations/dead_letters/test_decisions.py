@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from contracts.dead_letters import ORIGIN_HEADER, REPLAY_COUNT_HEADER, REPLAYED_HEADER, TIMESTAMP_HEADER, DeadLetter
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from operations.dead_letters.decisions import DecisionCode, ReplayDecision, replay_headers
 from operations.forget.request import ErasureRequest
 from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk

@@ -12,7 +12,7 @@ from rich.console import Console
 
 from cli.dlq import output
 from contracts.dead_letters import DeadLetter
-from contracts.text import safe_bytes, safe_text
+from contracts.text.one_line import safe_bytes, safe_text
 from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.summary import ReplaySummary
 from tests.support.dead_letters.letters import LATER, letter

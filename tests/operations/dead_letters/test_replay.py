@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from cli.dlq.output import history_json, history_table
 from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
 from contracts.errors import DamagedFile, EvidenceError, KafkaUnavailable, TopicsUnfit
-from contracts.positions import PositionSet
 from contracts.records import Record
+from contracts.wire.positions import PositionSet
 from operations.dead_letters.decisions import ReplayDecision
 from operations.dead_letters.reading import DeadLetterFilter, read_letters
 from operations.dead_letters.replay import find_replayed, replay_letters

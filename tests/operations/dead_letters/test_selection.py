@@ -7,14 +7,14 @@ import pytest
 from contracts.dead_letters import DeadLetter, wrong_field
 from contracts.durations import HOUR, MINUTE
 from contracts.flags import ContractBook
-from contracts.positions import PositionSet
+from contracts.wire.positions import PositionSet
 from operations.dead_letters import lake_letters
 from operations.dead_letters.corrections import RecordCorrection
 from operations.dead_letters.exposures import ExposureGap
 from operations.dead_letters.reading import DeadLetterFilter
 from operations.dead_letters.selection import select_letters
 from pipeline.runtime.settings import Settings
-from readout.observe.orphans import count_orphans
+from readout.observe.data_quality.orphans import count_orphans
 from sinks.replay_ledger import ReplayLedger
 from tests.support.dead_letters.lakes import judge_of, lab_on_disk
 from tests.support.dead_letters.letters import topics_with

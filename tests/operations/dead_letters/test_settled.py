@@ -3,12 +3,12 @@
 import pytest
 
 from contracts.dead_letters import DeadLetter
-from contracts.positions import PositionSet
+from contracts.wire.positions import PositionSet
 from operations.dead_letters.decisions import TOO_LATE_FOR_FACTS, replay_headers
 from operations.dead_letters.settled import SettledLetters
 from readout.dead_letter_result import OrphanCount
-from readout.observe.dead_letters import DeadLetterCounter
-from readout.observe.orphans import count_orphans
+from readout.observe.data_quality.dead_letters import DeadLetterCounter
+from readout.observe.data_quality.orphans import count_orphans
 from sinks.replay_ledger import ReplayLedger
 from tests.support.dead_letters.lakes import judge_of, lab_on_disk
 from tests.support.pipeline.lab import FLAG, NOON, arrived, contract, exposure, outcome

@@ -16,8 +16,8 @@ import pytest
 from contracts.dead_letters import REASONS
 from contracts.fates import MARKS_OF_ALL_RELEASES, UNJOINED_REASONS
 from contracts.flags import Contract, ContractBook, load_contract
-from contracts.partitioners import murmur2_partition
 from contracts.records import Record
+from contracts.wire.partitioners import murmur2_partition
 from operations.demo.demo import EXAMPLE
 from operations.demo.planted import ARTICLE_UNIT, PlantedCounts, PlantedTraffic, generate_traffic
 from operations.demo.ramp import STAGES, RampStage

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from contracts.errors import SettingsError
+from contracts.flag_files.model_names import model_name_fix
 from contracts.flags import ContractBook, load_contract
-from contracts.model_names import model_name_fix
 from contracts.times import to_datetime
 from evidence_client import MemoryPublisher
 from operations.dev.event_log import EventLog

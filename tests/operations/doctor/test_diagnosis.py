@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from contracts.errors import ContractError, SettingsError, UnknownFlag
 from contracts.flags import load_contract
 from contracts.records import Record
-from contracts.text import safe_text
+from contracts.text.one_line import safe_text
 from operations.doctor.diagnosis import diagnose, run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding, DoctorReport, SampleShare
 from pipeline.runtime.settings import Settings

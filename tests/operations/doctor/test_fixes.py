@@ -13,9 +13,9 @@ import pytest
 from contracts.durations import DAY, SECOND
 from contracts.errors import ContractError, KafkaError
 from contracts.flags import Contract, ContractBook, load_contract
-from contracts.planned_flags import PlannedFlag
 from contracts.records import Record
-from contracts.release_steps import Split, Step
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Split, Step
 from contracts.times import format_time
 from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding

@@ -6,8 +6,8 @@ import pytest
 
 from contracts.durations import SECOND
 from contracts.flags import load_contract
-from contracts.relay_markers import VERSION_MARKER
 from contracts.times import format_time
+from contracts.wire.markers import VERSION_MARKER
 from operations.doctor.findings import NotChecked, PassedCheck
 from tests.support.doctor_traffic import BEGIN, HOUR, Sent, examined, topics_of
 

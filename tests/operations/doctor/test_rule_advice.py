@@ -7,8 +7,8 @@ from datetime import date
 
 import pytest
 
-from contracts.checklist import find_violations
 from contracts.durations import DAY, HOUR, MINUTE
+from contracts.flag_files.checklist import find_violations
 from contracts.flags import ContractBook, load_contract
 from contracts.times import format_time
 from operations.doctor.findings import DoctorNote, NotChecked

@@ -6,8 +6,8 @@ import json
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from contracts.relay_markers import DELETED_MARKER, TABLE_MARKER
-from contracts.source_files import read_source_file
+from contracts.wire.markers import DELETED_MARKER, TABLE_MARKER
+from operations.source_files.fields import read_source_file
 from tests.support.relay.records import debezium, message, track
 from tests.support.relay.sources import AT, events, source
 

@@ -11,7 +11,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format, timestamp_pb2, wrappers_pb2
 
 from contracts.errors import RegistryUnavailable, SettingsError
-from contracts.wire_forms import read_event
+from contracts.wire.forms import read_event
 from operations.relay import registry
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import encode_event

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from contracts.durations import DAY
-from contracts.release_steps import Split, Step
+from contracts.releases.steps import Split, Step
 from contracts.times import to_microseconds
 from operations.doctor.diagnosis import run_checks
 from operations.doctor.findings import NotChecked

@@ -10,11 +10,11 @@ from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBat
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.columns import EVENT, Kind
 from contracts.durations import HOUR
 from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
-from contracts.wire_forms import OddField, read_event
+from contracts.wire.columns import EVENT, Kind
+from contracts.wire.forms import OddField, read_event
 from pipeline.decode.decoder import BatchDecoder
 from tests.support.pipeline.decoding import MAX_FUTURE, check, decode, refusal, row
 from tests.support.pipeline.records import BOOK, CONTRACT, EXAMPLE, NOON, a_record, record, value_of

@@ -12,11 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic_core import from_json
 
-from contracts.columns import EVENT, Kind
 from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
 from contracts.times import parse_time
+from contracts.wire.columns import EVENT, Kind
 from pipeline.decode.decoder import BatchDecoder, DecodedBatch
 from tests.support.pipeline.decoding import check, decode, refusal, row
 from tests.support.pipeline.envelope_forms import (

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import Field, StringConstraints
 
-from contracts.columns import Kind
 from contracts.events import MODELS, Event, Exposure, Outcome
 from contracts.times import MIN_TIME, parse_times
+from contracts.wire.columns import Kind
 from pipeline.decode.fast_reader import FastReader, Struct, _to_msgspec_type
 from tests.support.pipeline.records import VALID, value_of
 

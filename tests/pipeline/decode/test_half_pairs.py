@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.surrogates import replace_half_pairs
+from contracts.wire.surrogates import replace_half_pairs
 from pipeline.decode.validator import extract_names
 from tests.support.pipeline.decoding import decode, row
 from tests.support.pipeline.lab import arrived

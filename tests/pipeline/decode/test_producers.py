@@ -12,10 +12,10 @@ from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_
 from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
-from contracts.columns import Kind
 from contracts.events import MODELS, json_schema
 from contracts.records import Record
 from contracts.times import parse_time
+from contracts.wire.columns import Kind
 from tests.support.pipeline.decoding import decode, row
 from tests.support.pipeline.records import VALID, a_record
 

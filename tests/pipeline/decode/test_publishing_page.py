@@ -5,8 +5,8 @@ from typing import Final
 
 import pytest
 
-from contracts.columns import KINDS, Kind
 from contracts.events import MODELS
+from contracts.wire.columns import KINDS, Kind
 from tests.support.pages import docs
 from tests.support.pipeline.decoding import decode, row
 from tests.support.pipeline.records import NOON, a_record

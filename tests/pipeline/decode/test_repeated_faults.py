@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from contracts.columns import KINDS
 from contracts.dead_letters import RecordRefusal
 from contracts.flags import ContractBook
-from contracts.wire_forms import FIELD_READERS
+from contracts.wire.columns import KINDS
+from contracts.wire.forms import FIELD_READERS
 from pipeline.decode.repeated_faults import CachingValidator
 from pipeline.decode.validator import RecordValidator, extract_names
 from tests.support.pipeline.lab import HOUR, NOON, arrived, contract, exposure, outcome

@@ -11,7 +11,7 @@ import pytest
 from contracts.dead_letters import RecordRefusal
 from contracts.events import MODELS
 from contracts.flags import ContractBook
-from contracts.numeric_ids import is_guessed_id
+from contracts.wire.numeric_ids import is_guessed_id
 from pipeline.decode import decoder as decoding
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import RecordValidator

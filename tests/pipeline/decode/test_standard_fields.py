@@ -5,8 +5,8 @@ import json
 import pytest
 
 from contracts.flags import Metric
-from contracts.request_fields import CALL_FIELDS
-from contracts.spellings import EVENT_FIELDS
+from contracts.metrics.request_fields import CALL_FIELDS
+from contracts.wire.spellings import EVENT_FIELDS
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import RecordValidator
 from tests.support.pipeline.decoding import MAX_FUTURE

@@ -9,11 +9,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from contracts.columns import Kind
 from contracts.dead_letters import RecordRefusal
 from contracts.events import MODELS
 from contracts.flags import ContractBook, load_contract
 from contracts.records import Record
+from contracts.wire.columns import Kind
 from pipeline.decode.decoder import BatchDecoder, DecodedBatch
 from pipeline.decode.validator import RecordNames, RecordValidator, extract_names
 from tests.support.pipeline.decoding import MAX_FUTURE, check

@@ -8,7 +8,7 @@ import pytest
 
 from contracts.errors import ContractError, DamagedFile, SettingsError, StorageUnavailable
 from contracts.flags import ContractBook, load_contract
-from contracts.planned_flags import PlannedFlag
+from contracts.releases.planned_flags import PlannedFlag
 from operations.dev.starter import StarterFlag
 from pipeline.flags.in_use import FlagsInUse, known_flags
 from responder.release.approvals import new_step

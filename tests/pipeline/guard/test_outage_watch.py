@@ -6,8 +6,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from benchmarks.canaries.play import starter_detectors
-from benchmarks.canaries.traffic import ZERO, Requests, Service
+from benchmarks.error_rates.canaries.play import starter_detectors
+from benchmarks.error_rates.canaries.traffic import ZERO, Requests, Service
 from pipeline.guard.outage_watch import OutageWatch
 from pipeline.write.partition_buffer import PartitionBuffer
 from signals.evaluation.suspicion import RequestSample

@@ -14,9 +14,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from contracts.aggregates import _TRAITS, aggregate_traits
-from contracts.columns import EVENT, KINDS, plain_schema
 from contracts.flags import ALLOWED_EARLINESS, Contract, load_contract
+from contracts.metrics.aggregates import _TRAITS, aggregate_traits
+from contracts.wire.columns import EVENT, KINDS, plain_schema
 from pipeline.join.close import DEAD_LETTERS
 from pipeline.join.open_events import CloseInput
 from sinks.committing.manifest import Horizon

@@ -13,9 +13,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from benchmarks.open_events import CONTRACT, HOUR, START, TOPICS, rows
-from contracts.columns import EVENT
+from benchmarks.workloads.open_events import CONTRACT, HOUR, START, TOPICS, rows
 from contracts.errors import OutOfMemory
+from contracts.wire.columns import EVENT
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY, close
 from pipeline.join.open_events import CloseInput
 from pipeline.join.parts import free_memory, split_into_parts

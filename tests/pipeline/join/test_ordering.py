@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.columns import EVENT, plain_schema
+from contracts.wire.columns import EVENT, plain_schema
 from pipeline.join.fates import rank_events
 from sinks.formats.segments import in_memory_segment
 

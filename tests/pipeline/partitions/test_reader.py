@@ -6,8 +6,8 @@ import pytest
 
 from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER
 from contracts.flags import ContractBook
-from contracts.partitioners import crc32_partition, murmur2_partition
 from contracts.records import Record
+from contracts.wire.partitioners import crc32_partition, murmur2_partition
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
 from pipeline.runtime.kafka.fetch import FetchPart

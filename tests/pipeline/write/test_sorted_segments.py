@@ -6,7 +6,7 @@ from collections import Counter
 import numpy as np
 import pytest
 
-from benchmarks.closes import Load, Partition
+from benchmarks.speed.closes import Load, Partition
 from contracts.durations import HOUR
 from pipeline.join.due_times import DueTimes
 from sinks.committing.lineage import open_lake

@@ -6,7 +6,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from contracts.columns import EVENT, TIMESTAMP, plain_schema
+from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from pipeline.write.segment_plans import merge_plan, read_needed_rows
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.segments import RESIDUE, SEGMENT

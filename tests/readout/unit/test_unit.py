@@ -13,7 +13,7 @@ from contracts.dead_letters import REASONS as OF_DEAD_LETTERS
 from contracts.durations import DAY
 from contracts.errors import UnknownUnit
 from contracts.fates import UNJOINED_REASONS
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from operations.serve.content import render_unit
 from pipeline.runtime.settings import Settings
 from readout.observe.unit.path import explain_unknown_unit

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from contracts.durations import DAY, HOUR, MINUTE
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.exclusions import AttributeValue
 from pipeline.flags.in_use import FlagsInUse
 from readout.decide.explain.release_steps import UNAPPROVED
 from responder.flag_services import flag_service

@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.exclusions import AttributeValue
 from tests.support.flag_services.splits import FLAGS, unleash_strategy
 from tests.support.rehearsal import ScriptedRehearsal
 

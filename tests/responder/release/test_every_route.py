@@ -5,8 +5,8 @@ import shutil
 import pytest
 
 from contracts.durations import DAY, MINUTE
-from contracts.exclusions import AttributeValue
-from contracts.model_names import model_name_fix
+from contracts.flag_files.exclusions import AttributeValue
+from contracts.flag_files.model_names import model_name_fix
 from readout.decide.explain.release_steps import UNAPPROVED
 from readout.show.release_words import summary
 from responder.release.next_file import NextRelease, next_flag_file

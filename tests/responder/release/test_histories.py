@@ -2,8 +2,8 @@
 
 import pytest
 
-from contracts.release_history import ReleaseHistory
-from contracts.release_steps import Step
+from contracts.releases.history import ReleaseHistory
+from contracts.releases.steps import Step
 from readout.decide.release import resumption
 from responder.release import decision, problems, traffic, witnesses
 from responder.release.approvals import new_stop

@@ -4,12 +4,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from contracts.changes import changes
 from contracts.errors import EvidenceError
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.changes import changes
+from contracts.flag_files.exclusions import AttributeValue
 from contracts.flags import ContractBook, load_contract
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Split
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Split
 from responder.release.approvals import new_step
 from responder.release.next_file import NextRelease, next_flag_file
 

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.durations import DAY, HOUR
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.exclusions import AttributeValue
 from contracts.times import format_time
 from readout.decide.explain import explanation
 from readout.show.release_words import describe_next

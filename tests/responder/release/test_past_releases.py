@@ -9,12 +9,12 @@ from msgspec.structs import replace
 from cli.release import reports
 from contracts.errors import UnknownExperiment
 from contracts.flags import load_contract
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Split
-from contracts.release_summaries import summarize_releases
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Split
+from contracts.releases.summaries import summarize_releases
 from readout.decide.release.retired import describe_removable
 from readout.format import interval
-from readout.observe.step_readouts import keep_readout, read_kept_readout
+from readout.observe.release.step_readouts import keep_readout, read_kept_readout
 from readout.result import TraceRow
 from readout.show import evidence_words
 from responder.release.approvals import new_step

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.durations import DAY, HOUR, MINUTE, SECOND
-from contracts.planned_flags import PlannedFlag
-from contracts.release_steps import Split
+from contracts.releases.planned_flags import PlannedFlag
+from contracts.releases.steps import Split
 from contracts.times import format_time, to_datetime
 from readout.show import release_words as words
 from readout.show.web.page import page

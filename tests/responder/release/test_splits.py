@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.exclusions import AttributeValue
+from contracts.flag_files.exclusions import AttributeValue
 from responder.flag_services import flag_service
 from responder.flag_services.rollback import FlagServiceUnavailable
 from tests.support.flag_services.apis import webhook

@@ -4,7 +4,7 @@ import pytest
 
 from contracts.durations import HOUR
 from readout.decide.explain import explanation
-from readout.observe.step_readouts import read_release_readouts
+from readout.observe.release.step_readouts import read_release_readouts
 from readout.show import release_words as words
 from readout.show.web.page import page
 from responder.release.approvals import StepNotPossible

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from contracts.times import to_datetime
 from readout.decide.gate.results import judge
 from readout.decide.release.proposal import with_release
-from readout.observe.gate_results import record_result
+from readout.observe.release.gate_results import record_result
 from readout.result import ExclusionAdvice
 from readout.show.web.page import page
 from responder.release.approvals import StepNotPossible

@@ -17,8 +17,8 @@ from typing import Any, Final, Self
 
 from confluent_kafka import Producer
 
-from contracts.partitioners import murmur2_partition
 from contracts.times import format_time
+from contracts.wire.partitioners import murmur2_partition
 from operations.publishing import SyntheticMessage
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from tests.support.deployment.deployment import Deployment

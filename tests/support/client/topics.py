@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from confluent_kafka import Consumer, TopicPartition
 
-from contracts.columns import KINDS
+from contracts.wire.columns import KINDS
 from evidence_client import KafkaPublisher, Kind
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import Settings

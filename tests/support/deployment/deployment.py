@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 import pyarrow.parquet as pq
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-from contracts.columns import KINDS
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.flags import read_contracts
+from contracts.wire.columns import KINDS
 from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS

@@ -13,8 +13,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, plain_schema
 from contracts.flags import ALLOWED_EARLINESS, Contract
+from contracts.wire.columns import EVENT, plain_schema
 from pipeline.join.close import DEAD_LETTERS, DEFAULT_CLOSE_MEMORY, close
 from pipeline.join.open_events import CloseInput, RowIds, row_id_spans, rows_at
 from sinks.committing.manifest import Horizon

@@ -7,7 +7,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, plain_schema
+from contracts.wire.columns import EVENT, plain_schema
 from operations.audit import rows
 
 SECOND: Final = 1_000_000
@@ -17,7 +17,7 @@ EPOCH: Final = 1_780_272_000 * SECOND  # 2026-06-01T00:00:00Z, hour 0 of the gen
 
 @dataclass(slots=True)
 class Event(rows.AuditedEvent):
-    """One valid record: all columns of `contracts.columns.EVENT`, times in µs since the epoch."""
+    """One valid record: all columns of `contracts.wire.columns.EVENT`, times in µs since the epoch."""
 
     record_time: int = EPOCH
     key: bytes | None = None

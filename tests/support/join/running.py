@@ -3,8 +3,8 @@
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from contracts.columns import plain_schema
 from contracts.flags import Contract
+from contracts.wire.columns import plain_schema
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from sinks.formats import tables
 from tests.support.join.chain import Chain, published, rows_of, waiting

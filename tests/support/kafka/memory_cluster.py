@@ -6,10 +6,10 @@ import zlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from contracts.columns import KINDS
 from contracts.flags import ContractBook
-from contracts.partitioners import murmur2_partition
 from contracts.records import Record, TopicOffsets
+from contracts.wire.columns import KINDS
+from contracts.wire.partitioners import murmur2_partition
 from operations.audit.audit import audit
 from operations.audit.report import AuditReport
 from operations.audit.topics import AuditedTopics

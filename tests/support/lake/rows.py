@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, TIMESTAMP, plain_schema
+from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef, TopicState
 from sinks.formats.parquet import FileOrigin, read_parquet
 from sinks.formats.segments import SEGMENT, with_unit_hashes, write_segment

@@ -4,7 +4,7 @@ import random
 import zlib
 from dataclasses import dataclass, field
 
-from contracts.aggregates import AGGREGATES, aggregate_traits
+from contracts.metrics.aggregates import AGGREGATES, aggregate_traits
 from tests.support.readout.releases import Play, at
 
 HOUR = 3_600

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.columns import EVENT, Kind
 from contracts.durations import HOUR
 from contracts.flags import ContractBook
+from contracts.wire.columns import EVENT, Kind
 from pipeline.decode.decoder import BatchDecoder, DecodedBatch, Record, RecordRefusal
 from tests.support.pipeline.records import BOOK, NOON
 

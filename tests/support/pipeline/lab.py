@@ -11,10 +11,10 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.columns import KINDS, Kind
 from contracts.errors import StorageUnavailable
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
+from contracts.wire.columns import KINDS, Kind
 from operations.local_worker import LocalWorker
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from pipeline.runtime.kafka.producer import OutgoingRecord

@@ -4,9 +4,9 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from contracts.columns import Kind
 from contracts.flags import Contract, ContractBook, load_contract
 from contracts.records import Record
+from contracts.wire.columns import Kind
 from tests.support import ROOT
 
 EXAMPLE: Final = (ROOT / "examples" / "support_answer_model_route.yaml").read_text(encoding="utf-8")

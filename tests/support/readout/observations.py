@@ -3,7 +3,7 @@
 from dataclasses import replace
 from datetime import timedelta
 
-from contracts.comparison import ControlAndCandidate, SummaryStats
+from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from readout.decide.readout import readout
 from readout.observed import (
     EMPTY_SAMPLE,

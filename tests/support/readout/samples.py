@@ -1,7 +1,7 @@
 """Computes a sample from arrays at hand, by the same steps as a readout with a single block."""
 
-from readout.observe.samples import estimate, sample_from
-from readout.observe.sums import ALL_ROWS, sum_calls_up_to, sum_sample
+from readout.observe.metrics.samples import estimate, sample_from
+from readout.observe.metrics.sums import ALL_ROWS, sum_calls_up_to, sum_sample
 
 
 def sample_of(values, weights, quantile=None, rows=ALL_ROWS):

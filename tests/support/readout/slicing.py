@@ -4,7 +4,7 @@ import json
 import pickle
 from contextlib import nullcontext
 
-from contracts.partitioners import murmur2_partition
+from contracts.wire.partitioners import murmur2_partition
 from tests.support.pipeline.lab import Lab
 from tests.support.readout.releases import Play
 

@@ -6,9 +6,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.columns import EVENT, KINDS
-from contracts.partitioners import murmur2_partition
 from contracts.records import TopicOffsets
+from contracts.wire.columns import EVENT, KINDS
+from contracts.wire.partitioners import murmur2_partition
 from sinks.committing.lineage import Lineage, lineages
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Integers, to_microseconds

@@ -7,8 +7,8 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.columns import EVENT, TIMESTAMP, plain_schema
 from contracts.flags import Contract, load_contract
+from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from tests.support.pipeline.records import EXAMPLE
 
 MINUTE: Final = 60_000_000

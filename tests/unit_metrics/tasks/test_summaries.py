@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from readout.observe.sums import RatioSums
+from readout.observe.metrics.sums import RatioSums
 from unit_metrics.tasks.distribution import MAX_EXACT_VALUES, WeightedDistribution
 from unit_metrics.tasks.scratch import ScratchBlocks
 from unit_metrics.tasks.summaries import Extent, TimeCounts, merge, merge_all

@@ -1,0 +1,1 @@
+"""Runs programs, measures them, and checks their facts."""

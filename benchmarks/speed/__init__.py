@@ -1,0 +1,1 @@
+"""Measures time, memory and requests. The figures are in `benchmarks/speed.md`."""

@@ -1,0 +1,169 @@
+"""Compares the cost of everyday work on a young and on an old flag, in a directory and on a bucket of MinIO.
+
+python -m benchmarks.speed.flag_age [--weeks 2 52] [--users 5000] [--minutes 4] [--finished]
+"""
+# ruff: noqa: S608 - the queries are our own
+
+import argparse
+import os
+import re
+import shutil
+import signal
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+from urllib.request import urlopen
+
+from benchmarks.harness.testbed import Usage, child_of, run_evidence, running, start_testbed
+from benchmarks.workloads.weekly_releases import FLAG, AgingFlag
+from contracts.wire.columns import KINDS
+from operations.demo.broker import free_port
+from sinks.storage import open_storage, parallel_map
+from tests.support.lake.object_stores import Minio, minio_server
+
+_REQUESTS_PER_S: Final = 20
+_EXIT_CODES: Final = (0, 6, 7)  # `release wait` may need a person, or time out
+_METRICS_CACHE_S: Final = 11
+
+Commands = Mapping[str, Sequence[str]]
+
+
+def main() -> None:
+    """Build a lake for each number of weeks, and print a line for each measurement."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.speed.flag_age", description=__doc__.split("\n")[0])
+    parser.add_argument("--weeks", type=int, nargs="+", default=[2, 52])
+    parser.add_argument("--users", type=int, default=5_000)
+    parser.add_argument("--minutes", type=float, default=4, help="of live traffic")
+    parser.add_argument("--finished", action="store_true", help="only the first week has a release")
+    options = parser.parse_args()
+
+    with start_testbed() as testbed:
+        for weeks in options.weeks:
+            home = testbed.home / f"weeks-{weeks}"
+            settings = {f"EVIDENCE_{kind.upper()}S_TOPIC": f"{home.name}-{kind}s" for kind in (*KINDS, "signal")}
+            settings |= {"EVIDENCE_FLAGS": str(home / "flags"), "EVIDENCE_LAKE": str(home / "lake")}
+            settings |= {"EVIDENCE_BOOTSTRAP_SERVERS": testbed.broker.bootstrap, "EVIDENCE_GROUP": home.name}
+            flag = AgingFlag(settings | {"EVIDENCE_WEB_PORT": "0"}, options.users)
+            flag.play(weeks, releases=1 if options.finished else weeks)
+
+            print(f"after {weeks} weeks", flush=True)
+            measure_live(flag, options.minutes)
+            measure_commands(flag, everyday_commands(flag))
+            measure_exports(flag)
+            measure_bucket(flag)
+
+            print(f"after {weeks} weeks, with events without a flag", flush=True)
+            flag.publish_flagless(weeks)
+            flag.work()
+            measure_commands(flag, everyday_commands(flag))
+
+
+def everyday_commands(flag: AgingFlag) -> Commands:
+    """Return the commands whose cost should not depend on the flag's age."""
+    planned = flag.planned()
+    keys = [*dict.fromkeys(step.experiment_key for step in planned.records)]
+    count = f"SELECT variation, count(*) FROM {{}}_{FLAG} WHERE experiment_key = '{keys[-1]}' GROUP BY 1"
+    commands = {
+        "readout": ["readout", FLAG],
+        "past readout": ["readout", FLAG, "--experiment", str(keys[len(keys) // 2 - 1])],
+        "release status": ["release", "status", FLAG],
+        "release wait": ["release", "wait", FLAG, "--timeout", "0s"],
+        "one comparison": ["query", count.format("comparison")],
+        "units of one test": ["query", count.format("units")],
+        "unit": ["unit", "user_00000001"],
+        "open facts": ["query", "SELECT count(*) FROM live_facts WHERE NOT is_final"],
+    }
+    return (
+        commands
+        if planned.history.finish
+        else commands | {"release advance": ["release", "advance", FLAG, "-y", "--why=test"]}
+    )
+
+
+def measure_commands(flag: AgingFlag, commands: Commands) -> None:
+    """Run each command on a copy of the lake, since one of them approves a step."""
+    lake = Path(flag.settings["EVIDENCE_LAKE"])
+    with TemporaryDirectory(dir=lake.parent) as folder:
+        copy = shutil.copytree(lake, f"{folder}/lake", copy_function=os.link)
+        for title, arguments in commands.items():
+            _print_usage(title, _run({**flag.settings, "EVIDENCE_LAKE": copy}, arguments))
+
+
+def measure_exports(flag: AgingFlag) -> None:
+    """Measure what reads all days, and then an export after some more traffic."""
+    count = f"SELECT variation, count(*) FROM units_{FLAG} GROUP BY 1"
+    _print_usage("all units", _run(flag.settings, ["query", count]))
+    with TemporaryDirectory() as folder:
+        _print_usage("export, one file", _run(flag.settings, ["export", "results", "--to", folder]))
+        export = ["export", "results", "--to", folder, "--calls", "daily"]
+        _print_usage("export, daily", _run(flag.settings, export))
+        flag.publish_requests(300)
+        flag.work()
+        _print_usage("repeated export", _run(flag.settings, export))
+
+
+def measure_live(flag: AgingFlag, minutes: float) -> None:
+    """Run worker, responder and server under live traffic, and open the flag's page once a minute."""
+    port = free_port()
+    commands = [["worker"], ["respond"], ["serve", "--port", str(port)]]
+    with running(flag.settings) as programs:
+        for arguments in commands:
+            programs.start("evidence_pipeline", *arguments)
+        began = time.monotonic()
+        for second in range(round(60 * minutes)):
+            flag.publish_requests(_REQUESTS_PER_S)
+            time.sleep(max(began + second + 1 - time.monotonic(), 0))
+            if second % 60 == 30:
+                urlopen(f"http://127.0.0.1:{port}/{FLAG}", timeout=120).close()
+
+        for child in filter(None, (child_of(process.pid) for process in programs.processes)):
+            os.kill(child, signal.SIGTERM)
+        for arguments, usage in zip(commands, programs.wait(), strict=True):
+            _print_usage(f"live {arguments[0]}", usage)
+
+
+def measure_bucket(flag: AgingFlag) -> None:
+    """Copy the lake to a bucket, and count each command's requests and downloaded bytes."""
+    lake = Path(flag.settings["EVIDENCE_LAKE"])
+    with TemporaryDirectory() as folder, minio_server(Path(folder)) as minio:
+        os.environ.update(minio.environment)
+        bucket = open_storage(minio.lake)
+        files = [file for file in lake.rglob("*") if file.is_file()]
+        parallel_map(lambda file: bucket.replace(str(file.relative_to(lake)), file), files)
+        on_bucket = replace(flag, settings={**flag.settings, "EVIDENCE_LAKE": minio.lake})
+        on_bucket.work()
+
+        before = _bucket_totals(minio)
+        for title, arguments in everyday_commands(flag).items():
+            _run(on_bucket.settings, arguments)
+            after = _bucket_totals(minio)
+            requests, sent = (now - earlier for now, earlier in zip(after, before, strict=True))
+            print(f"  {title:18} {requests:7,.0f} requests {sent / 1e6:6.1f} MB from the bucket", flush=True)
+            before = after
+
+
+def _bucket_totals(minio: Minio) -> tuple[float, float]:
+    """Return the number of requests so far, and the bytes sent."""
+    time.sleep(_METRICS_CACHE_S)
+    with urlopen(f"{minio.endpoint}/minio/v2/metrics/cluster") as answer:  # noqa: S310 - our own server
+        page = answer.read().decode()
+    requests, sent = (
+        sum(map(float, re.findall(rf"^minio_s3_{name}\S* (\S+)$", page, re.MULTILINE)))
+        for name in ("requests_total", "traffic_sent_bytes")
+    )
+    return requests, sent
+
+
+def _run(settings: Mapping[str, str], arguments: Sequence[str]) -> Usage:
+    return run_evidence(settings, *arguments, exit_codes=_EXIT_CODES)
+
+
+def _print_usage(title: str, usage: Usage) -> None:
+    print(f"  {title:18} {usage.cpu:7.1f} s of CPU {usage.peak / 2**20:6.0f} MB", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Generates the events and lakes that the benchmarks read."""

@@ -1,0 +1,109 @@
+"""Generates the lake of a chat product that assigns by user, and whose users return.
+
+Over 14 days, each user is active on 40% of the days, with 1 to 7 calls a day. Each call has an exposure and an outcome,
+which makes 45 events per user. The candidate solves 62% of calls, control 60%.
+"""
+
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from benchmarks.workloads.chat import FLAG
+from benchmarks.workloads.open_events import START, TOPICS, Numbers, as_buffer, event_table
+from contracts.durations import DAY
+from contracts.flags import load_contract
+from contracts.wire.columns import EVENT
+from contracts.wire.partitioners import murmur2_partition
+from operations.local_worker import LocalWorker
+from sinks.committing.lineage import open_lake
+from sinks.formats.segments import with_unit_hashes
+from sinks.storage import open_storage
+from tests.support.pipeline.lab import Lab
+
+CONTRACT: Final = load_contract(FLAG, "chat.yaml")
+
+_DAYS: Final = 14
+_CALLS_PER_CHECKPOINT: Final = 150_000
+_ANSWER_TIME: Final = 2_000_000  # µs
+_ATTRIBUTES: Final = pa.array(
+    [{"plan": f"plan{plan}", "locale": f"l{locale}"} for locale in range(5) for plan in range(3)],
+    EVENT.field("attributes").type,
+)
+
+
+def fill_with_users(lake: Path, users: int, partitions: int) -> None:
+    """Write the lake through real checkpoints, one partition after the other."""
+    storage = open_storage(str(lake))
+    open_lake(storage, lambda: "lake")
+    everyone = np.arange(users)
+    partition_of_user = murmur2_partition(_user_ids(everyone).to_pylist(), partitions)
+    for partition in range(partitions):
+        writer = Lab(contracts=(CONTRACT,), partition=partition, partitions=partitions).writer(storage)
+        _fill_partition(writer, everyone[partition_of_user == partition], np.random.default_rng(partition))
+
+
+def _fill_partition(writer: LocalWorker, users: Numbers, rng: np.random.Generator) -> None:
+    """Write the calls of a partition's users, with a close at the end of each day."""
+    offsets = dict.fromkeys(TOPICS.values(), 0)
+    for day in range(_DAYS):
+        active = users[rng.random(len(users)) < 0.4]
+        callers = rng.permutation(np.repeat(active, rng.integers(1, 8, len(active))))
+        times = START + day * DAY + np.sort(rng.integers(0, DAY - _ANSWER_TIME, len(callers)))
+        for first in range(0, len(callers), _CALLS_PER_CHECKPOINT):
+            part = slice(first, first + _CALLS_PER_CHECKPOINT)
+            before = dict(offsets)
+            events = _events(callers[part], times[part], offsets, rng)
+            unsaved = as_buffer(events, before, offsets, int(times[part][-1]), CONTRACT)
+            closes = part.stop >= len(callers)
+            writer.commit(unsaved, "due" if closes else "nothing")
+
+
+def _user_ids(users: Numbers) -> pa.Array:
+    return pc.binary_join_element_wise("user_", pc.utf8_lpad(pa.array(users).cast(pa.string()), 8, "0"), "")
+
+
+def _events(users: Numbers, times: Numbers, offsets: dict[str, int], rng: np.random.Generator) -> pa.Table:
+    """Make the exposure and the outcome of each call, and advance `offsets`."""
+    count = len(users)
+    names = _user_ids(users)
+    variation = pa.array(users % 2, pa.int32())
+
+    def rows(kind: str, at: Numbers, **columns: object) -> pa.Table:
+        topic = TOPICS[kind]
+        offsets[topic] += count
+        table = event_table(
+            EVENT,
+            at,
+            kind=kind,
+            topic=topic,
+            offset=pa.array(np.arange(offsets[topic] - count, offsets[topic])),
+            record_time=pa.array(at),
+            flag_key=CONTRACT.flag_key,
+            unit_id=names,
+            variation=pa.DictionaryArray.from_arrays(variation, pa.array(["control", "candidate"])),
+            contract_version=CONTRACT.version,
+            value=pa.array(at).cast(pa.string()),
+            checksum=pa.array(rng.integers(0, 2**31, count)),
+            **columns,
+        )
+        return with_unit_hashes(table)
+
+    exposures = rows(
+        "exposure",
+        times,
+        event="exposed",
+        assignment_unit="user",
+        model_route=pa.DictionaryArray.from_arrays(variation, pa.array(["a", "b"])),
+        prompt_version="p1",
+        retrieval_profile="r1",
+        fallback_used=False,
+        attributes=_ATTRIBUTES.take(users // 2 % len(_ATTRIBUTES)),
+    )
+    solved = rng.random(count) < 0.6 + 0.02 * (users % 2)
+    numbers = np.column_stack([solved, rng.lognormal(-5, 0.8, count).round(6), rng.lognormal(7, 0.5, count).round()])
+    keys = pa.array(["solved", "cost", "latencyMs"]).take(np.tile(np.arange(3), count))
+    values = pa.MapArray.from_arrays(pa.array(np.arange(count + 1) * 3, pa.int32()), keys, pa.array(numbers.ravel()))
+    return pa.concat_tables([exposures, rows("outcome", times + _ANSWER_TIME, event="answer", values=values)])

@@ -1,0 +1,97 @@
+"""Selects the rollback signals that concern an experiment."""
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from contracts.flag_files.fields import (
+    ComparisonRule,
+    FailureRule,
+    FallbackRule,
+    GrossHarmRule,
+    GuardrailRule,
+    MetricRule,
+    RollbackRule,
+    SegmentRule,
+    TelemetryRule,
+)
+from contracts.times import to_datetime
+from readout.format import to_second
+from readout.observed import (
+    FAILURE_RATE,
+    FALLBACK_RATE,
+    ObservedSignal,
+)
+from signals.signal import Signal
+from signals.store import IssueReview
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import had_current_route
+from unit_metrics.tasks.reader import SnapshotReader
+
+
+def observe_signals(
+    reader: SnapshotReader,
+    history: ExperimentHistory,
+    signals: Sequence[Signal],
+    reviews: Mapping[str, IssueReview],
+    now: int,
+) -> Iterator[ObservedSignal]:
+    """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
+
+    A signal from before the experiment is left out, unless it still holds the release, that is, blocks its next step.
+    The loser of an earlier release holds nothing, also after it has left the flag file.
+    """
+    ever_retired = {name for version in history.contracts for name in version.flag.retired}
+    removed = ever_retired - {*history.contract.variations}
+    earlier_losers = {*history.contract.flag.retired, *removed} - {*history.contract.allocation}
+    for signal in reversed(signals):
+        if signal.time > min(now, history.span.until) or signal.variation in earlier_losers:
+            continue
+
+        review = reviews.get(signal.id)
+        holds = _holds_release(signal, review, reader, history, now)
+        if holds or signal.time >= history.span.since:
+            yield ObservedSignal(
+                id=signal.id,
+                incident_id=signal.incident_id,
+                time=to_second(to_datetime(signal.time)),
+                variation=signal.variation,
+                severity=signal.severity,
+                summary=signal.summary,
+                ended=None if signal.is_open(now) else to_second(to_datetime(signal.ended or 0)),
+                is_severe_issue=signal.kind == "severe_issue",
+                is_acknowledged=review is not None and review.acknowledgement is not None,
+                holds=holds,
+                rule=signal.rule,
+                unusual=signal.unusual,
+                subject=_subject(history.contract.rollback_rules.get(signal.rule)),
+            )
+
+
+def _holds_release(
+    signal: Signal, review: IssueReview | None, reader: SnapshotReader, history: ExperimentHistory, now: int
+) -> bool:
+    """Return whether a signal blocks the next step of its release.
+
+    Most signals do so while they are open. A signal with a review does so until it is acknowledged, or until its route
+    is replaced. An acknowledged severe issue must also have ended, because further reports join an open signal: only
+    its end shows whether the acknowledgement has covered them all.
+    """
+    if review is None:
+        return signal.is_open(now)
+
+    is_open_issue = signal.kind == "severe_issue" and signal.is_open(now)
+    if review.acknowledgement is not None and not is_open_issue:
+        return False
+    return signal.variation is None or had_current_route(reader, history, signal.variation, signal.time)
+
+
+def _subject(rule: RollbackRule | None) -> str | None:
+    """Return the name of the metric or rate that a rule watches."""
+    match rule:
+        case FallbackRule():
+            return FALLBACK_RATE
+        case FailureRule():
+            return FAILURE_RATE
+        case ComparisonRule() | MetricRule() | SegmentRule():
+            return rule.metric
+        case GrossHarmRule() | GuardrailRule() | TelemetryRule() | None:
+            return None

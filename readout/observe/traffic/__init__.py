@@ -1,0 +1,1 @@
+"""Who got which variation, and which models their calls ran."""
