@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 from typer._click.exceptions import NoArgsIsHelpError, UsageError  # typer has no public names for them
 
+from contracts.durations import Duration
 from contracts.errors import (
     ContractError,
     EvidenceError,
@@ -84,8 +85,8 @@ def print_live(line: str) -> None:
         sys.stdout.flush()
 
 
-def parse_duration_option(option: str, text: str, *, may_be_zero: bool = False) -> int:
-    """Return the duration in microseconds. Raises a SettingsError that names the option."""
+def parse_duration_option(option: str, text: str, *, may_be_zero: bool = False) -> Duration:
+    """Return the duration. Raises a SettingsError that names the option."""
     from contracts.durations import parse_duration  # noqa: PLC0415 - loads pydantic
 
     try:

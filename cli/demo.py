@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from cli.console import ExitCode, print_result
-from contracts.durations import parse_duration
+from contracts.durations import Duration, parse_duration
 from contracts.errors import SettingsError
 from operations.demo.demo import run_demo
 from operations.demo.publish import run_traffic
@@ -54,7 +54,7 @@ def traffic(
     print_result(f"{sent:,} events published")
 
 
-def _parse_duration_option(text: str) -> int:
+def _parse_duration_option(text: str) -> Duration:
     try:
         return parse_duration(text)
     except ValueError as error:

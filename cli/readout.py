@@ -9,7 +9,7 @@ import typer
 
 from cli.console import JsonOption, output_width, parse_duration_option, print_result, write_output_file
 from cli.progress import delayed_progress
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Duration
 from contracts.errors import SettingsError
 from contracts.times import MAX_TIME, to_datetime, to_microseconds
 from pipeline.runtime.clock import Clock
@@ -73,8 +73,8 @@ def readout(  # noqa: PLR0913, PLR0917 - options
         console.print(render_readout(result, console.width, trace_url), crop=False)
 
 
-def _read_lake(flag: str, experiment: str | None, max_age: int) -> "ObservedRelease":
-    """Read all records, or only the present if a stored comparison is at most `max_age` µs old."""
+def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> "ObservedRelease":
+    """Read all records, or only the present if a stored comparison is at most `max_age` old."""
     from operations.readouts.local_flag import local_flag_file  # noqa: PLC0415
     from operations.readouts.reuse import find_comparison  # noqa: PLC0415
     from pipeline.runtime.allocator import retain_freed_memory  # noqa: PLC0415

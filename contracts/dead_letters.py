@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 from pydantic import ValidationError
 
+from contracts.durations import Instant
 from contracts.records import Header, Headers, Record
 from contracts.times import format_time, parse_time
 from contracts.wire.positions import Position, format_position
@@ -109,7 +110,7 @@ class RecordNames(NamedTuple):
     flag: str | None = None
     variation: str | None = None
     unit: str | None = None
-    event_time: int | None = None
+    event_time: Instant | None = None
 
 
 @dataclass(slots=True)
@@ -198,8 +199,8 @@ class DeadLetter(msgspec.Struct, frozen=True, gc=False):
     message: str  # one line for people
     details: str  # JSON: a list of {type, loc, msg}, without input values
     group: str
-    failed_at_us: int
-    timestamp_us: int  # the record's own time
+    failed_at_us: Instant
+    timestamp_us: Instant  # the record's own time
     version: str  # of this software
     replay_count: int
     key: bytes | None

@@ -1,11 +1,17 @@
-"""Durations as people write them: `90s`, `10m`, `1h30m`, `7d`, or ISO 8601 such as `PT10M` and `P1D`."""
+"""The types of times, and durations as people write them: `90s`, `1h30m`, `7d`, or ISO 8601 such as `PT10M`."""
 
 import re
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeAlias
 
 from pydantic import BeforeValidator, WithJsonSchema
 
-SECOND: Final = 1_000_000  # µs
+Instant: TypeAlias = int
+"""A point in time, in microseconds since the Unix epoch. The monotonic clock, `mono`, has its own epoch."""
+
+Duration: TypeAlias = int
+"""A length of time, in microseconds."""
+
+SECOND: Final = 1_000_000
 MINUTE: Final = 60 * SECOND
 HOUR: Final = 60 * MINUTE
 DAY: Final = 24 * HOUR
@@ -25,8 +31,8 @@ _PATTERN: Final = (
 _MIN_LENGTH: Final = 2
 
 
-def parse_duration(text: str) -> int:
-    """Return the duration in microseconds.
+def parse_duration(text: str) -> Duration:
+    """Parse a duration.
 
     Accepts whole numbers with `us`, `ms`, `s`, `m`, `h`, `d`, `w`, largest unit first and each at most once (`1h30m`),
     and ISO 8601 durations of weeks, days, hours, minutes and seconds (`PT0.5S`; months and years have no fixed length).
@@ -41,7 +47,7 @@ def parse_duration(text: str) -> int:
     return total
 
 
-def format_duration(microseconds: int) -> str:
+def format_duration(microseconds: Duration) -> str:
     """Format a duration for a flag file, in the largest unit (up to days) that gives a whole number: 90m, 7d."""
     unit = next(name for name in ("d", "h", "m", "s", "ms", "us") if microseconds % _UNITS[name] == 0)
     return f"{microseconds // _UNITS[unit]}{unit}"
@@ -53,8 +59,8 @@ def _from_text(value: object) -> int:
     return parse_duration(value)
 
 
-Duration = Annotated[
-    int,
+DurationText = Annotated[
+    Duration,
     BeforeValidator(_from_text),
     WithJsonSchema({"type": "string", "minLength": _MIN_LENGTH, "pattern": _PATTERN, "examples": ["10m", "24h"]}),
 ]

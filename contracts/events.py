@@ -29,6 +29,7 @@ from pydantic import (
 from pydantic.alias_generators import to_camel
 from pydantic_core import PydanticCustomError
 
+from contracts.durations import Instant
 from contracts.times import MIN_TIME, format_time, parse_time
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
@@ -55,7 +56,7 @@ _TIME_PATTERN: Final = (
 """An RFC 3339 time, as far as a pattern can describe it: it allows February 30, and the last hours of 1999."""
 
 
-def _validate_event_time(value: object) -> int:
+def _validate_event_time(value: object) -> Instant:
     if not isinstance(value, str):
         raise PydanticCustomError("time_type", "Input should be a string that holds an RFC 3339 time with a zone")
     try:

@@ -16,7 +16,7 @@ from typing import ClassVar, Final, Literal
 
 from pydantic_core import from_json
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.errors import ContractError
 from contracts.flag_files.exclusions import AttributeValue, Exclusion, read_exclusions
 from contracts.flag_files.fields import (
@@ -52,8 +52,8 @@ from contracts.wire.spellings import call_field, find_number
 from contracts.yaml.lines import read_yaml
 
 DEFAULT_WINDOW: Final = DAY  # the fact window of a flag without metrics
-ALLOWED_EARLINESS: Final = 10_000_000
-"""How long before the start of a metric window an outcome or guardrail still belongs to it, in µs.
+ALLOWED_EARLINESS: Final[Duration] = 10_000_000
+"""How long before the start of a metric window an outcome or guardrail still belongs to it.
 
 Services round times to whole seconds, and the clocks of two machines may differ by a few seconds.
 """
@@ -177,7 +177,7 @@ class Metric:
     field: str | None  # or the column of a table; None only for the aggregates count and happened
     kind: MetricKind
     aggregate: Aggregate
-    window_us: int
+    window_us: Duration
     goal: Goal
     quantile: float | None = None  # only for the kind quantile
     role: Role = "other"
@@ -192,14 +192,16 @@ class Metric:
     """Whether readouts compare single events (`aggregate: each`). Facts hold the mean of a unit's events."""
     where: tuple[Condition, ...] = ()
     """The conditions that an event must meet to count."""
-    after_us: int = 0
+    after_us: Instant = 0
     """The delay from the start of the metric window until events count.
 
     If it is 0, events up to `ALLOWED_EARLINESS` before the start count too.
     """
     measured_in: str | None = None
     """The unit of measurement, such as `ms`; None if it is unknown."""
-    minimum_window_us: int | None = dataclasses.field(default=None, repr=False)  # rollback rules do not depend on it
+    minimum_window_us: Duration | None = dataclasses.field(
+        default=None, repr=False
+    )  # rollback rules do not depend on it
     """The time from a unit's entry until readouts include the unit. Its later events still update its value.
 
     None means that readouts wait for the end of the metric window.
@@ -225,8 +227,8 @@ class Metric:
         return MetricWindow(self.minimum_window_us or self.window_us, self.window_us)
 
     @property
-    def min_event_age(self) -> int:
-        """The earliest time at which an event counts, relative to the window's start, in µs."""
+    def min_event_age(self) -> Duration:
+        """The earliest time at which an event counts, relative to the window's start."""
         return self.after_us or -ALLOWED_EARLINESS
 
     @property
@@ -266,7 +268,7 @@ class RatioMetric:
         return None if self.denominator.measured_in else self.numerator.measured_in
 
     @property
-    def window_us(self) -> int:
+    def window_us(self) -> Duration:
         """How long it takes until both metrics are known."""
         return max(self.numerator.window_us, self.denominator.window_us)
 
@@ -296,13 +298,13 @@ class Contract:
     text: str = field(compare=False, repr=False)
     file: str = field(compare=False)
     experiment_key: str | None = field(compare=False)
-    window_us: int = field(compare=False)  # of facts: the longest window of a metric of events, or `factWindow`
+    window_us: Duration = field(compare=False)  # of facts: the longest window of a metric of events, or `factWindow`
     assignment_unit: str | None = field(compare=False)
     eligible_segment: str | None = field(compare=False)
     exclusions: tuple[Exclusion, ...] = field(compare=False)
     attributes: tuple[str, ...] | None = field(compare=False)  # the attributes that facts keep; None keeps all
     variations: Mapping[str, Route] = field(compare=False)
-    states: tuple[tuple[State, int], ...] = field(compare=False)  # (state, from in µs), ascending
+    states: tuple[tuple[State, Instant], ...] = field(compare=False)  # (state, from), ascending
     fact_metrics: tuple[Metric, ...] = field(compare=False)  # the metrics of outcomes that facts store
     all_metrics: tuple[Metric | RatioMetric, ...] = field(
         compare=False
@@ -381,8 +383,8 @@ class Contract:
         parts = (part for metric in self.all_metrics for part in metric.parts if part.reads == "outcome")
         return frozenset(condition.field for part in parts for condition in part.where if condition.quoted_numbers)
 
-    def counting_window(self, kind: str, name: str) -> int:
-        """Return how long after an exposure any metric counts an outcome or guardrail of this name, in µs; or 0."""
+    def counting_window(self, kind: str, name: str) -> Duration:
+        """Return how long after an exposure any metric counts an outcome or guardrail of this name; or 0."""
         metrics = (metric for metric in self.plain_metrics if (metric.reads, metric.event) == (kind, name))
         return max((metric.window_us for metric in metrics), default=0)
 
@@ -409,8 +411,8 @@ class Contract:
         return next((name for name in choices if name and name not in self.flag.retired), None)
 
     @property
-    def live_since(self) -> int:
-        """When the first state begins in which users may get a candidate, in µs; 0 for a flag without states."""
+    def live_since(self) -> Instant:
+        """When the first state begins in which users may get a candidate; 0 for a flag without states."""
         live = (since for state, since in self.states if state != "offline")
         return next(live, MAX_TIME) if self.states else 0
 
@@ -423,24 +425,24 @@ class Contract:
         return MetricWindow(max(window.minimum for window in windows), max(window.maximum for window in windows))
 
     @property
-    def decision_time(self) -> int | None:
-        """The end of the test in µs: by default, 00:00 UTC of the decision date."""
+    def decision_time(self) -> Instant | None:
+        """The end of the test: by default, 00:00 UTC of the decision date."""
         if self.experiment and self.experiment.decision_time:
             return self.experiment.decision_time
         day = self.experiment.decision_date if self.experiment else None
         return to_microseconds(datetime.combine(day, time(), UTC)) if day else None
 
-    def state_at(self, at_us: int) -> State | None:
+    def state_at(self, at_us: Instant) -> State | None:
         """Return the state of the experiment at a time; None before the first, and for a flag without states."""
         return next((state for state, since in reversed(self.states) if since <= at_us), None)
 
-    def offline_time(self, since: int, until: int) -> int:
-        """Return for how long the experiment is `offline` between two times, in µs."""
+    def offline_time(self, since: Instant, until: Instant) -> Duration:
+        """Return for how long the experiment is `offline` between two times."""
         states = pairwise([*self.states, (None, MAX_TIME)])
         pauses = ((start, end) for (state, start), (_, end) in states if state == "offline")
         return sum(max(min(end, until) - max(start, since), 0) for start, end in pauses)
 
-    def fact_state(self, variation: str, at_us: int) -> State | None:
+    def fact_state(self, variation: str, at_us: Instant) -> State | None:
         """Return the state of a fact. Before the first state, control and the rollback target are `offline`.
 
         So queries can rely on this: a fact without a state and without `wrong_state` is of a flag that has no states.
@@ -448,7 +450,7 @@ class Contract:
         is_established = bool(self.states) and variation not in self.candidates
         return self.state_at(at_us) or ("offline" if is_established else None)
 
-    def is_wrong_state(self, variation: str, at_us: int) -> bool:
+    def is_wrong_state(self, variation: str, at_us: Instant) -> bool:
         """Return whether a fact gets the mark `wrong_state`. Someone must serve the users while a test is offline."""
         state = self.fact_state(variation, at_us)
         if state == "offline":
@@ -457,7 +459,7 @@ class Contract:
             return variation in self.flag.retired
         return bool(self.states) and state in UNUSED_STATES
 
-    def serves_winner_at(self, at_us: int) -> bool:
+    def serves_winner_at(self, at_us: Instant) -> bool:
         """Return whether a release has ended and retired its loser, so that the flag lives on without a test."""
         return bool(self.flag.retired) and self.state_at(at_us) == "cleanup"
 
@@ -563,7 +565,7 @@ def variations_serving(contract: Contract, value: str) -> list[str]:
     return [name for name, serves in contract.flag.variations.items() if _is_served(value, serves)]
 
 
-def _within(metric: Metric, window_us: int) -> Metric:
+def _within(metric: Metric, window_us: Duration) -> Metric:
     """Return a metric as a fact with this window holds it."""
     return metric if metric.window_us <= window_us else replace(metric, window_us=window_us, minimum_window_us=None)
 

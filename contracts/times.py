@@ -15,6 +15,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Instant
+
 MIN_TIME: Final = 946_684_800_000_000  # 2000-01-01T00:00:00Z: earlier times come from clocks that were never set
 MAX_TIME: Final = (
     253_402_300_799_999_999  # the last microsecond of the year 9999; Python and SQL cannot print later ones
@@ -42,7 +44,7 @@ _NANOSECONDS: Final = pa.timestamp("ns", tz="UTC")
 
 
 @lru_cache(maxsize=128)
-def parse_time(text: str) -> int:
+def parse_time(text: str) -> Instant:
     """Return the microseconds since the epoch of one time; raises ValueError for anything else."""
     match = _TIME.fullmatch(text)
     if match is None:
@@ -77,7 +79,7 @@ def parse_times(texts: pa.StringArray) -> tuple[npt.NDArray[np.int64], npt.NDArr
     return times, accepted
 
 
-def epoch_time(number: float) -> int | None:
+def epoch_time(number: float) -> Instant | None:
     """Convert a Unix time in seconds, milliseconds, microseconds or nanoseconds to microseconds.
 
     The unit is inferred from the magnitude, for times from 2000 to 2100. Other numbers give None.
@@ -90,8 +92,8 @@ def epoch_time(number: float) -> int | None:
     return None
 
 
-def record_time(milliseconds: int) -> int:
-    """Return a Kafka record's own time in microseconds since the epoch.
+def record_time(milliseconds: int) -> Instant:
+    """Return a Kafka record's own time.
 
     Producers may send any 64-bit number, such as -1 for none or microseconds in place of milliseconds. Times before
     1970 and after 9999 are clamped, so that every library can store and print them.
@@ -99,17 +101,17 @@ def record_time(milliseconds: int) -> int:
     return max(0, min(milliseconds, MAX_TIME // 1000)) * 1000
 
 
-def to_datetime(microseconds: int) -> datetime:
+def to_datetime(microseconds: Instant) -> datetime:
     """Return the time as a datetime in UTC, clamped to the years 1970 to 9999."""
     return _EPOCH + timedelta(microseconds=max(0, min(microseconds, MAX_TIME)))
 
 
-def to_microseconds(time: datetime) -> int:
+def to_microseconds(time: datetime) -> Instant:
     """Return a time with a zone as microseconds since the epoch."""
     return (time - _EPOCH) // timedelta(microseconds=1)
 
 
-def format_time(microseconds: int, timespec: Literal["milliseconds", "microseconds"] = "milliseconds") -> str:
+def format_time(microseconds: Instant, timespec: Literal["milliseconds", "microseconds"] = "milliseconds") -> str:
     """Return the time as RFC 3339 in UTC, truncated, and clamped to the years 1970 to 9999."""
     seconds, fraction = divmod(max(0, min(microseconds, MAX_TIME)), 1_000_000)
     if timespec == "milliseconds":

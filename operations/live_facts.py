@@ -15,6 +15,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Duration, Instant
 from contracts.wire.columns import TIMESTAMP
 from pipeline.join.close import close
 from pipeline.join.open_events import CloseInput
@@ -71,8 +72,8 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     *,
     flag: str | None = None,
     flag_views: bool = True,
-    longest_window: int = 0,
-    since: int = 0,
+    longest_window: Duration = 0,
+    since: Instant = 0,
     add_views: views.AddViews | None = None,
 ) -> duckdb.DuckDBPyConnection:
     """Return an in-memory DuckDB connection with all views of the lake, a directory or a URL; close it after use.

@@ -6,6 +6,7 @@ from importlib.metadata import version
 from typing import Final
 from uuid import uuid4
 
+from contracts.durations import Instant
 from contracts.flags import ContractBook
 from contracts.records import Record, TopicOffsets
 from contracts.wire.columns import KINDS, Kind
@@ -43,7 +44,7 @@ class LocalWorker:
     storage: Storage
     settings: Settings
     """Only its limits, times and names are used."""
-    clock: Callable[[], int] = Clock().now
+    clock: Callable[[], Instant] = Clock().now
     new_id: Callable[[], str] = _new_id
     send: Callable[[OutgoingRecord], None] = lambda _: None
     """Gets each dead letter, and each copy of a misplaced record."""
@@ -51,8 +52,8 @@ class LocalWorker:
     """The initial manifest, which names the partition and its topics. By default, the lake has only one partition."""
     decode_bytes: int = 0
     """How many bytes of records may wait to be decoded."""
-    mono: int = 0
-    """The monotonic clock (µs) that is used to detect idle topics. Only the caller advances it."""
+    mono: Instant = 0
+    """The monotonic clock that is used to detect idle topics. Only the caller advances it."""
 
     def __post_init__(self) -> None:
         """Take over the lake's partition, or start it, and set up its reader and its checkpoint writer."""

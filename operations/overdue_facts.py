@@ -1,10 +1,10 @@
-"""Finds out whether facts are overdue, and why workers have not closed their windows. Times are in µs."""
+"""Finds out whether facts are overdue, and why workers have not closed their windows."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.text.formatting import duration
 from pipeline.join.watermark import EXPORT_PAUSE
 from pipeline.runtime.settings import Settings
@@ -21,7 +21,7 @@ class OverdueFacts:
     """Facts that should be in the lake by the clock. It describes the partition whose facts have waited longest."""
 
     partition: int
-    since: int
+    since: Instant
     """When the oldest of these facts was due, at the earliest."""
     reason: str
     fix: str
@@ -40,7 +40,7 @@ def find_overdue_facts(
     manifests: Sequence[Manifest],
     reports: Sequence[WorkerReport],
     lags: Mapping[int, int],
-    now: int,
+    now: Instant,
 ) -> OverdueFacts | None:
     """Return the oldest overdue facts, if any. `lags` has the number of unread records of each partition."""
     overdue = []
@@ -58,19 +58,19 @@ def find_overdue_facts(
     return OverdueFacts(manifest.partition, since, reason, fix, needs_attention=is_idle and now - since > patience)
 
 
-def _is_scheduled(reports: Sequence[WorkerReport], now: int) -> bool:
+def _is_scheduled(reports: Sequence[WorkerReport], now: Instant) -> bool:
     """Return whether no worker is running, although one has run. Its next run may still get an export."""
     return bool(reports) and not any(report.is_running(now) for report in reports)
 
 
-def _usual_delay(settings: Settings, manifest: Manifest) -> int:
+def _usual_delay(settings: Settings, manifest: Manifest) -> Duration:
     """Return how long after its `final_at` a fact may be written when all is well."""
     watermark_delay = settings.out_of_orderness + settings.idle_timeout
     return watermark_delay + close_interval(settings, manifest) + overdue_after(settings.checkpoint_interval)
 
 
 def _explain(
-    settings: Settings, manifest: Manifest, reports: Sequence[WorkerReport], lags: Mapping[int, int], now: int
+    settings: Settings, manifest: Manifest, reports: Sequence[WorkerReport], lags: Mapping[int, int], now: Instant
 ) -> tuple[str, str]:
     """Return why a partition's facts wait, and the fix."""
     number = manifest.partition

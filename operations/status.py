@@ -1,4 +1,4 @@
-"""Reads the state of the lake and of the topics, and judges whether the pipeline works. Times are in µs."""
+"""Reads the state of the lake and of the topics, and judges whether the pipeline works."""
 
 import shutil
 from collections import Counter
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
@@ -71,9 +71,9 @@ class PartitionStatus:
     lag: Mapping[str, int]
     """Records that are not in the lake yet, for each topic that is known."""
     checkpoint: int | None = None
-    committed_at: int | None = None
-    watermark: int | None = None
-    closed_through: int | None = None
+    committed_at: Instant | None = None
+    watermark: Instant | None = None
+    closed_through: Instant | None = None
     open_events: int = 0
     state_bytes: int = 0
     """Size of the files that the next close reads."""
@@ -113,7 +113,7 @@ class OngoingHarm:
     rule: str
     variation: str | None
     severity: str
-    since: int
+    since: Instant
     summary: str
 
 
@@ -121,14 +121,14 @@ class OngoingHarm:
 class StoppedHarm(OngoingHarm):
     """A signal that is still open, although its rollback is verified."""
 
-    rolled_back_at: int
+    rolled_back_at: Instant
 
 
 @dataclass(frozen=True, slots=True)
 class PipelineStatus:
     """Everything that `evidence status` shows."""
 
-    now: int
+    now: Instant
     lake: str
     lake_id: str
     group: str
@@ -166,7 +166,7 @@ class PipelineStatus:
         return not self.problems and all(signal.severity != "severe" for signal in self.harm)
 
 
-def read_status(settings: Settings, now: int) -> PipelineStatus:
+def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     """Return the status at `now`; LakeError if there is no lake. If no broker answers, the status says so."""
     storage = open_storage(settings.lake)
     lake_id = read_lake_id(storage)
@@ -263,7 +263,7 @@ class _KafkaState:
     relay_unknown: str = ""
 
 
-def _read_kafka(settings: Settings, contracts: ContractBook, now: int) -> _KafkaState:
+def _read_kafka(settings: Settings, contracts: ContractBook, now: Instant) -> _KafkaState:
     """Ask the brokers about the topics and the relays. An outage or a missing permission is part of the result."""
     kafka = _KafkaState([name for topic in settings.topics for name in (topic, topic + DLQ_SUFFIX)])
     try:
@@ -284,7 +284,7 @@ def _read_kafka(settings: Settings, contracts: ContractBook, now: int) -> _Kafka
     return kafka
 
 
-def _read_health_records(storage: Storage, kafka: _KafkaState, now: int) -> ChainRecords:
+def _read_health_records(storage: Storage, kafka: _KafkaState, now: Instant) -> ChainRecords:
     """Return the workers' and responders' records. The relay's progress in Kafka replaces its older copy in them."""
     reader = HealthReader(storage)
     reader.refresh(now)
@@ -294,20 +294,20 @@ def _read_health_records(storage: Storage, kafka: _KafkaState, now: int) -> Chai
     return records
 
 
-def _is_batch(records: ChainRecords, now: int) -> bool:
+def _is_batch(records: ChainRecords, now: Instant) -> bool:
     """Return whether the lake is filled by runs of `worker --stop-at-end`, and nobody relies on a responder."""
     reports = records.reports
     has_worker = any(report.is_running(now) for report in reports)
     return bool(reports) and reports[-1].has_reached_end and not has_worker and not records.presences
 
 
-def _has_waited(partitions: Iterable[PartitionStatus], overdue_at: int) -> bool:
+def _has_waited(partitions: Iterable[PartitionStatus], overdue_at: Instant) -> bool:
     """Return whether a partition has readable records, and no checkpoint since a time."""
     old = (partition for partition in partitions if (partition.committed_at or overdue_at) < overdue_at)
     return any(sum(partition.lag.values()) > sum(partition.held.values()) for partition in old)
 
 
-def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterator[OngoingHarm]:
+def _open_signals(storage: Storage, contracts: ContractBook, now: Instant) -> Iterator[OngoingHarm]:
     """Yield the open signals, severe and new first. A signal is a `StoppedHarm` if its variation is rolled back.
 
     That needs a verified rollback for any signal about the variation, and no traffic since.
@@ -339,7 +339,7 @@ def _open_signals(storage: Storage, contracts: ContractBook, now: int) -> Iterat
             yield OngoingHarm(*fields)
 
 
-def _is_restarted(storage: Storage, contract: Contract | None, rollback: RollbackRecord, now: int) -> bool:
+def _is_restarted(storage: Storage, contract: Contract | None, rollback: RollbackRecord, now: Instant) -> bool:
     """Return whether a stopped variation has had requests in the last hour, after its rollback was verified."""
     from readout.observe.live.activity import ActivityReader  # noqa: PLC0415 - loads the readout, which is rarely needed
 
@@ -351,7 +351,7 @@ def _is_restarted(storage: Storage, contract: Contract | None, rollback: Rollbac
     return any(summary.requests for summary in summaries if summary)
 
 
-def _count_refused(lake: str, since: int) -> list[tuple[str, str, int]]:
+def _count_refused(lake: str, since: Instant) -> list[tuple[str, str, int]]:
     """Return flag key, reason and count of the records that were refused since a time, most frequent first."""
     query = _REFUSED.format(since=since)
     return query_tables(
@@ -463,7 +463,7 @@ def transaction_blockers(
         yield PipelineBlocker(f"{text}, and windows cannot close.", END_TRANSACTION)
 
 
-def _overdue_blocker(overdue: OverdueFacts, now: int) -> PipelineBlocker:
+def _overdue_blocker(overdue: OverdueFacts, now: Instant) -> PipelineBlocker:
     return PipelineBlocker(f"Facts are up to {duration(now - overdue.since)} overdue. {overdue.reason}", overdue.fix)
 
 

@@ -1,7 +1,8 @@
-"""The options of `evidence respond` that rollbacks and releases share. Times are µs."""
+"""The options of `evidence respond` that rollbacks and releases share."""
 
 from dataclasses import dataclass
 
+from contracts.durations import Duration
 from responder.flag_services.rollback import FlagService
 from responder.flag_services.splits import SplitService
 from sinks.folders import Folder
@@ -13,9 +14,9 @@ class ResponsePolicy:
 
     service: FlagService | None
     apply: bool
-    quiet: int
+    quiet: Duration
     """The minimum time without an exposure of the variation that verifies a rollback."""
-    grace: int
+    grace: Duration
     """How long a change may take to reach all services."""
     pages_url: str
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 import duckdb
 import pyarrow as pa
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Instant
 from contracts.events import UNNAMED
 from contracts.flag_files.fields import FailureRule
 from contracts.flags import Contract
@@ -127,7 +127,7 @@ def _is_harmed(signal: Signal, contract: Contract, requests: Requests) -> Boolea
     return requests.is_usable & (values > signal.evidence.numbers[LIMIT_KEYS[harm.kind]])
 
 
-def _onset(signal: Signal) -> int:
+def _onset(signal: Signal) -> Instant:
     """Return when a signal's harm began, as far as that is known."""
     minutes = signal.evidence.numbers.get("incident_minutes")
     return signal.evidence.since if minutes is None else signal.time - round(minutes * MINUTE)

@@ -1,8 +1,9 @@
-"""What has been done about an incident, and whether it needs a person. Pure; times are µs."""
+"""What has been done about an incident, and whether it needs a person. Pure."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from contracts.durations import Instant
 from contracts.times import to_microseconds
 from signals.incidents import Incident, is_gap
 from signals.responses import RollbackRecord
@@ -38,18 +39,18 @@ class IncidentStatus:
         """Its signals that block the release until someone acknowledges them."""
         return [review.signal for review in self.own_reviews if review.acknowledgement is None]
 
-    def needs_attention(self, now: int) -> bool:
+    def needs_attention(self, now: Instant) -> bool:
         """Return whether it is not over or awaits an acknowledgement, and no verified rollback has stopped it."""
         rollback = self.rollback
         unstopped = [signal for signal in self.incident.signals if not (rollback and rollback.has_stopped(signal))]
         return any(self._is_unsettled(signal, now) for signal in unstopped)
 
-    def _is_unsettled(self, signal: Signal, now: int) -> bool:
+    def _is_unsettled(self, signal: Signal, now: Instant) -> bool:
         if review := self.reviews.get(signal.id):
             return review.acknowledgement is None or signal.is_open(now)
         return not is_gap(signal.ended, now)
 
 
-def by_attention(statuses: Iterable[IncidentStatus], now: int) -> list[IncidentStatus]:
+def by_attention(statuses: Iterable[IncidentStatus], now: Instant) -> list[IncidentStatus]:
     """Sort incidents for a list: those that need attention first, and within both groups the newest first."""
     return sorted(statuses, key=lambda status: (status.needs_attention(now), status.incident.time), reverse=True)

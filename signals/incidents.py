@@ -1,4 +1,4 @@
-"""Groups rollback signals into incidents, which is what people are shown and told. Pure; times are µs.
+"""Groups rollback signals into incidents, which is what people are shown and told. Pure.
 
 A variation's signals belong to one incident if each begins less than an hour after the others have ended, whichever
 rules have raised them. For example, a rate limit that fails requests in two of every ten minutes raises 18 signals in
@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.times import format_time
 from signals.signal import ID_LENGTH, Signal
 
@@ -43,11 +43,11 @@ class Incident:
         return " of ".join(filter(None, (self.variation, self.flag_key)))
 
     @property
-    def time(self) -> int:
+    def time(self) -> Instant:
         return self.signals[0].time
 
     @property
-    def ended(self) -> int | None:
+    def ended(self) -> Instant | None:
         """When its last signal ended; None while a signal is open."""
         return last_end(self.signals)
 
@@ -56,7 +56,7 @@ class Incident:
         """The signal that says what to do: the newest of the most urgent signals."""
         return max(self.signals, key=lambda signal: (signal.severity == "severe", signal.ended is None, signal.time))
 
-    def is_over(self, now: int) -> bool:
+    def is_over(self, now: Instant) -> bool:
         """Return whether a signal at this time would begin a new incident."""
         return is_gap(self.ended, now)
 
@@ -116,13 +116,13 @@ def find_by_prefix(incidents: Iterable[Incident], id_prefix: str) -> list[tuple[
     return matches
 
 
-def last_end(signals: Iterable[Signal]) -> int | None:
+def last_end(signals: Iterable[Signal]) -> Instant | None:
     """Return when the last of some signals ended; None while one is open."""
     ends = [signal.ended for signal in signals]
     return None if None in ends else max(end or 0 for end in ends)
 
 
-def is_gap(ended: int | None, time: int) -> bool:
+def is_gap(ended: Instant | None, time: Instant) -> bool:
     """Return whether a time is too long after the end of some harm to belong to the same incident."""
     return ended is not None and time - ended >= INCIDENT_GAP
 

@@ -1,7 +1,6 @@
 """Notices that a metric's field has lost its values while its events still arrive, and raises a warning. Pure.
 
 Workers accept such events, because the other fields still count. So there is no dead letter, and no rule sees silence.
-Times are µs.
 """
 
 import math
@@ -10,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Instant
 from contracts.flags import Contract, ContractBook, Metric
 from contracts.times import format_time
 from signals.signal import Evidence, Signal, SignalScope, signal_id
@@ -47,7 +46,7 @@ class WatchedField(NamedTuple):
 class Lack(NamedTuple):
     """An event without a value in the field."""
 
-    time: int
+    time: Instant
     form: str
     """What the field is instead, such as `text`, `NaN` or `absent`."""
 
@@ -59,13 +58,13 @@ class FieldHistory:
     values: int = 0
     events: int = 0
     """The events up to the newest value."""
-    value_at: int = 0
-    lacking_since: int = 0
+    value_at: Instant = 0
+    lacking_since: Instant = 0
     lacks: deque[Lack] = field(default_factory=lambda: deque(maxlen=_KEPT_EVENTS))
     """The last events that are newer than the newest value."""
     lacking: int = 0
 
-    def add_values(self, values: int, other_events: int, newest: int) -> None:
+    def add_values(self, values: int, other_events: int, newest: Instant) -> None:
         """Count events with a value, and the events without one that came before the `newest` of them."""
         self.values += values
         self.events += values + other_events
@@ -87,7 +86,7 @@ class FieldHistory:
             self.lacking += len(later)
 
     @property
-    def lacking_at(self) -> int:
+    def lacking_at(self) -> Instant:
         return max((lack.time for lack in self.lacks), default=0)
 
     def lost_to(self) -> str | None:
@@ -115,7 +114,7 @@ def watched_fields(contract: Contract) -> dict[WatchedField, list[str]]:
     return fields
 
 
-def review(histories: Histories, book: ContractBook, known: Iterable[Signal], now: int) -> Iterator[Signal]:
+def review(histories: Histories, book: ContractBook, known: Iterable[Signal], now: Instant) -> Iterator[Signal]:
     """Yield the signals that begin or end. `known` are the lake's signals, of all workers."""
     still_open = {signal.scope: signal for signal in known if signal.ended is None and is_about_values(signal)}
     for contract in book:
@@ -149,7 +148,7 @@ def _active(histories: Iterable[FieldHistory]) -> list[FieldHistory]:
     return [history for time, history in newest if time >= latest - HOUR]
 
 
-def _end_of(signal: Signal, histories: Iterable[FieldHistory], now: int) -> int | None:
+def _end_of(signal: Signal, histories: Iterable[FieldHistory], now: Instant) -> Instant | None:
     """Return when the values were back, or a day after the last event; None if the signal continues."""
     active = _active(histories)
     value_at = max((history.value_at for history in active), default=0)
@@ -172,7 +171,7 @@ def _begin(  # noqa: PLR0913, PLR0917
     metrics: Sequence[str],
     lost: dict[str, str],
     by_variation: dict[str, FieldHistory],
-    now: int,
+    now: Instant,
 ) -> Iterator[Signal]:
     histories = [by_variation[name] for name in lost]
     since = min(history.lacking_since for history in histories)

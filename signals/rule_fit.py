@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR, MINUTE, format_duration
+from contracts.durations import DAY, HOUR, MINUTE, Duration, format_duration
 from contracts.flag_files.checklist import max_rule_length
 from contracts.text.formatting import duration
 from signals.rules.detector import Detector, TimeRange
@@ -60,10 +60,10 @@ class UnitShortage:
     """None if the rule counts the units of the whole flag."""
     needed: int
     most: int
-    sustained: int
+    sustained: Duration
     """The most units without bursts."""
-    span: int
-    """The longest time in which the rule counts units, in µs."""
+    span: Duration
+    """The longest time in which the rule counts units."""
     advice: RuleAdvice
 
     def __str__(self) -> str:
@@ -73,7 +73,7 @@ class UnitShortage:
         return f"needs {units} in {duration(self.span)}, and there were {seen} at most. {self.advice.text}"
 
 
-def unnoticed_time(requests_by_minute: Integers) -> int | None:
+def unnoticed_time(requests_by_minute: Integers) -> Duration | None:
     """Return how long a variation could fail all requests before a rule fires, in µs; None if that is within 5 minutes.
 
     It is the median wait for 40 requests, from a minute with traffic: 20 minutes at two requests per minute. Bursts
@@ -89,7 +89,7 @@ def unnoticed_time(requests_by_minute: Integers) -> int | None:
     return wait if wait > _GUARANTEED_TIME else None
 
 
-def describe_unnoticed(variation: str, wait: int) -> str:
+def describe_unnoticed(variation: str, wait: Duration) -> str:
     return f"{variation} has so few requests that a total outage could go unnoticed for about {duration(wait)}"
 
 
@@ -112,13 +112,13 @@ class _Counts(NamedTuple):
     """How many units a rule counts with one length of its window."""
 
     most: int
-    sustained: int
+    sustained: Duration
     """The count in the busiest quarter of the hours with traffic, which one burst does not reach."""
     at_events: Floats
     """The count in each minute with events and a whole window of traffic before it. Harm only happens to traffic."""
 
     @classmethod
-    def of(cls, units: Floats, ends: Integers, times: Integers, lookback: int) -> "_Counts":
+    def of(cls, units: Floats, ends: Integers, times: Integers, lookback: Duration) -> "_Counts":
         """Take the `units` of the sliding windows with these `ends`, and the `times` of the events."""
         settled = times[times >= times.min() + lookback]
         is_active = np.isin(ends // HOUR, settled // HOUR) & (ends > times.min() + lookback)
@@ -183,17 +183,17 @@ class _VariationTraffic:
             {},
         )
 
-    def _needed(self, length: int) -> int:
+    def _needed(self, length: Duration) -> int:
         return max(int(self.detector.rule.minimum_units), self._fewest_units(length))
 
-    def _fewest_units(self, length: int) -> int:
+    def _fewest_units(self, length: Duration) -> int:
         detector = self.detector
         if detector.metric.kind != "mean":
             return fewest_units(length, share=detector.allowed_share)
         # A mean that falls to 0 is significant at once.
         return fewest_units(length, values_per_unit=self._values_per_unit) if detector.is_upper else 1
 
-    def _count(self, length: int) -> _Counts:
+    def _count(self, length: Duration) -> _Counts:
         ranges = self.units.constant_value_ranges(self._ends, length)
         first = ranges.first_events
         values = self.units.values(first.unit, first.time, self._ends[ranges.begin])
@@ -210,7 +210,7 @@ class _VariationTraffic:
         return max(float(sizes.mean()), 1) if len(sizes) else 1
 
     @property
-    def _lookback(self) -> int:
+    def _lookback(self) -> Duration:
         return int(self.detector.lengths[-1])
 
     @cached_property
@@ -248,7 +248,7 @@ def _silence_shortage(
         return None
     ends = TimeRange(int(times.min()), int(times.max()) + STEP).window_ends()
 
-    def count(length: int) -> _Counts:
+    def count(length: Duration) -> _Counts:
         units = detector.with_rule(for_=length).usual_units(observations, ends)
         return _Counts.of(units, ends, times, BASELINE_SPANS * length)
 

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
@@ -32,7 +33,7 @@ class RuleProgress:
 
     flag: str
     rules: RuleGroup
-    evaluated_through: int | None
+    evaluated_through: Instant | None
     """The event time in µs up to which all these rules were evaluated; None before the first evaluation."""
     problem: str = ""
     """The cause and the fix, in one line, while one of these rules fails or the flag's signal cannot be published."""
@@ -69,7 +70,7 @@ def combine_progress(parts: Iterable[RuleProgress]) -> list[RuleProgress]:
     return [*combined.values()]
 
 
-def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: int) -> None:
+def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: Instant) -> None:
     """Write the rule progress of all flags to a new file.
 
     The previous file is kept, because another process may have listed the directory and be about to read that file.

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, WithJsonSchema
 from pydantic.alias_generators import to_camel
 
+from contracts.durations import Instant
 from contracts.times import format_time, parse_time
 
 SIGNALS_TOPIC: Final = "rollback_signals"
@@ -121,8 +122,8 @@ class Signal(_Part):
         """Whether this is a warning about failures in a segment that the flag file excludes."""
         return self.kind == "failures" and self.segment is not None
 
-    def is_open(self, now: int) -> bool:
-        """Return whether the harm continues at a time, in µs."""
+    def is_open(self, now: Instant) -> bool:
+        """Return whether the harm continues at a time."""
         return self.ended is None or self.ended > now
 
     def with_evidence(self, **fields: object) -> Self:
@@ -143,6 +144,6 @@ class Signal(_Part):
         }
 
 
-def signal_id(scope: SignalScope, time: int) -> str:
-    """Return the ID of the signal that is raised at `time`, in µs."""
+def signal_id(scope: SignalScope, time: Instant) -> str:
+    """Return the ID of the signal that is raised at `time`."""
     return hashlib.sha256(json.dumps([*scope.key, format_time(time)]).encode()).hexdigest()[:ID_LENGTH]

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from pydantic import BaseModel, ValidationError
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Instant
 from contracts.errors import DamagedFile, EvidenceError
 from signals.incidents import Incident, incidents_of, signals_by_id, with_incident_id
 from signals.signal import Signal, SignalScope, Time
@@ -102,8 +102,8 @@ class SignalStore:
                 reviews[signal.id] = IssueReview(signal, acknowledgement)
         return reviews
 
-    def accepted_changes(self, flag_key: str) -> list[tuple[Signal, int]]:
-        """Return a flag's acknowledged signals about unusual routes, each with that time in µs. Call `all` first."""
+    def accepted_changes(self, flag_key: str) -> list[tuple[Signal, Instant]]:
+        """Return a flag's acknowledged signals about unusual routes, each with that time. Call `all` first."""
         accepted = []
         for name in self._versions:
             if name.endswith(_ACKNOWLEDGED):
@@ -213,15 +213,15 @@ class SignalStore:
         is_end = signal.ended is not None and name + _ENDED in self._files
         self._storage.create_once(name + _ENDED * is_end + _SENT, b"")
 
-    def evaluated_through(self) -> int | None:
-        """Return the event time up to which the rules were evaluated, in µs; None if there is no record of it."""
+    def evaluated_through(self) -> Instant | None:
+        """Return the event time up to which the rules were evaluated; None if there is no record of it."""
         return _newest_mark(self._storage.list(_EVALUATED))
 
-    def known_evaluated_through(self) -> int | None:
+    def known_evaluated_through(self) -> Instant | None:
         """Like `evaluated_through`, as of the last call of `all`."""
         return _newest_mark(self._versions)
 
-    def mark_evaluated(self, time: int) -> None:
+    def mark_evaluated(self, time: Instant) -> None:
         """Record that the rules were evaluated up to a time."""
         name = f"{_EVALUATED}/{time:016d}"
         self._storage.create_once(name, b"")

@@ -1,4 +1,4 @@
-"""Judges through which time each flag is guarded. Pure; times are µs.
+"""Judges through which time each flag is guarded. Pure.
 
 An event passes a chain: service, relay, worker, rules, responder. Each link records the time up to which it has done
 its work. A flag is guarded through the oldest of these times, and a link whose time is too old is the cause. So no list
@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, NamedTuple, get_args
 
-from contracts.durations import HOUR, MINUTE, SECOND
+from contracts.durations import HOUR, MINUTE, SECOND, Duration, Instant
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from contracts.times import to_datetime, to_microseconds
@@ -45,9 +45,9 @@ class LakeOutage(NamedTuple):
     """A reader's failure to read the links' records again."""
 
     error: str
-    read_at: int | None
+    read_at: Instant | None
     """When the last read succeeded; None if no read has."""
-    since: int
+    since: Instant
     """When the first failed read began."""
 
 
@@ -64,22 +64,22 @@ class ChainRecords:
     """A responder's own findings, which are newer than its presence."""
 
     @property
-    def max_delay(self) -> int:
+    def max_delay(self) -> Duration:
         return self.reports[-1].max_delay if self.reports else _DEFAULT_MAX_DELAY
 
 
 class Link(NamedTuple):
     """The progress of one link."""
 
-    max_delay: int
+    max_delay: Duration
     problem: PipelineProblem
     """What people are told if the link is late. Its `since` is the link's time."""
 
-    def is_late(self, now: int) -> bool:
+    def is_late(self, now: Instant) -> bool:
         return now - to_microseconds(self.problem.since) > self.max_delay
 
 
-def assess_health(records: ChainRecords, now: int) -> PipelineHealth:
+def assess_health(records: ChainRecords, now: Instant) -> PipelineHealth:
     """Return the health at `now`. If the records could not be read again, their old times are judged all the same."""
     reports = records.reports
     partitions = [_assess_partition(reports, number, now) for number in sorted(_partition_numbers(reports))]
@@ -114,12 +114,12 @@ def assess_health(records: ChainRecords, now: int) -> PipelineHealth:
     )
 
 
-def unreported_workers(since: int) -> PipelineProblem:
+def unreported_workers(since: Instant) -> PipelineProblem:
     """Return the problem of a lake without any report, for a reader who knows that a worker is expected."""
     return PipelineProblem("missing", to_datetime(since), "No worker has reported", _START_WORKER)
 
 
-def relay_link(relay: RelayReport, worker_delay: int) -> Link:
+def relay_link(relay: RelayReport, worker_delay: Duration) -> Link:
     """Return the link of the relay. `worker_delay` is the workers' limit."""
     fix = "Start evidence relay, or read its log if it runs. To stop relaying for good, run evidence relay --retire."
     if relay.trouble:
@@ -129,7 +129,7 @@ def relay_link(relay: RelayReport, worker_delay: int) -> Link:
     return Link(worker_delay + _RELAY_ALLOWANCE, problem)
 
 
-def rules_link(rules: RulesReport, worker_delay: int) -> Link:
+def rules_link(rules: RulesReport, worker_delay: Duration) -> Link:
     """Return the link of one kind of a flag's rules. `worker_delay` is the workers' limit."""
     fix = "Read the log of the worker that owns partition 0, and restart that worker if it hangs."
     if rules.problem:
@@ -145,7 +145,7 @@ def rules_link(rules: RulesReport, worker_delay: int) -> Link:
     return Link(max_delay, problem)
 
 
-def _silent_variations(records: ChainRecords, now: int) -> list[WatchedVariation]:
+def _silent_variations(records: ChainRecords, now: Instant) -> list[WatchedVariation]:
     """Return the variations that a running responder finds silent."""
     variations = records.variations
     if variations is None:
@@ -195,7 +195,7 @@ def _shared_links(records: ChainRecords, status: HealthStatus, partitions: Seque
         yield Link(MAX_SILENCE // timedelta(microseconds=1), problem)
 
 
-def _find_causes(records: ChainRecords, links: Sequence[Link], now: int) -> list[PipelineProblem]:
+def _find_causes(records: ChainRecords, links: Sequence[Link], now: Instant) -> list[PipelineProblem]:
     """Return the problems of the late links, without those that another problem explains."""
     late = [link.problem for link in links if link.is_late(now)]
 
@@ -225,7 +225,7 @@ def _assess_flag(
     rules: Sequence[RulesReport],
     shared_links: Sequence[Link],
     problems: Sequence[PipelineProblem],
-    expected_through: int,
+    expected_through: Instant,
 ) -> FlagGuard:
     """Return how far a flag is guarded. `expected_through` is how far healthy workers have read at least."""
     own_rules = [report for report in rules if report.flag == flag_key]
@@ -244,7 +244,7 @@ def _assess_flag(
     return FlagGuard(min([*times, problem.since] if problem else times), problem, error)
 
 
-def _summarize(links: Sequence[Link], now: int) -> list[LinkHealth]:
+def _summarize(links: Sequence[Link], now: Instant) -> list[LinkHealth]:
     """Return one row per kind of link, in the order of the chain. Of the rules, it takes those that are due first."""
     rows = []
     for name in get_args(LinkName):
@@ -258,7 +258,7 @@ def _partition_numbers(reports: Sequence[WorkerReport]) -> list[int]:
     return [*reports[-1].complete_through] if reports else []
 
 
-def _assess_partition(reports: Sequence[WorkerReport], number: int, now: int) -> PartitionHealth:
+def _assess_partition(reports: Sequence[WorkerReport], number: int, now: Instant) -> PartitionHealth:
     newest = reports[-1]
     through = complete_through(reports, number)
     owners = [report for report in reports if report.is_running(now) and number in report.owned]

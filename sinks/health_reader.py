@@ -1,10 +1,10 @@
-"""Keeps the records of the guard chain in memory, so that the health is known while the lake is not. Times are µs."""
+"""Keeps the records of the guard chain in memory, so that the health is known while the lake is not."""
 
 import threading
 from dataclasses import replace
 from typing import Final
 
-from contracts.durations import MINUTE, SECOND
+from contracts.durations import MINUTE, SECOND, Duration, Instant
 from contracts.errors import StorageUnavailable
 from sinks.guard_chain import ChainRecords, LakeOutage, assess_health
 from sinks.pipeline_health import PipelineHealth
@@ -30,10 +30,10 @@ class HealthReader:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._lock = threading.Lock()
-        self._reading_since: int | None = None
+        self._reading_since: Instant | None = None
         self._attempted_at = 0
         self._refreshed_at = 0
-        self._read_at: int | None = None
+        self._read_at: Instant | None = None
         self._presences_read_at = 0
         self._had_problem = False
         self.records = ChainRecords()
@@ -42,11 +42,11 @@ class HealthReader:
         """A responder sets this, so that it need not wait for its own presence in the lake."""
 
     @property
-    def read_interval(self) -> int:
+    def read_interval(self) -> Duration:
         """The time between two reads while all is well."""
         return min([_MAX_READ_INTERVAL, *(report.report_interval for report in self.records.reports)])
 
-    def read(self, now: int) -> PipelineHealth:
+    def read(self, now: Instant) -> PipelineHealth:
         """Read the lake if that is due, and return the health. Blocks while the lake hangs, but raises no error."""
         self.refresh(now)
         return self.judge(now)
@@ -56,7 +56,7 @@ class HealthReader:
         """Whether the lake was read at least once. Before that, the absence of a problem shows nothing."""
         return bool(self._read_at)
 
-    def judge(self, now: int, *, patience: int = 0) -> PipelineHealth:
+    def judge(self, now: Instant, *, patience: Duration = 0) -> PipelineHealth:
         """Return the health by the last known records, without any request.
 
         With `patience`, a link is late only once it has been late for that long, and was late at the last refresh.
@@ -72,7 +72,7 @@ class HealthReader:
             return assess_health(records, min(now - patience, refreshed_at))
         return assess_health(records, now - patience)
 
-    def refresh(self, now: int) -> None:
+    def refresh(self, now: Instant) -> None:
         """Read the records if that is due, unless another thread is reading them. All wait for the first read."""
         is_first_read = self._read_at is None and self.records.outage is None
         if not self._lock.acquire(blocking=is_first_read):
@@ -84,14 +84,14 @@ class HealthReader:
             self._reading_since, self._refreshed_at = None, now
             self._lock.release()
 
-    def _is_due(self, now: int) -> bool:
+    def _is_due(self, now: Instant) -> bool:
         has_problem = self.judge(now).problem is not None
         if has_problem and not self._had_problem:
             return True
         is_urgent = has_problem or self.records.outage is not None
         return abs(now - self._attempted_at) >= self.read_interval // (2 if is_urgent else 1)
 
-    def _attempt(self, now: int) -> None:
+    def _attempt(self, now: Instant) -> None:
         self._attempted_at = self._reading_since = now
         try:
             self.records = self._read_records(now)
@@ -101,7 +101,7 @@ class HealthReader:
             self.records = replace(self.records, outage=LakeOutage(str(error), self._read_at, since))
         self._had_problem = self.judge(now).problem is not None
 
-    def _read_records(self, now: int) -> ChainRecords:
+    def _read_records(self, now: Instant) -> ChainRecords:
         """Return the records. The listings of an ongoing refresh may be old, so they cannot prove a problem."""
         if current_scope().reads:
             records = self._request_records(now)
@@ -110,7 +110,7 @@ class HealthReader:
         with sharing_reads(SharedReads()):
             return self._request_records(now)
 
-    def _request_records(self, now: int) -> ChainRecords:
+    def _request_records(self, now: Instant) -> ChainRecords:
         reports = read_reports(self._storage)
         records = ChainRecords(reports, self.records.presences, reports[-1].relay if reports else None)
 

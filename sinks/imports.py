@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile
 from sinks.folders import Folder
 from sinks.storage import Storage
@@ -33,8 +34,8 @@ class ImportRecord(msgspec.Struct, frozen=True, kw_only=True):
     files: Mapping[str, str]
     """The SHA-256 of each file, by its absolute path or URL."""
     options: Mapping[str, Any]
-    span: tuple[int, int]
-    """The first and last event time, in µs."""
+    span: tuple[Instant, Instant]
+    """The first and last event time."""
     began_lake: bool = False
     """Whether the lake was empty before this import. If so, all events of the lake come from recorded imports."""
     findings: ImportFindings

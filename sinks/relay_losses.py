@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile
 from contracts.wire.columns import Kind
 from sinks.folders import Folder
@@ -23,8 +24,8 @@ class LostEvent(NamedTuple):
     name: str | None = None
     flag: str | None = None
     """The key of a flag or an experiment."""
-    hour: int | None = None
-    """The start of the hour of its event time, in µs."""
+    hour: Instant | None = None
+    """The start of the hour of its event time."""
     is_published: bool = False
     """Whether the event was published, and only lacks a value."""
 

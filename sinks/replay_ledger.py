@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile, EvidenceError
 from contracts.wire.positions import PositionBlock, PositionSet, parse_position
 from sinks.folders import Folder
@@ -34,7 +35,7 @@ class _LedgerFile(msgspec.Struct, omit_defaults=True):
     replay: str = ""
     """The replay's ID. It makes the content unique, so that only one of two concurrent replays creates the file."""
     action: LedgerAction = "replay"
-    at: int = 0  # µs; 0 if an earlier version wrote it
+    at: Instant = 0  # 0 if an earlier version wrote it
     changed: dict[str, Any] = {}
     """What the replay corrected; see `RecordCorrection.as_json`."""
 
@@ -48,7 +49,7 @@ class _LedgerFile(msgspec.Struct, omit_defaults=True):
 class LedgerEntry(NamedTuple):
     """The summary of one command that has replayed, dismissed or restored dead letters."""
 
-    at: int
+    at: Instant
     action: LedgerAction
     letters: int
     changed: Mapping[str, Any]
@@ -106,9 +107,9 @@ class ReplayLedger:
         return sent
 
     def begin(
-        self, letters: PositionSet, ends: EndOffsets, at: int = 0, changed: Mapping[str, Any] | None = None
+        self, letters: PositionSet, ends: EndOffsets, at: Instant = 0, changed: Mapping[str, Any] | None = None
     ) -> None:
-        """Record that these letters are about to be sent, at a time in µs, and what was changed in them."""
+        """Record that these letters are about to be sent, at a time, and what was changed in them."""
         offsets = {topic: dict(topic_ends) for topic, topic_ends in ends.items()}
         begun = _LedgerFile(
             letters=[*letters.blocks()], ends=offsets, replay=self._replay_id, at=at, changed=dict(changed or {})
@@ -120,16 +121,16 @@ class ReplayLedger:
         """Record the dead letters of the current batch whose records have reached Kafka."""
         self._write(_DONE, _LedgerFile([*letters.blocks()]))
 
-    def dismiss(self, letters: PositionSet, at: int, *, undo: bool = False) -> None:
+    def dismiss(self, letters: PositionSet, at: Instant, *, undo: bool = False) -> None:
         """Record that nobody will fix these letters. With `undo`, restore them."""
         action: LedgerAction = "restore" if undo else "dismiss"
         self._record(self._replay_id, action, letters, at)
 
-    def note_sent_back(self, letters: PositionSet, at: int) -> None:
+    def note_sent_back(self, letters: PositionSet, at: Instant) -> None:
         """Record that another tool has sent these letters. The history shows that as a replay of its own."""
         self._record(f"{self._replay_id}-sent-back", "replay", letters, at)
 
-    def _record(self, command: str, action: LedgerAction, letters: PositionSet, at: int) -> None:
+    def _record(self, command: str, action: LedgerAction, letters: PositionSet, at: Instant) -> None:
         self._batch_number += 1
         # Only the `done` file lists the letters, so an interrupted command has no effect.
         self._write(_BEGUN, _LedgerFile(letters=[], ends={}, replay=command, action=action, at=at))

@@ -7,6 +7,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from contracts.durations import Instant
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -21,15 +22,15 @@ ShareSource = Literal["service", "plan", "traffic"]
 
 
 class WatchedVariation(msgspec.Struct):
-    """Whether the exposures of a variation arrive. A restarted responder continues from it. Times are µs."""
+    """Whether the exposures of a variation arrive. A restarted responder continues from it."""
 
     flag_key: str
     variation: str
     share: float
     source: ShareSource
-    since: int
+    since: Instant
     """When its last exposure arrived, or its share grew."""
-    noticed_at: int = 0
+    noticed_at: Instant = 0
     """When it was found silent; 0 while it is not."""
     has_witnesses: bool = False
     """Whether the units that came meanwhile prove the silence, which may then cause a rollback."""
@@ -37,13 +38,13 @@ class WatchedVariation(msgspec.Struct):
     """Whether exposures since then were dead letters."""
     sample: tuple[int, int] = (0, 0)
     """Its units among the flag's latest units, and the number of these, at its last exposure."""
-    steady_since: int = 0
+    steady_since: Instant = 0
     """When its latest 25 units began to arrive."""
     stops: tuple[int, ...] = ()
     """The last times when its steady traffic has stopped at once. A stop that recurs daily is listed once."""
-    ended_at: int = 0
+    ended_at: Instant = 0
     """When it was last known to have no users. Earlier exposures say nothing about its share."""
-    resumed_at: int = 0
+    resumed_at: Instant = 0
     """When the last gap in its exposures ended."""
     former_shares: tuple[tuple[int, float], ...] = ()
     """The last times when its share grew, each with the share until then."""

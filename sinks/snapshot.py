@@ -9,7 +9,7 @@ from typing import Final, Self
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.errors import DamagedFile, EvidenceError, FilesReplaced, UnknownFlag
 from contracts.flag_files.changes import epochs, has_several_epochs
 from contracts.flags import Contract
@@ -78,13 +78,13 @@ class LakeSnapshot:
         return flags
 
     @cached_property
-    def fact_window(self) -> int:
-        """The longest window that a fact may have, in µs."""
+    def fact_window(self) -> Duration:
+        """The longest window that a fact may have."""
         return max((contract.window_us for contract in self.contracts), default=0)
 
     @cached_property
-    def time_limits(self) -> tuple[int, int]:
-        """About when the flag's first and last events happened, in µs. Both times err on the early side."""
+    def time_limits(self) -> tuple[Instant, Instant]:
+        """About when the flag's first and last events happened. Both times err on the early side."""
         times = [day_of(file) for file in self.files if file.table in {"facts", "events", "unjoined"}]
         for _, segment in self.segments:
             times += [segment.min_event_time, segment.flags.get(self.flag or "", segment.max_event_time)]
@@ -120,20 +120,22 @@ class TableSelection:
     tables: Collection[str]
     flag: str | None = None
     """Only files that may have rows of this flag."""
-    since: int = 0
-    """A time in µs. Only the files of that day and of later days are selected."""
+    since: Instant = 0
+    """Only the files of this day and of later days are selected."""
 
 
-def take_snapshot(storage: Storage, flag: str | None = None, longest_window: int = 0, since: int = 0) -> LakeSnapshot:
+def take_snapshot(
+    storage: Storage, flag: str | None = None, longest_window: Duration = 0, since: Instant = 0
+) -> LakeSnapshot:
     """Return the current snapshot of a flag, or of all flags. Opens no table file and no segment.
 
-    `longest_window` (µs) is the longest window of any metrics that are not in the lake's contracts. Raises UnknownFlag,
+    `longest_window` is the longest window of any metrics that are not in the lake's contracts. Raises UnknownFlag,
     FilesReplaced, or DamagedFile if a segment of the flag is missing.
     """
     return locate_files(storage, list_snapshot(storage, flag, longest_window, since))
 
 
-def list_snapshot(storage: Storage, flag: str | None, longest_window: int = 0, since: int = 0) -> LakeSnapshot:
+def list_snapshot(storage: Storage, flag: str | None, longest_window: Duration = 0, since: Instant = 0) -> LakeSnapshot:
     """Like `take_snapshot`, but do not look for the files. Narrow the snapshot, and then call `locate_files`."""
     manifests = newest_manifests(storage)
     contracts = stored_contracts(storage, manifests, flag)
@@ -173,7 +175,7 @@ def locate_files(storage: Storage, snapshot: LakeSnapshot) -> LakeSnapshot:
     return replace(snapshot, files=files, missing=missing)
 
 
-def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: int = 0) -> LakeSnapshot:
+def with_newer_files(storage: Storage, snapshot: LakeSnapshot, longest_window: Duration = 0) -> LakeSnapshot:
     """Return the same snapshot in today's files, for a read that takes longer than workers keep its files.
 
     Workers move records from file to file, but a record keeps its offset. So the snapshot still consists of the records
@@ -247,8 +249,8 @@ def group_partitions(snapshot: LakeSnapshot, min_rows: int) -> list[LakeSnapshot
     return [_only_partitions(snapshot, partitions[first::count]) for first in range(count)]
 
 
-def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str]:
-    """Return the `flags` that may have events since a time in µs. Reads only the manifests."""
+def active_flags(storage: Storage, flags: Sequence[str], since: Instant) -> list[str]:
+    """Return the `flags` that may have events since a time. Reads only the manifests."""
     manifests = newest_manifests(storage)
     recent = _list_files(storage, manifests).filter(_is_since(since) & (pc.field("table") != "unit_events"))
     tags = set[str]()
@@ -260,8 +262,8 @@ def active_flags(storage: Storage, flags: Sequence[str], since: int) -> list[str
     return [flag for flag in flags if ANY_FLAG in tags or flag_tag(flag) in tags]
 
 
-def longest_window_of(contract: Contract) -> int:
-    """Return the longest metric window of a flag file in µs, including metrics that facts do not carry."""
+def longest_window_of(contract: Contract) -> Duration:
+    """Return the longest metric window of a flag file, including metrics that facts do not carry."""
     windows = [metric.window_us for metric in contract.plain_metrics]
     return max([contract.window_us, *windows])
 
@@ -330,8 +332,8 @@ def _list_files(storage: Storage, manifests: Sequence[Manifest]) -> pa.Table:
     return pa.concat_tables([ARCHIVE_SCHEMAS["files"].empty_table(), *lists])
 
 
-def _is_since(time: int) -> pc.Expression:
-    """Return a filter that selects the table files from the day of `time` (µs) onwards."""
+def _is_since(time: Instant) -> pc.Expression:
+    """Return a filter that selects the table files from the day of `time` onwards."""
     directory = pc.list_element(pc.split_pattern(pc.field("name"), "/"), 2)
     return directory >= f"dt={to_datetime(time).date()}"
 
@@ -346,7 +348,7 @@ def _as_files(listed: pa.Table) -> list[FileRef]:
     return [FileRef(**row) for row in listed.drop_columns("columns").to_pylist()]
 
 
-def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], window: int) -> list[FileRef]:
+def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], window: Duration) -> list[FileRef]:
     """Return the files with rows of a flag, and the files with flagless records from the time that the flag ran."""
     has_flag = _may_have(flag) & (pc.field("table") != "unit_events")
     flag_files = _as_files(listed.filter(has_flag))
@@ -363,7 +365,7 @@ def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], w
     return flag_files + [file for file in without_flag if _may_overlap(file, since, until)]
 
 
-def _may_overlap(file: FileRef, since: int, until: int) -> bool:
+def _may_overlap(file: FileRef, since: Instant, until: Instant) -> bool:
     if file.min_event_time is not None and file.max_event_time is not None:
         return file.max_event_time >= since and file.min_event_time <= until
     arrived = day_of(file)

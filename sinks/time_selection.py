@@ -1,9 +1,9 @@
-"""Decides from the manifests which files may have records of some spans of time. Times are µs."""
+"""Decides from the manifests which files may have records of some spans of time."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.tables import day_of
@@ -27,7 +27,7 @@ class TimeSelection:
     def has_segment(self, segment: SegmentRef) -> bool:
         return self._overlaps(segment.min_event_time, segment.max_event_time)
 
-    def has_file(self, file: FileRef, fact_window: int) -> bool:
+    def has_file(self, file: FileRef, fact_window: Duration) -> bool:
         """Return whether a table file is selected, given the longest window of the flag's facts."""
         if file.table == "unit_events" and self.with_later_versions:
             arrived_until = day_of(file) + DAY
@@ -35,11 +35,11 @@ class TimeSelection:
                 return True
         return self._overlaps(*event_times_of(file, fact_window))
 
-    def _overlaps(self, first: int, last: int) -> bool:
+    def _overlaps(self, first: Instant, last: Instant) -> bool:
         return any(first < until and last >= since for since, until in self.spans)
 
 
-def event_times_of(file: FileRef, fact_window: int) -> tuple[int, int]:
+def event_times_of(file: FileRef, fact_window: Duration) -> tuple[int, int]:
     """Return limits for the event times in a table file, given the longest window of the flag's facts."""
     if file.min_event_time is not None and file.max_event_time is not None:
         return file.min_event_time, file.max_event_time

@@ -1,4 +1,4 @@
-"""What each worker records about itself in the lake, so that pages and readouts need no Kafka. Times are µs."""
+"""What each worker records about itself in the lake, so that pages and readouts need no Kafka."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -6,6 +6,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from contracts.durations import Duration, Instant
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -30,7 +31,7 @@ class RelayReport(msgspec.Struct, frozen=True):
     """The source topic in which the relays are furthest behind."""
 
     topic: str
-    through: int
+    through: Instant
     """The time up to which the topic is relayed."""
     trouble: str = ""
     """Why the relay has paused, with the fix."""
@@ -41,15 +42,15 @@ class RulesReport(msgspec.Struct, frozen=True):
 
     flag: str
     rules: Literal["window", "segment"]
-    evaluated_through: int | None
-    since: int
+    evaluated_through: Instant | None
+    since: Instant
     """The `through` of the previous report. For new rules, it is the time at which a worker first had them."""
     problem: str = ""
     """Why a rule fails or its signal cannot be published, with the fix."""
-    failing_since: int | None = None
+    failing_since: Instant | None = None
 
     @property
-    def through(self) -> int:
+    def through(self) -> Instant:
         """The time from which the rules' delay counts. A restart of the worker does not reset it."""
         return self.since if self.problem else max(self.since, self.evaluated_through or 0)
 
@@ -61,8 +62,8 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     version: str
     status: WorkerStatus
-    seen_at: int
-    checkpoint_interval: int
+    seen_at: Instant
+    checkpoint_interval: Duration
     complete_through: Mapping[int, int]
     """For every partition, a time before which all published records are in the lake, as far as this worker knows."""
     owned: Mapping[int, OwnedPartitionReport]
@@ -74,21 +75,21 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it ran with `--stop-at-end`, and has stopped at the end of its input."""
 
     @property
-    def report_interval(self) -> int:
+    def report_interval(self) -> Duration:
         """The time between two reports: half a checkpoint interval."""
         return max(self.checkpoint_interval, _MIN_INTERVAL) // 2
 
     @property
-    def usual_delay(self) -> int:
+    def usual_delay(self) -> Duration:
         """The longest ordinary wait of a record for its checkpoint: 1.5 checkpoint intervals."""
         return 3 * self.report_interval
 
     @property
-    def max_delay(self) -> int:
+    def max_delay(self) -> Duration:
         """The delay from which people are warned: 2.5 checkpoint intervals, which leave time for a takeover."""
         return 5 * self.report_interval
 
-    def is_running(self, now: int) -> bool:
+    def is_running(self, now: Instant) -> bool:
         """Return whether the worker has neither stopped nor missed two reports."""
         return self.status == "running" and now - self.seen_at <= 2.5 * self.report_interval
 
@@ -110,7 +111,7 @@ def read_reports(storage: Storage) -> list[WorkerReport]:
     return sorted(reports, key=lambda report: report.seen_at)
 
 
-def complete_through(reports: Iterable[WorkerReport], partition: int) -> int:
+def complete_through(reports: Iterable[WorkerReport], partition: int) -> Instant:
     """Return the latest time before which a partition's records are known to be in the lake; 0 if none is known."""
     return max((report.complete_through.get(partition, 0) for report in reports), default=0)
 

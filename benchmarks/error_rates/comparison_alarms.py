@@ -1,6 +1,7 @@
 """Simulates rules that compare with control: how often they roll back wrongly, and how soon they find harm.
 
-`python -m benchmarks.error_rates.comparison_alarms` prints the tables in benchmarks/error-rates.md; takes about half an hour.
+`python -m benchmarks.error_rates.comparison_alarms` prints the tables in benchmarks/error-rates.md.
+It takes about half an hour.
 """
 
 import argparse

@@ -1,7 +1,8 @@
 """Runs the worker and records how long its event loops are blocked, and how long its checkpoints take.
 
-python -m benchmarks.harness.watched READINGS ARGUMENTS..., with arguments and environment of `evidence worker`. Appends the
-readings to the file, one JSON object a line. If a loop is blocked for more than 0.2 s, the stacks go to stderr.
+python -m benchmarks.harness.watched READINGS ARGUMENTS..., with arguments and environment of `evidence worker`.
+Appends the readings to the file, one JSON object a line.
+If a loop is blocked for more than 0.2 s, the stacks go to stderr.
 """
 
 import asyncio

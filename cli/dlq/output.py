@@ -10,7 +10,7 @@ from rich.table import Table
 from rich.text import Text
 
 from contracts.dead_letters import REASONS, DeadLetter, read_problems, wrong_field
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.text.formatting import duration
 from contracts.text.one_line import safe_bytes, safe_text, shorten
 from contracts.times import format_time
@@ -38,7 +38,7 @@ _REASON_WIDTH: Final = max(map(len, REASONS))  # characters
 
 @dataclass(slots=True)
 class LetterGroup:
-    """Dead letters with the same topic, reason, flag, variation and wrong field. Times are µs."""
+    """Dead letters with the same topic, reason, flag, variation and wrong field."""
 
     topic: str
     reason: str
@@ -48,8 +48,8 @@ class LetterGroup:
     letters: int = 0
     recent: int = 0
     """The number of dead letters in the last ten minutes. If it is above 0, records are still being refused."""
-    first: int = 2**62
-    last: int = 0
+    first: Instant = 2**62
+    last: Instant = 0
     position: Position = (1, "", 0, 0)
     """The position of the newest record."""
     message: str = ""
@@ -60,8 +60,8 @@ class LetterGroup:
         return format_position(self.position)
 
 
-def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
-    """Return the groups, largest first; `now` is in µs."""
+def count_letters(letters: Iterable[DeadLetter], now: Instant) -> list[LetterGroup]:
+    """Return the groups, largest first."""
     groups: dict[tuple[str, str, str | None, str | None, str | None], LetterGroup] = {}
     for letter in letters:
         key = letter.topic, letter.reason, letter.flag, letter.variation, wrong_field(letter.details)
@@ -81,7 +81,7 @@ def count_letters(letters: Iterable[DeadLetter], now: int) -> list[LetterGroup]:
     return sorted(groups.values(), key=lambda group: (-group.letters, group.topic, group.reason))
 
 
-def groups_table(groups: Sequence[LetterGroup], now: int) -> Table:
+def groups_table(groups: Sequence[LetterGroup], now: Instant) -> Table:
     """Return two or three lines for each group, which fit into 80 columns unless a name is long."""
     table = Table.grid(padding=(0, 2, 0, 0))
     table.add_column(justify="right", no_wrap=True)

@@ -11,6 +11,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
+from contracts.durations import Instant
 from contracts.text.formatting import amount, count_of
 from contracts.text.one_line import safe_text
 from contracts.times import format_time, to_datetime
@@ -32,8 +33,8 @@ _BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 _EIGHTHS: Final = 8
 
 
-def render_incidents(statuses: Sequence[IncidentStatus], now: int) -> RenderableType:
-    """Return a table of incidents, first those that need attention. `now` is in µs."""
+def render_incidents(statuses: Sequence[IncidentStatus], now: Instant) -> RenderableType:
+    """Return a table of incidents, first those that need attention."""
     if not statuses:
         return Text("No signals. To see how close a flag's rules came to firing: evidence backtest FLAG")
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
@@ -59,7 +60,7 @@ def render_incidents(statuses: Sequence[IncidentStatus], now: int) -> Renderable
     return Group(table, Text(f"{older}\nTo explain an incident or a signal: evidence signals ID", "dim"))
 
 
-def render_incident(status: IncidentStatus, where: Json | None, now: int) -> RenderableType:
+def render_incident(status: IncidentStatus, where: Json | None, now: Instant) -> RenderableType:
     """Return an incident's extent, where it is, and its newest signals."""
     incident = status.incident
     extent = incident_words.describe_extent(incident, now)
@@ -82,7 +83,7 @@ def render_incident(status: IncidentStatus, where: Json | None, now: int) -> Ren
 
 
 def render_explanation(
-    explanation: Json, now: int, trace_url: str | None = None, rollback: RollbackRecord | None = None
+    explanation: Json, now: Instant, trace_url: str | None = None, rollback: RollbackRecord | None = None
 ) -> RenderableType:
     """Return what happened, a chart of it, what to do, traces of affected units, and how to see the events.
 

@@ -22,6 +22,7 @@ from typing import Any, Final, Literal
 
 from pydantic import BaseModel
 
+from contracts.durations import Instant
 from contracts.flags import Contract, ContractBook
 from contracts.yaml.lines import YamlFile, read_yaml
 
@@ -68,7 +69,7 @@ class ContractChange:
 
 
 def changes(
-    old: ContractBook, new: ContractBook, now_us: int, have_ended: Mapping[str, bool] = MappingProxyType({})
+    old: ContractBook, new: ContractBook, now_us: Instant, have_ended: Mapping[str, bool] = MappingProxyType({})
 ) -> list[ContractChange]:
     """Return what changed from the old contracts to the new ones, worst first, then by file and line.
 
@@ -164,11 +165,11 @@ def _change_of_whole_flag(contract: Contract, action: str) -> ContractChange:
     )
 
 
-def _is_live(contract: Contract, now_us: int) -> bool:
+def _is_live(contract: Contract, now_us: Instant) -> bool:
     return not contract.states or contract.state_at(now_us) in _LIVE_STATES
 
 
-def _compare_fields(before: Contract, after: Contract, now_us: int) -> Iterator[ContractChange]:
+def _compare_fields(before: Contract, after: Contract, now_us: Instant) -> Iterator[ContractChange]:
     is_live = _is_live(before, now_us)
     old = _fields(before)
     new = _fields(after)
@@ -196,7 +197,7 @@ def _compare_fields(before: Contract, after: Contract, now_us: int) -> Iterator[
         yield ContractChange(effect, after.flag_key, yaml.file, yaml.line(path), ".".join(path), description, restarts)
 
 
-def _restarts(path: Path, before: Contract, after: Contract, now_us: int) -> bool:
+def _restarts(path: Path, before: Contract, after: Contract, now_us: Instant) -> bool:
     """Return whether a new value of a field restarts a comparison of a live experiment."""
     match path:
         case ("experiment", "key") | ("flag", "assignment", "unit"):

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from pydantic.alias_generators import to_snake
 
-from contracts.durations import DAY, HOUR, MINUTE, format_duration
+from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant, format_duration
 from contracts.flag_files.fields import (
     FREE_TEXT_FIELDS,
     ComparisonRule,
@@ -365,8 +365,8 @@ def _check_lookback(contract: Contract, rule: RollbackRule) -> Iterator[str]:
             pass
 
 
-def max_rule_length(contract: Contract, rule: RollbackRule) -> int:
-    """Return the longest `window` or `for` whose events workers keep, in µs."""
+def max_rule_length(contract: Contract, rule: RollbackRule) -> Duration:
+    """Return the longest `window` or `for` whose events workers keep."""
     kept = (contract.window_us + HOUR) // _lookback_factor(rule) // _MIN_RULE_WINDOW * _MIN_RULE_WINDOW
     return max(kept, _SILENCE_WITH_ANY_WINDOW)
 
@@ -376,7 +376,7 @@ def _lookback_factor(rule: RollbackRule) -> int:
     return _TELEMETRY_LOOKBACK_FACTOR if isinstance(rule, TelemetryRule) else 1
 
 
-def _check_length(contract: Contract, rule: RollbackRule, field: str, length: int) -> Iterator[str]:
+def _check_length(contract: Contract, rule: RollbackRule, field: str, length: Duration) -> Iterator[str]:
     """Check the duration in a rule's field."""
     if length < _MIN_RULE_WINDOW:
         yield "covers less than a minute, so its events may not have arrived; use 10m"
@@ -462,5 +462,5 @@ def _check_decision_date(contract: Contract, experiment: Experiment, today: date
         yield "decision-date", path, f"{decision} is before the first result, on {first}; choose a later date"
 
 
-def _to_date(microseconds: int) -> date:
+def _to_date(microseconds: Instant) -> date:
     return datetime.fromtimestamp(min(microseconds, MAX_TIME) // 1_000_000, UTC).date()

@@ -13,7 +13,7 @@ from typing import Annotated, Final, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Discriminator, Field, Tag, WithJsonSchema
 from pydantic.alias_generators import to_camel
 
-from contracts.durations import DAY, Duration
+from contracts.durations import DAY, Duration, DurationText
 from contracts.events import EventTime, Name
 from contracts.flag_files.exclusions import ExclusionEntry
 from contracts.metrics.aggregates import AGGREGATES, Aggregate, aggregate_traits
@@ -27,7 +27,7 @@ _DAY_FORM: Final = "^[0-9]{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])$"
 _DAY: Final = re.compile("[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
-def _validate_window(microseconds: int) -> int:
+def _validate_window(microseconds: Duration) -> Duration:
     if not 0 < microseconds <= _MAX_WINDOW:
         raise ValueError("must be longer than 0s and at most 90d")
     return microseconds
@@ -62,7 +62,7 @@ VariationName = Annotated[
     BeforeValidator(_restore_variation_name),
     WithJsonSchema({"type": ["string", "boolean", "integer"], "minLength": 1, "maxLength": 256}),
 ]
-WindowLength = Annotated[Duration, AfterValidator(_validate_window)]
+WindowLength = Annotated[DurationText, AfterValidator(_validate_window)]
 Day = Annotated[
     date, BeforeValidator(_parse_date), WithJsonSchema({"type": "string", "format": "date", "pattern": _DAY_FORM})
 ]

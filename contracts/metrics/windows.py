@@ -2,6 +2,8 @@
 
 from typing import NamedTuple, Self
 
+from contracts.durations import Duration, Instant
+
 
 class MetricWindow(NamedTuple):
     """The shortest and the longest length of a metric window, in µs. They differ only with `minimumWindow`.
@@ -14,13 +16,13 @@ class MetricWindow(NamedTuple):
     maximum: int
 
     @classmethod
-    def fixed(cls, length: int) -> Self:
+    def fixed(cls, length: Duration) -> Self:
         return cls(length, length)
 
     @property
     def counts_later_visits(self) -> bool:
         return self.minimum < self.maximum
 
-    def length(self, entered_at: int, grows_until: int) -> int:
+    def length(self, entered_at: Instant, grows_until: Instant) -> Duration:
         """Return the length of one unit's window."""
         return min(max(grows_until - entered_at, self.minimum), self.maximum)

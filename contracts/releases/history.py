@@ -8,6 +8,7 @@ from typing import Literal
 
 from msgspec.structs import replace
 
+from contracts.durations import Instant
 from contracts.releases.plan import STAGES, Stage
 from contracts.releases.steps import OutageRecord, Split, Step, StepTerms
 
@@ -82,8 +83,8 @@ class ReleaseHistory:
         return self.last if self.last and self.last.is_pending else None
 
     @property
-    def pending_since(self) -> int | None:
-        """When the pending step was approved, or the first of the equal steps that it has replaced, in µs."""
+    def pending_since(self) -> Instant | None:
+        """When the pending step was approved, or the first of the equal steps that it has replaced."""
         pending = self.pending
         if pending is None:
             return None

@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal, get_args
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema
 from pydantic.alias_generators import to_camel
 
-from contracts.durations import DAY, Duration
+from contracts.durations import DAY, Duration, DurationText
 from contracts.events import Name
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.wire.forms import as_text
@@ -48,7 +48,7 @@ def _read_percentage(value: object) -> float:
     return round(share, SHARE_DIGITS)
 
 
-def _validate_duration(microseconds: int) -> int:
+def _validate_duration(microseconds: Duration) -> Duration:
     if not 0 < microseconds <= _MAX_DURATION:
         raise ValueError("must be longer than 0s and at most 366d")
     return microseconds
@@ -69,7 +69,7 @@ Percentage = Annotated[
     BeforeValidator(_read_percentage),
     WithJsonSchema({"type": "string", "pattern": _PERCENT, "examples": ["5%"]}),
 ]
-StageLength = Annotated[Duration, AfterValidator(_validate_duration)]
+StageLength = Annotated[DurationText, AfterValidator(_validate_duration)]
 Audience = Annotated[
     dict[Name, tuple[str, ...]],
     BeforeValidator(_read_audience),

@@ -10,6 +10,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
+from contracts.durations import Duration, Instant
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.flag_files.model_names import is_same_model
 from contracts.releases.plan import SHARE_DIGITS, STAGES, Stage, StepKind
@@ -21,8 +22,8 @@ split, and `verified` once the traffic shows it. It is `dropped` if its approval
 flag service is not as the release left it, or rejects the change.
 """
 
-WRITE_TIME: Final = 30_000_000
-"""How long a responder may take to change a flag, in µs. After that time, another responder tries again."""
+WRITE_TIME: Final[Duration] = 30_000_000
+"""How long a responder may take to change a flag. After that time, another responder tries again."""
 
 BY_PLAN: Final = "the plan"
 """The approver of an automatic step."""
@@ -103,7 +104,7 @@ class StepTerms(Struct, frozen=True, kw_only=True):
     candidate: str
     route: RouteParts
     control_route: RouteParts
-    test_us: int | None
+    test_us: Duration | None
     """The length of the A/B test."""
     is_inferred: bool = False
     """Whether the step is of version 0.6.0, which recorded only the version of the flag file."""
@@ -185,21 +186,21 @@ class Step(Struct, frozen=True, kw_only=True):
         return self.status in {"applied", "verified"}
 
     @property
-    def approved_us(self) -> int:
-        """`approved_at` in µs, in which the responder computes all times."""
+    def approved_us(self) -> Instant:
+        """`approved_at`, in which the responder computes all times."""
         return to_microseconds(self.approved_at)
 
     @property
-    def begun_us(self) -> int | None:
+    def begun_us(self) -> Instant | None:
         return to_microseconds(self.begun_at) if self.begun_at else None
 
     @property
-    def since_us(self) -> int:
+    def since_us(self) -> Instant:
         """From when the split applies, or else the time of the approval."""
         return to_microseconds(self.since or self.approved_at)
 
     @property
-    def settled_us(self) -> int:
+    def settled_us(self) -> Instant:
         """When the step was settled, or else approved."""
         return to_microseconds(self.settled_at or self.approved_at)
 

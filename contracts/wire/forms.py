@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from pydantic_core import from_json
 
+from contracts.durations import Instant
 from contracts.events import MODELS, Event
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 from contracts.wire.columns import Kind
@@ -168,8 +169,8 @@ def _make_odd_field(name: str, why: str, value: Json) -> OddField:
     return field
 
 
-def unix_time(value: Json) -> int | None:
-    """Return a Unix time, given as a number or as numeric text, in µs; None for other values."""
+def unix_time(value: Json) -> Instant | None:
+    """Return a Unix time, given as a number or as numeric text; None for other values."""
     if isinstance(value, str):
         return epoch_time(float(value)) if _NUMBER.fullmatch(value) else None
     return epoch_time(value) if type(value) in {int, float} else None

@@ -14,6 +14,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.errors import ContractError, LakeError, SettingsError
 from contracts.flags import Contract, load_contract
 from operations.audit.generations import audit_earlier_generations, restrict_to_current, units_of_partition
@@ -40,13 +41,13 @@ def audit(
     topics: AuditedTopics | None,
     *,
     partitions: Collection[int] | None = None,
-    since: int | None = None,
+    since: Instant | None = None,
     progress: Progress = no_progress,
 ) -> AuditReport:
     """Audit the lake, or some of its partitions. Without `topics`, check only that its files are consistent.
 
     If a topic does not hold all records any more, units with earlier records are left out, and the report says so.
-    With `since` (µs), only the later closes are repeated; see `scope`.
+    With `since`, only the later closes are repeated; see `scope`.
 
     Raises LakeError if there is no lake, SettingsError if it lacks one of the partitions, KafkaUnavailable and
     StorageUnavailable.

@@ -1,8 +1,9 @@
-"""An event in plain Python. Times are µs since the epoch."""
+"""An event in plain Python."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from contracts.durations import Instant
 from contracts.records import Headers
 
 
@@ -13,7 +14,7 @@ class AuditedEvent:
     kind: str
     topic: str
     offset: int
-    event_time: int
+    event_time: Instant
     flag_key: str
     unit_id: str
     variation: str

@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.errors import LakeError
 from contracts.wire.partitioners import murmur2_partition
 from operations.audit.offsets import SCHEMAS, VIEWS
@@ -110,14 +110,14 @@ def restrict_to_current(tables: ScratchTables, manifest: Manifest) -> None:
     tables.restrict("facts", f'"partition" = {manifest.partition} AND checkpoint > {manifest.inherited.seq}')
 
 
-def _oldest_relevant_start(manifests: Iterable[Manifest]) -> int:
+def _oldest_relevant_start(manifests: Iterable[Manifest]) -> Instant:
     """Return the start of the oldest window that can affect an event of the current generation."""
     inheritances = [manifest.inherited for manifest in manifests if manifest.inherited]
     horizons = [horizon for inheritance in inheritances for horizon in inheritance.horizons.values()]
     return min((horizon.decided_through - 2 * horizon.longest_window for horizon in horizons), default=0)
 
 
-def _read_with_retries(storage: Storage, manifest: Manifest, since: int) -> _EarlierRows:
+def _read_with_retries(storage: Storage, manifest: Manifest, since: Instant) -> _EarlierRows:
     """Read a partition's rows of earlier generations. If a file was replaced, retry with the newest manifest."""
     for _ in range(_MAX_ATTEMPTS - 1):
         try:
@@ -127,7 +127,7 @@ def _read_with_retries(storage: Storage, manifest: Manifest, since: int) -> _Ear
     return _read_earlier_rows(storage, manifest, since)
 
 
-def _read_earlier_rows(storage: Storage, manifest: Manifest, since: int) -> _EarlierRows:
+def _read_earlier_rows(storage: Storage, manifest: Manifest, since: Instant) -> _EarlierRows:
     """Collect what a partition's files and open events hold from earlier generations.
 
     Offsets are collected from all files. Units and windows are collected only from the days that end after `since`.

@@ -1,7 +1,7 @@
 """The join in plain Python: one unit of one flag at a time, by the rules of docs/joining.md.
 
 It is the reference for the audit and for the property tests, and shares no code with the worker's join.
-Times are µs since the epoch, durations µs, intervals half-open.
+Intervals are half-open.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from operations.audit.events import AuditedEvent
 from operations.audit.packed_rows import PackedRows, RowList
@@ -24,29 +25,29 @@ class FlagClose(NamedTuple):
     """A checkpoint that closed fact windows in a partition, with the event-time limits that applied to one flag."""
 
     checkpoint: int
-    cutoff: int
+    cutoff: Instant
     """The watermark minus the allowed lateness: a window that ends by then closes."""
-    max_cutoff: int
+    max_cutoff: Instant
     """The greatest `cutoff` of this close and all earlier closes."""
     everything: bool
     """Whether this close ignores `cutoff`: it closes all fact windows, and gives every open event its fate."""
     next_full_close: int
     """The index of the next close that closes all windows, which may be this close."""
-    longest_window: int
+    longest_window: Duration
     """The longest fact window of any contract version in use; 0 if there is none yet."""
-    earliness: int
+    earliness: Duration
     """How long before the start of a window an outcome or guardrail may happen and still join it."""
-    strict_through: int
+    strict_through: Instant
     """`earliness` applies only to fact windows that end after this time.
 
     Earlier windows were closed without that tolerance.
     """
-    late_through: int
+    late_through: Instant
     """A newly read outcome or guardrail is late if its event time is at or before this time.
 
     For an exposure, the limit is this time plus `earliness`.
     """
-    decided_through: int
+    decided_through: Instant
     """Every event up to this time has its fate after this close."""
 
 
@@ -64,17 +65,17 @@ class AuditedWindow:
     """A fact window `[start, end)` of one variation."""
 
     variation: str
-    start: int
-    end: int
+    start: Instant
+    end: Instant
     is_closed: bool = False
 
 
 class InheritedProgress(NamedTuple):
     """The event times up to which earlier generations had processed a flag."""
 
-    closed_through: int
-    decided_through: int
-    strict_through: int
+    closed_through: Instant
+    decided_through: Instant
+    strict_through: Instant
 
 
 class TrustedCloses(NamedTuple):
@@ -272,7 +273,7 @@ class UnitJoin:
                 windows.append(AuditedWindow(event.variation, event.event_time, self._window_end_of(event)))
         self._are_windows_current = True
 
-    def _overlapping_windows(self, start: int, end: int) -> Iterator[AuditedWindow]:
+    def _overlapping_windows(self, start: Instant, end: Instant) -> Iterator[AuditedWindow]:
         """Yield the windows that share an instant with `[start, end)`, in order for each variation."""
         for windows in self._windows.values():
             index = bisect_right(windows, start, key=attrgetter("end"))
@@ -328,7 +329,7 @@ class UnitJoin:
         """Add an event to the unjoined rows."""
         self.rows.unjoined.append(unjoined_row(event, reason, self._partition, self._contracts[event.contract_version]))
 
-    def _window_end_of(self, exposure: AuditedEvent) -> int:
+    def _window_end_of(self, exposure: AuditedEvent) -> Instant:
         """Return the end of the window that the exposure would open."""
         return exposure.event_time + self._contracts[exposure.contract_version].window_us
 

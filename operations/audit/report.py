@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
+from contracts.durations import Instant
 from contracts.text.formatting import noun_for, plural
 from contracts.times import format_time
 from sinks.committing.manifest import Gap
@@ -98,14 +99,14 @@ class AuditCheck:
 class AuditReport:
     """Collects the results of all checks."""
 
-    def __init__(self, lake_id: str, since: int | None = None) -> None:
+    def __init__(self, lake_id: str, since: Instant | None = None) -> None:
         self.lake_id = lake_id
         self.since = since
         self.left_out = dict.fromkeys(("offsets", "files", "facts"), 0)
         """How many of each are not audited, because they are before `since`."""
         self.partitions: list[int] = []
-        self.kept_since: dict[str, int] = {}
-        """For events and facts: the time (µs) before which retention has deleted them."""
+        self.kept_since: dict[str, Instant] = {}
+        """For events and facts: the time before which retention has deleted them."""
         self.gaps = list[Gap]()
         self._checks = {name: AuditCheck(name) for name in CHECKS}
 
@@ -139,7 +140,7 @@ class AuditReport:
         """Add to the number of items that `since` leaves out."""
         self.left_out[items] += number
 
-    def record_retention(self, table: str, since: int) -> None:
+    def record_retention(self, table: str, since: Instant) -> None:
         """Record that retention has deleted a table's rows before `since`, which is 0 if it has deleted nothing."""
         if since > self.kept_since.get(table, 0):
             self.kept_since[table] = since

@@ -1,4 +1,4 @@
-"""The rows of the lake's tables that events become, in plain Python. Times are µs since the epoch."""
+"""The rows of the lake's tables that events become, in plain Python."""
 
 from collections.abc import Sequence
 from operator import attrgetter, itemgetter
@@ -6,6 +6,7 @@ from sys import intern
 from typing import Any, Final, assert_never
 
 from contracts.dead_letters import REPLAYED_HEADER
+from contracts.durations import Duration, Instant
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
 from contracts.wire.markers import UNREADABLE_PREFIX
@@ -135,7 +136,7 @@ def _kept_attributes(event: AuditedEvent, contract: Contract) -> dict[str, str]:
     return {name: text for name, text in attributes.items() if name in kept_names}
 
 
-def _state_at(instant: int, contract: Contract) -> str | None:
+def _state_at(instant: Instant, contract: Contract) -> str | None:
     """Return the state of the experiment at a time, None before the first."""
     begun = [state for state, since in contract.states if since <= instant]
     return begun[-1] if begun else None
@@ -200,8 +201,8 @@ def fact_metrics(
     return metrics
 
 
-def _is_read_by(metric: Metric, outcome: AuditedEvent, age: int) -> bool:
-    """Return whether a metric counts an outcome that happened `age` µs after the first exposure."""
+def _is_read_by(metric: Metric, outcome: AuditedEvent, age: Duration) -> bool:
+    """Return whether a metric counts an outcome that happened `age` after the first exposure."""
     if outcome.event != metric.event or age >= metric.window_us:
         return False
     if metric.after_us and age < metric.after_us:

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from operations.audit.lake_files import read_intact
 from sinks.committing.manifest import Close, FileRef, Manifest
 from sinks.formats.parquet import writer_checkpoint
@@ -34,14 +34,14 @@ class AuditScope:
     """By topic. Other topics are audited from their start."""
     trusted_closes: int = 0
     """How many of the partition's first closes are not repeated."""
-    since: int | None = None
+    since: Instant | None = None
     """In the next close, the windows that were due by this time are trusted too. After a backlog, it spans days."""
 
 
 def scope_since(
-    storage: Storage, manifest: Manifest, files: Sequence[FileRef], closes: Sequence[Close], since: int
+    storage: Storage, manifest: Manifest, files: Sequence[FileRef], closes: Sequence[Close], since: Instant
 ) -> AuditScope:
-    """Return what is needed to repeat the closes after the watermark reached `since`, in µs. Raises FilesMoved."""
+    """Return what is needed to repeat the closes after the watermark reached `since`. Raises FilesMoved."""
     watermarks = [close.closed_through for close in closes if close.closed_through <= since]
     if not watermarks:
         has_all_facts = not any(horizon.facts_since for horizon in manifest.horizons.values())
@@ -77,12 +77,12 @@ def scope_since(
     return AuditScope(selected, first_offsets, len(trusted), since)
 
 
-def _has_facts(file: FileRef, since: int) -> bool:
+def _has_facts(file: FileRef, since: Instant) -> bool:
     return file.table == "facts" and day_of(file) + DAY > since
 
 
 def _lowest_offsets(
-    storage: Storage, manifest: Manifest, files: Sequence[FileRef], windows_since: int
+    storage: Storage, manifest: Manifest, files: Sequence[FileRef], windows_since: Instant
 ) -> Iterator[tuple[str, int]]:
     """Yield for each file and topic the lowest offset in the windows that began from a time on."""
     for file in files:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from contracts.durations import HOUR, MINUTE, SECOND
+from contracts.durations import HOUR, MINUTE, SECOND, Duration
 from contracts.flags import ALLOWED_EARLINESS, Metric
 from contracts.wire.spellings import find_number
 from operations.audit.events import AuditedEvent
@@ -94,7 +94,7 @@ def _latency(call: AuditedEvent) -> float | None:
     return find_number(call.values, "latencyMs")
 
 
-def _duration(call: AuditedEvent) -> int:
+def _duration(call: AuditedEvent) -> Duration:
     return int(min(max(_latency(call) or 0, 0) * 1_000, HOUR))
 
 

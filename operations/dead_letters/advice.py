@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from contracts.dead_letters import DeadLetter, RecordRefusal, read_problems, wrong_field
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Instant
 from contracts.events import MODELS, Event, Exposure
 from contracts.flags import Contract, ContractBook
 from contracts.records import Record
@@ -159,7 +159,7 @@ class DeadLetterAdviser:
         renamed_values = [repr(shaped.fields.get(name)) for name in renamed if name not in holding_key]
         return shaped.shape, *time_fixes, *holding_key, *renamed_values
 
-    def _clock_fixes(self, letter: DeadLetter, event_time: int) -> list[_ReplayOption]:
+    def _clock_fixes(self, letter: DeadLetter, event_time: Instant) -> list[_ReplayOption]:
         """Return the shift for an event that was dated in the future; nothing for other events."""
         ahead = event_time - min(letter.timestamp_us, letter.failed_at_us)
         if letter.reason != "future_timestamp" and ahead <= self.settings.max_future:
@@ -267,7 +267,7 @@ class _SentRecord(NamedTuple):
     fields: Mapping[str, Any]
     unit: str | None
     """Its unit ID, or else its key."""
-    published_at: int
+    published_at: Instant
 
     def text(self, name: str) -> str:
         """Return a field as text, under any of its spellings; empty if it is absent."""
@@ -289,7 +289,7 @@ class _SentRecord(NamedTuple):
         return next(equal_to_key, None) or closest_name(name, custom_fields)
 
 
-def _timestamp_fix(value: str, published_at: int) -> _ReplayOption:
+def _timestamp_fix(value: str, published_at: Instant) -> _ReplayOption:
     """Return the correction for an invalid timestamp: usually, to drop it and use the time of publication.
 
     If the timestamp only lacks its zone, and the event was published later than any zone explains, assume UTC instead.

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pydantic_core import from_json, to_json
 
 from contracts.dead_letters import CHANGED_HEADER, TIMESTAMP_HEADER, DeadLetter
-from contracts.durations import parse_duration
+from contracts.durations import Duration, parse_duration
 from contracts.errors import SettingsError
 from contracts.events import MODELS
 from contracts.flags import ContractBook
@@ -39,8 +39,8 @@ class RecordCorrection:
 
     fields: Mapping[str, str] = field(default_factory=dict)
     """New values by field, as typed. The worker converts them as needed. An empty value removes the field."""
-    shift: int | None = None
-    """Added to the event time, in µs. 0 confirms that the time is right."""
+    shift: Duration | None = None
+    """Added to the event time. 0 confirms that the time is right."""
     book: ContractBook = NO_FLAGS
     renames: Mapping[str, str] = field(default_factory=dict)
     """Maps old field names to new names."""
@@ -210,8 +210,8 @@ def _parse_zone(name: str | None) -> ZoneInfo | None:
         raise SettingsError(f"--zone {str(name)[:80]!r} is not a time zone; write it as UTC or Europe/Berlin") from None
 
 
-def _parse_shift(text: str) -> int:
-    """Return a duration with or without a sign in µs; SettingsError for other text."""
+def _parse_shift(text: str) -> Duration:
+    """Return a duration with or without a sign; SettingsError for other text."""
     sign = -1 if text.startswith(("-", "−")) else 1
     try:
         return sign * parse_duration(text.lstrip("+-−"))

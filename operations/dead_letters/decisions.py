@@ -20,6 +20,7 @@ from contracts.dead_letters import (
     DeadLetter,
     RecordRefusal,
 )
+from contracts.durations import Duration, Instant
 from contracts.flags import ContractBook
 from contracts.records import Header, Record
 from contracts.times import MAX_TIME, format_time
@@ -91,7 +92,7 @@ class _ValidEvent(NamedTuple):
     """A record that the worker would accept."""
 
     partition: int
-    time: int
+    time: Instant
     is_deleted: bool
     is_late: bool
 
@@ -135,10 +136,10 @@ class ReplayJudge:
         self.refused = _refused_positions(settings.lake)
         """The records that workers have refused."""
 
-    def decide(self, letters: Sequence[DeadLetter], sent: PositionSet, now: int) -> list[ReplayDecision]:
+    def decide(self, letters: Sequence[DeadLetter], sent: PositionSet, now: Instant) -> list[ReplayDecision]:
         """Return a decision for each dead letter.
 
-        `sent` has the positions of the records that were already replayed, and `now` is in µs.
+        `sent` has the positions of the records that were already replayed.
         """
         events = self._decode(letters, now)
         decisions = []
@@ -164,7 +165,9 @@ class ReplayJudge:
             return ReplayDecision("removed")
         return None
 
-    def _decide_by_content(self, letter: DeadLetter, event: _ValidEvent | RecordRefusal, now: int) -> ReplayDecision:
+    def _decide_by_content(
+        self, letter: DeadLetter, event: _ValidEvent | RecordRefusal, now: Instant
+    ) -> ReplayDecision:
         """Decide by the decoded record: send it, unless it is incomplete, refused again, deleted or in the future."""
         if letter.is_expired:
             return ReplayDecision("expired")
@@ -209,7 +212,7 @@ class ReplayJudge:
         with read_with_retries(self._lake, query_fates, flag_views=False) as fates:
             return fates
 
-    def _decode(self, letters: Sequence[DeadLetter], now: int) -> dict[int, _ValidEvent | RecordRefusal]:
+    def _decode(self, letters: Sequence[DeadLetter], now: Instant) -> dict[int, _ValidEvent | RecordRefusal]:
         """Decode each letter's record as a worker would now. Return the results by the letter's index."""
         results: dict[int, _ValidEvent | RecordRefusal] = {}
         for topic, kind in self._kinds.items():
@@ -238,7 +241,7 @@ class ReplayJudge:
     def _are_late(self, events: pa.RecordBatch, partitions: npt.ArrayLike) -> Booleans:
         """Return which events are older than every window that is still open in their partition."""
 
-        def late_through(flag_key: str, partition: int) -> int:
+        def late_through(flag_key: str, partition: int) -> Instant:
             """Return the latest event time that is too late for a flag's facts in a partition; 0 if there is none."""
             contract = self._decoder.book.flags.get(flag_key)
             manifest = self._manifests.get(partition)
@@ -263,15 +266,15 @@ def replay_headers(letter: DeadLetter) -> list[Header]:
     ]
 
 
-def suggest_shift(ahead: int) -> str:
-    """Return the `--shift` that corrects a clock which is `ahead` µs fast: `-2h` for 119 minutes, `-7m` for 7."""
+def suggest_shift(ahead: Duration) -> str:
+    """Return the `--shift` that corrects a clock which is `ahead` fast: `-2h` for 119 minutes, `-7m` for 7."""
     minutes = max(1, round(ahead / 60_000_000))
     hours = round(minutes / 60)
     is_whole_hours = hours > 0 and abs(minutes - 60 * hours) <= _PUBLISH_DELAY_MINUTES
     return f"-{hours}h" if is_whole_hours else f"-{minutes}m"
 
 
-def _published_at(letter: DeadLetter) -> int:
+def _published_at(letter: DeadLetter) -> Instant:
     """Return when the record was published: its Kafka timestamp, or its refusal if that is earlier."""
     return min(letter.timestamp_us, letter.failed_at_us)  # the producer's clock may be ahead
 

@@ -4,7 +4,7 @@ import math
 from typing import Final, NamedTuple
 
 from contracts.dead_letters import DeadLetter
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.text.formatting import duration
 from contracts.times import format_time
 from readout.observe.data_quality.orphans import MAX_CLOCK_ERROR
@@ -23,8 +23,8 @@ _NEAREST_EXPOSURE: Final = """
 class ExposureGap(NamedTuple):
     """The time of an event without an exposure, and the time of its unit's nearest exposure, in µs."""
 
-    happened_at: int
-    exposed_at: int | None
+    happened_at: Instant
+    exposed_at: Instant | None
 
     @property
     def hours_behind(self) -> int | None:

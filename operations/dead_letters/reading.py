@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from contracts.dead_letters import DLQ_SUFFIX, FALLBACK_PARTITION, REASONS, DeadLetter, wrong_field
-from contracts.durations import parse_duration
+from contracts.durations import Instant, parse_duration
 from contracts.errors import SettingsError, TopicsUnfit
 from contracts.times import parse_time
 from contracts.wire.columns import KINDS, Kind
@@ -24,10 +24,10 @@ class DeadLetterFilter:
     flags: Sequence[str] = ()
     origins: Sequence[str] = ()
     """Positions of records, in the format of `DeadLetter.origin`."""
-    since: int | None = None
-    """Selects records that were refused at or after this time, in µs."""
-    until: int | None = None
-    """Selects records that were refused before this time, in µs."""
+    since: Instant | None = None
+    """Selects records that were refused at or after this time."""
+    until: Instant | None = None
+    """Selects records that were refused before this time."""
     variations: Sequence[str] = ()
     fields: Sequence[str] = ()
     """Selects records by their first wrong field."""
@@ -69,8 +69,8 @@ class DeadLetterFilter:
         )
 
 
-def parse_time_or_age(text: str | None, now: int) -> int | None:
-    """Return a time in µs, given as RFC 3339 or as its age, such as `2h`; SettingsError for other text."""
+def parse_time_or_age(text: str | None, now: Instant) -> Instant | None:
+    """Return a time, given as RFC 3339 or as its age, such as `2h`; SettingsError for other text."""
     if text is None:
         return None
     for parse in (parse_time, lambda age: now - parse_duration(age)):

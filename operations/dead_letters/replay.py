@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from contracts.dead_letters import REPLAYED_HEADER, DeadLetter
+from contracts.durations import Instant
 from contracts.wire.positions import PositionSet, parse_position
 from operations.dead_letters.decisions import (
     ReplayDecision,
@@ -29,7 +30,7 @@ def replay_letters(  # noqa: PLR0913 - one argument for each step
     outbox: RetryingProducer | None,
     ends: EndOffsets,
     changed: Mapping[str, Any] | None = None,
-    clock: Callable[[], int],
+    clock: Callable[[], Instant],
     successor: Callable[[str], str] = lambda topic: topic,
 ) -> ReplaySummary:
     """Call `decide` on the letters, and publish the valid records. Without an `outbox`, publish nothing.

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from contracts.dead_letters import DeadLetter, named_position
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.wire.positions import Position, PositionSet
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 
@@ -63,7 +63,7 @@ class SentBackLetters:
             position = self._copies[position].original
         return position
 
-    def _search(self, since: int) -> None:
+    def _search(self, since: Instant) -> None:
         starts = self._offsets_since(since)
         spans = {}
         for partition, (first, end) in self._unread.items():

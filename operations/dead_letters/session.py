@@ -10,6 +10,7 @@ from uuid import uuid4
 import numpy as np
 
 from contracts.dead_letters import DeadLetter
+from contracts.durations import Instant
 from contracts.wire.columns import KINDS
 from contracts.wire.positions import PositionSet
 from operations.dead_letters.corrections import OldValues, RecordCorrection
@@ -96,7 +97,7 @@ class ReplaySession:
                     originals.append(letter)
                     yield corrected
 
-        def decide(letters: Sequence[DeadLetter], sent: PositionSet, now: int) -> list[ReplayDecision]:
+        def decide(letters: Sequence[DeadLetter], sent: PositionSet, now: Instant) -> list[ReplayDecision]:
             decisions = judge.decide(letters, sent, now)
             if by_hand := self._sent_back.among(_unsettled(letters, decisions), judge.refused):
                 if outbox is not None:

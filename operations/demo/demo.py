@@ -20,7 +20,7 @@ from typing import Final
 
 from rich.console import Console
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, load_contract
 from contracts.times import to_datetime
@@ -109,7 +109,7 @@ class _TrafficPart:
     """A version of the flag file, and the messages that a worker reads under it."""
 
     contract: Contract
-    edited_at: int | None
+    edited_at: Instant | None
     """When the flag file was edited; None if it is unchanged from the previous part."""
     messages: Sequence[SyntheticMessage]
     worker_options: Sequence[str] = ()
@@ -157,7 +157,7 @@ def contract_for(example: str, today: date) -> str:
     return _DATE.sub(lambda match: (date.fromisoformat(match[1]) + shift).isoformat(), example)
 
 
-def _split_traffic(home: Path, now_us: int, traffic: PlantedTraffic) -> list[_TrafficPart]:
+def _split_traffic(home: Path, now_us: Instant, traffic: PlantedTraffic) -> list[_TrafficPart]:
     """Divide the traffic into three parts, each for one worker process.
 
     The second part begins when the flag file raises the candidate's share. The third part includes the late records.
@@ -174,7 +174,7 @@ def _split_traffic(home: Path, now_us: int, traffic: PlantedTraffic) -> list[_Tr
     ]
 
 
-def _flag_file(home: Path, now_us: int, share: float) -> Contract:
+def _flag_file(home: Path, now_us: Instant, share: float) -> Contract:
     """Return the demo's flag file with this allocation for the candidate."""
     text = contract_for(EXAMPLE.read_text(encoding="utf-8"), to_datetime(now_us).date())
     return load_contract(with_ramp(text, now_us, share), str(home / "flags" / EXAMPLE.name))
@@ -218,7 +218,7 @@ def _run_parts(home: Path, parts: Sequence[_TrafficPart]) -> None:
                 _run_worker(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
 
 
-def _edit_flag_file(lake: Path, contract: Contract, edited_at: int) -> None:
+def _edit_flag_file(lake: Path, contract: Contract, edited_at: Instant) -> None:
     """Write the flag file, and record the edit as a worker would have at that time.
 
     A worker dates a new version by its own clock, so the readout would show both edits as made after the test.

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from contracts.durations import DAY, HOUR, MINUTE, SECOND
+from contracts.durations import DAY, HOUR, MINUTE, SECOND, Instant
 from contracts.fates import UNJOINED_REASONS
 from contracts.flags import Contract
 from contracts.times import format_time
@@ -56,7 +56,7 @@ class PlantedTraffic:
 
 
 def generate_traffic(
-    rng: random.Random, now_us: int, contract: Contract, *, events: int = 20_000, partitions: int = 6
+    rng: random.Random, now_us: Instant, contract: Contract, *, events: int = 20_000, partitions: int = 6
 ) -> PlantedTraffic:
     """Return about `events` messages of the four days before `now_us`, for topics of `partitions` partitions.
 
@@ -79,14 +79,14 @@ class _Conversation:
 
     unit: str
     variation: str
-    at: int
+    at: Instant
 
 
 @dataclass(frozen=True, slots=True)
 class _SentMessage:
     """A message, when it arrives, and its fate: joined, by_unit, rerouted or a reason."""
 
-    arrival: int
+    arrival: Instant
     in_second_part: bool
     fate: str
     message: SyntheticMessage
@@ -95,7 +95,7 @@ class _SentMessage:
 class _Script:
     """Collects the messages and the expected facts. Times are whole milliseconds, in µs."""
 
-    def __init__(self, rng: random.Random, now_us: int, contract: Contract, partitions: int) -> None:
+    def __init__(self, rng: random.Random, now_us: Instant, contract: Contract, partitions: int) -> None:
         self.rng = rng
         self.factory = EventFactory(rng, contract, WORSE)
         self.now = now_us
@@ -119,15 +119,15 @@ class _Script:
                 self._units.add(unit)
                 return unit
 
-    def draw_variation(self, at: int) -> str:
+    def draw_variation(self, at: Instant) -> str:
         """Return the variation of a unit that first comes at this time."""
         return "candidate" if self.rng.random() < share_at(at, self.now) else "control"
 
-    def time_between(self, start: int, end: int) -> int:
+    def time_between(self, start: Instant, end: Instant) -> Instant:
         """Return a random time in this range, in whole milliseconds."""
         return self.rng.randrange(start, end) // 1_000 * 1_000
 
-    def time_after(self, at: int, minutes: float) -> int:
+    def time_after(self, at: Instant, minutes: float) -> Instant:
         """Return a random time after `at`. The delay has a median of `minutes`, and is at most three hours."""
         delay_minutes = min(self.rng.lognormvariate(math.log(minutes), 0.7), 180.0)
         return at + max(1_000, int(delay_minutes * MINUTE) // 1_000 * 1_000)
@@ -137,7 +137,7 @@ class _Script:
         self._facts.update((variation, mark) for mark in ("facts", *marks))
 
     def start_conversation(
-        self, *marks: str, latest: int | None = None, any_unit: bool = False, **changes: object
+        self, *marks: str, latest: Instant | None = None, any_unit: bool = False, **changes: object
     ) -> _Conversation:
         """Send the exposures of a new unit at a random time up to `latest`, and expect a fact with these marks.
 
@@ -185,7 +185,7 @@ class _Script:
         self,
         conversation: _Conversation,
         fate: str = "joined",
-        at: int | None = None,
+        at: Instant | None = None,
         *,
         held_back: bool = False,
         partition: int = ANY_PARTITION,
@@ -210,7 +210,7 @@ class _Script:
         kind: str,
         unit: str,
         body: Mapping[str, Any] | bytes | None,
-        at: int,
+        at: Instant,
         fate: str = "joined",
         *,
         held_back: bool = False,

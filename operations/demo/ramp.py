@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.flag_files.fields import State
 from contracts.times import to_datetime
 
@@ -18,8 +18,8 @@ class RampStage:
     share: float
     """The candidate's share of the units."""
 
-    def start(self, now_us: int) -> int:
-        """Return when the stage began, in µs."""
+    def start(self, now_us: Instant) -> Instant:
+        """Return when the stage began."""
         return now_us - self.hours_ago * HOUR
 
 
@@ -31,12 +31,12 @@ STAGES: Final = (INTERNAL, CANARY, TEST, RAMP)
 """The stages are short, so that the traffic is dense enough for the fallback rule: 200 units within four hours."""
 
 
-def share_at(at_us: int, now_us: int) -> float:
+def share_at(at_us: Instant, now_us: Instant) -> float:
     """Return the candidate's share at a time of the release."""
     return next(stage.share for stage in reversed(STAGES) if stage.start(now_us) <= at_us)
 
 
-def with_ramp(flag_file: str, now_us: int, share: float) -> str:
+def with_ramp(flag_file: str, now_us: Instant, share: float) -> str:
     """Return the example flag's text with the times of these stages, and `share` as the candidate's allocation."""
     for stage in INTERNAL, CANARY, TEST:
         start = f"{to_datetime(stage.start(now_us)):%Y-%m-%dT%H:%M:%SZ}"

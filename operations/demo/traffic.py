@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
 
+from contracts.durations import Instant
 from contracts.flag_files.fields import GuardrailRule
 from contracts.flags import Contract, Metric, Route
 from contracts.times import format_time
@@ -95,7 +96,7 @@ class EventFactory:
         stable = random.Random(f"{self.contract.flag_key} {unit}")  # noqa: S311  # an assignment, not a secret
         return stable.choices(self.assigned, [*self.allocation.values()])[0]
 
-    def exposure(self, unit: str, variation: str, at_us: int) -> dict[str, Any]:
+    def exposure(self, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
         """Return an exposure with the variation's route in the contract."""
         route = self.contract.variations[variation]
         eligible = self.contract.eligible_segment
@@ -118,16 +119,16 @@ class EventFactory:
         control = self.contract.variations.get(self.contract.control or "", Route())
         return {"modelRoute": control.model_route or "unnamed", "fallbackUsed": True, "reason": "model timed out"}
 
-    def outcome(self, unit: str, variation: str, at_us: int) -> dict[str, Any]:
+    def outcome(self, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
         """Return an outcome with a value for each metric of one of the contract's outcome events."""
         event = self._rng.choice(list(self._metrics)) if self._metrics else "outcome"
         return self._outcome(event, unit, variation, at_us)
 
-    def all_outcomes(self, unit: str, variation: str, at_us: int) -> list[dict[str, Any]]:
+    def all_outcomes(self, unit: str, variation: str, at_us: Instant) -> list[dict[str, Any]]:
         """Return one outcome for each of the contract's outcome events."""
         return [self._outcome(event, unit, variation, at_us) for event in self._metrics]
 
-    def _outcome(self, event: str, unit: str, variation: str, at_us: int) -> dict[str, Any]:
+    def _outcome(self, event: str, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
         """Return an outcome of this name, with a random value for each metric that reads it."""
         values = {
             metric.field: self._value(metric, unit, variation)
@@ -136,7 +137,7 @@ class EventFactory:
         }
         return self._event(event, unit, variation, at_us) | values
 
-    def ticket_event(self, unit: str, variation: str, at_us: int) -> dict[str, Any] | None:
+    def ticket_event(self, unit: str, variation: str, at_us: Instant) -> dict[str, Any] | None:
         """Return the ticket system's event, which names no flag, if this unit's ticket is reopened."""
         stable = random.Random(f"ticket of {unit}")  # noqa: S311  # not a secret
         if stable.random() >= self._quality(variation).reopened:
@@ -144,7 +145,7 @@ class EventFactory:
         event_id = f"{stable.getrandbits(64):016x}"
         return {"event": _REOPENED, "eventId": event_id, "unitId": unit, "timestamp": format_time(at_us)}
 
-    def guardrail(self, unit: str, variation: str, at_us: int) -> dict[str, Any]:
+    def guardrail(self, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
         """Return a guardrail event that is not severe."""
         name, severity = self._rng.choice(
             (("slow_answer", "warning"), ("off_topic", "info"), ("unsafe_answer", "info"))
@@ -152,7 +153,7 @@ class EventFactory:
         issue = {"guardrail": name, "value": True, "severity": severity, "confirmed": False}
         return self._event("ai_guardrail", unit, variation, at_us) | issue
 
-    def _event(self, event: str, unit: str, variation: str, at_us: int) -> dict[str, Any]:
+    def _event(self, event: str, unit: str, variation: str, at_us: Instant) -> dict[str, Any]:
         """Return the fields that all events of the flag have."""
         return {
             "event": event,
@@ -207,7 +208,7 @@ class PlantedHarm:
     """Harm that affects all variations except control, starting at an event time."""
 
     name: HarmName
-    begins_us: int
+    begins_us: Instant
 
 
 class LiveTraffic:
@@ -225,7 +226,7 @@ class LiveTraffic:
         self._planned_follow_ups: list[tuple[int, int, EventFactory, str, str]] = []
         self._count = 0
 
-    def messages_at(self, now_us: int) -> Iterator[SyntheticMessage]:
+    def messages_at(self, now_us: Instant) -> Iterator[SyntheticMessage]:
         """Yield the messages of the next event: an outcome that is due, or the exposure of a new unit.
 
         That is usually one message, and none during a planted silence. A duplicate adds a message, and so does a
@@ -254,12 +255,12 @@ class LiveTraffic:
         if kind == "outcome" and (reopened := factory.ticket_event(unit, variation, now_us)) is not None:
             yield SyntheticMessage(kind, unit.encode(), encode(reopened), now_us // 1_000)
 
-    def _harm_to(self, factory: EventFactory, variation: str, at_us: int) -> HarmName | None:
+    def _harm_to(self, factory: EventFactory, variation: str, at_us: Instant) -> HarmName | None:
         """Return the planted harm that affects a variation at this time, if any."""
         harm = self._harm
         return harm.name if harm and variation != factory.contract.control and at_us >= harm.begins_us else None
 
-    def _exposure(self, factory: EventFactory, unit: str, variation: str, now_us: int) -> dict[str, Any]:
+    def _exposure(self, factory: EventFactory, unit: str, variation: str, now_us: Instant) -> dict[str, Any]:
         """Return an exposure, and plan an outcome for most units whose call does not fail."""
         harm = self._harm_to(factory, variation, now_us)
         body = factory.exposure(unit, variation, now_us)
@@ -276,7 +277,7 @@ class LiveTraffic:
         return body
 
     def _follow_up_event(
-        self, factory: EventFactory, unit: str, variation: str, now_us: int
+        self, factory: EventFactory, unit: str, variation: str, now_us: Instant
     ) -> tuple[str, dict[str, Any]]:
         """Return the kind and body of the event that follows an exposure: an outcome, or rarely a guardrail event.
 

@@ -4,6 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from contracts.durations import Instant
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flag_files.model_names import model_name_fix
 from contracts.flags import ContractBook, Metric
@@ -38,7 +39,7 @@ class EventLog:
         self._fields = defaultdict[str, dict[str, float]](dict)  # by event
         self._refusals = Counter[tuple[str, str]]()
 
-    def describe(self, kind: Kind, records: Sequence[Record], now: int) -> Iterator[str]:
+    def describe(self, kind: Kind, records: Sequence[Record], now: Instant) -> Iterator[str]:
         """Yield a line for each new kind of event. A repeated refusal gets another line at 10, 100, … records."""
         batch = self._decoder.decode(kind, kind, records, now)
         for event in [*batch.events.to_pylist(), *batch.unit_events.to_pylist()]:

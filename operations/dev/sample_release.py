@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.releases.plan import SHARE_DIGITS
 from operations.demo.traffic import AnswerQuality, EventFactory, encode
@@ -44,7 +45,7 @@ class SampleRelease:
         flagd_file.write_text(json.dumps({"flags": {contract.flag_key: flag}}), encoding="utf-8")
 
     def play(
-        self, clock: Callable[[], int], stop: threading.Event, show: Callable[[str], None]
+        self, clock: Callable[[], Instant], stop: threading.Event, show: Callable[[str], None]
     ) -> Iterator[SyntheticMessage]:
         """Yield the messages in real time, until stopped."""
         for number, is_outage in enumerate(self._outage_schedule(show)):
@@ -52,7 +53,7 @@ class SampleRelease:
                 return
             yield from self.request(f"sample_{number}", clock(), is_outage=is_outage)
 
-    def request(self, unit: str, now: int, *, is_outage: bool) -> Iterator[SyntheticMessage]:
+    def request(self, unit: str, now: Instant, *, is_outage: bool) -> Iterator[SyntheticMessage]:
         """Yield the messages of one request of a new unit."""
 
         def message(kind: str, body: dict[str, Any]) -> SyntheticMessage:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.text.formatting import count_of, duration
 from contracts.times import format_time
@@ -80,7 +80,7 @@ def _confirm_clocks(sample: TopicsSample) -> Iterator[CheckResult]:
 
 
 def _wrong_clocks(
-    topic: SampledTopic, exposure_times: Mapping[tuple[str, str], int], now: int
+    topic: SampledTopic, exposure_times: Mapping[tuple[str, str], int], now: Instant
 ) -> Iterator[tuple[str, FindingDetail]]:
     """Yield a finding ID and a detail for each time zone or wrong clock that explains errors in the event times."""
     # Skip records whose Kafka timestamp has the wrong time unit, since event times cannot be compared with it.
@@ -160,7 +160,7 @@ def _zone_name(half_hours: int) -> str:
 
 
 def _clock_offsets(
-    events: Sequence[SampledEvent], exposure_times: Mapping[tuple[str, str], int] | None, now: int
+    events: Sequence[SampledEvent], exposure_times: Mapping[tuple[str, str], int] | None, now: Instant
 ) -> Integers:
     """Estimate how far each event's timestamp is ahead of the true time, in µs.
 

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
+from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.text.formatting import count_of
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, PassedCheck, SampleShare
@@ -145,7 +146,7 @@ def _predicts(trait: Integers, variation: Integers) -> bool:
     return degrees > 0 and statistic > degrees + _MIN_TARGETING_SCORE * math.sqrt(2 * degrees)
 
 
-def _is_randomised(contract: Contract, time: int) -> bool:
+def _is_randomised(contract: Contract, time: Instant) -> bool:
     """Return whether the flag file says that units get their variations at random."""
     return bool(contract.allocation) and (not contract.states or contract.state_at(time) in {"canary", "ab"})
 

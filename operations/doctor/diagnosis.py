@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from contracts.durations import Instant
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnknownFlag
 from operations.dead_letters.reading import parse_time_or_age
 from operations.doctor.clocks import check_clocks
@@ -130,7 +131,7 @@ def run_checks(
     return DoctorReport(sample, results)
 
 
-def _short_retention(settings: Settings, storage: Storage, now: int) -> list[RetentionShortfall] | None:
+def _short_retention(settings: Settings, storage: Storage, now: Instant) -> list[RetentionShortfall] | None:
     """Return the retention periods that are too short; None if the lake, which the doctor can do without, fails."""
     try:
         return known_shortfalls(settings, storage, now)

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.dead_letters import ORIGIN_HEADER, REPLAYED_HEADER, RecordRefusal
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Instant
 from contracts.errors import KafkaError
 from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
@@ -63,14 +63,14 @@ _MAP_COLUMNS: Final = ("values", "attributes")
 
 
 class SampledEvent(NamedTuple):
-    """A valid event. Times are in µs."""
+    """A valid event."""
 
     position: str  # topic/partition/offset
     partition: int
     key: bytes | None
-    record_time: int  # the time of the Kafka record, by the producer's or the broker's clock
+    record_time: Instant  # the time of the Kafka record, by the producer's or the broker's clock
     odd_fields: tuple[OddField, ...]  # fields that are ignored or missing, with the reason
-    time: int  # the event's own time
+    time: Instant  # the event's own time
     name: str  # the outcome's or guardrail's name, by which metrics select it
     flag: str
     unit: str
@@ -174,7 +174,7 @@ class TopicsSample:
     outcomes: SampledTopic
     guardrails: SampledTopic
     book: ContractBook
-    now: int
+    now: Instant
     lossy_settings: Sequence[TopicProblem] = ()
     """The topics' settings that lose events or may do so."""
     short_retention: Sequence[RetentionShortfall] | None = ()
@@ -188,8 +188,8 @@ class TopicsSample:
     def topic_of(self, metric: Metric) -> SampledTopic:
         return self.outcomes if metric.reads == "outcome" else self.guardrails
 
-    def command_to_read(self, since: int) -> str:
-        """Return the command that reads all records from a time (µs) on."""
+    def command_to_read(self, since: Instant) -> str:
+        """Return the command that reads all records from a time on."""
         return f"evidence doctor --since {max(self.now - since, 0) // HOUR + 1}h"
 
     @cached_property
@@ -325,16 +325,16 @@ def _by_flag(events: Iterable[SampledEvent]) -> defaultdict[str, list[SampledEve
 class SampleLimits:
     """How much to read: the newest records of each partition, or all since a time."""
 
-    newest: int
-    since: int | None = None  # µs
+    newest: Instant
+    since: Instant | None = None
     starts: Mapping[tuple[str, int], int] = field(default_factory=dict)  # the offset of `since`, by topic and partition
     seconds: float = 30.0
 
 
 def take_sample(
-    reader: TopicReader, settings: Settings, book: ContractBook, limits: SampleLimits, now: int
+    reader: TopicReader, settings: Settings, book: ContractBook, limits: SampleLimits, now: Instant
 ) -> TopicsSample:
-    """Read a sample of the three input topics; `now` is the current time in µs.
+    """Read a sample of the three input topics; `now` is the current time.
 
     A missing or unreadable topic raises no error. The sample records the problem instead.
     """
@@ -403,7 +403,7 @@ def _read_topic(  # noqa: PLR0913, PLR0917 - from where, what and until when
     topic: SampledTopic,
     spans: Mapping[tuple[str, int], OffsetSpan],
     decoder: BatchDecoder,
-    now: int,
+    now: Instant,
     deadline: float,
 ) -> None:
     """Decode the records in `spans` into the topic's events and refusals, until the deadline or the size limit.

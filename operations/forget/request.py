@@ -21,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile, Fenced
 from operations.forget.subjects import Attribute, units_with_attributes
 from sinks.committing.commit import detect_fencing
@@ -71,7 +72,7 @@ class ErasureRequest:
     keep_facts: bool = False
     has_sources: bool = False
     """Whether a relay is in use. A relay may publish a unit's old events later, with new Kafka timestamps."""
-    clock: Callable[[], int]
+    clock: Callable[[], Instant]
     new_id: Callable[[], str]
     progress: Progress = no_progress
 

@@ -11,6 +11,7 @@ import duckdb
 import msgspec
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.errors import SettingsError, UnreadableTable
 from contracts.flags import Contract, ContractBook
 from contracts.text.one_line import shorten
@@ -301,7 +302,7 @@ class ImportJob:
             flags = [flag] if flag else self._result.flags
             yield from map(row.placeholder, flags)
 
-    def _import_record(self, span: tuple[int, int]) -> ImportRecord:
+    def _import_record(self, span: tuple[Instant, Instant]) -> ImportRecord:
         return ImportRecord(
             flags=self._result.flags,
             files=self._history.files,

@@ -12,6 +12,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Duration, Instant
 from contracts.times import MAX_TIME, MIN_TIME, format_time
 from contracts.wire.columns import KINDS, Kind
 from sinks.query_streams import stream_batches
@@ -45,7 +46,7 @@ class SpooledEvent(NamedTuple):
     event: str | None
     """The event's name; None for the placeholder record of a skipped row."""
     unit_id: str
-    time: int | None
+    time: Instant | None
     identity: str | None
     """The event ID, or else "checksum@time" with an unsigned CRC-32."""
     value: bytes
@@ -58,7 +59,7 @@ class SkippedRow(NamedTuple):
     kind: Kind = "exposure"
     variation: str | None = None
     unit_id: str | None = None
-    time: int | None = None
+    time: Instant | None = None
 
     def placeholder(self, flag_key: str) -> SpooledEvent:
         """Return an invalid record for this row. Workers refuse it, so the readout counts the row as missing data."""
@@ -104,15 +105,15 @@ class EventSpool:
         [(count,)] = self._connection.sql(f"SELECT count(*) FROM spool WHERE {condition}").fetchall()
         return int(count)
 
-    def span(self) -> tuple[int, int]:
-        """Return the first and the last event time, in µs."""
+    def span(self) -> tuple[Instant, Instant]:
+        """Return the first and the last event time."""
         [(first, last)] = self._connection.sql(
             "SELECT min(time), max(time) FROM spool WHERE event IS NOT NULL"
         ).fetchall()
         return first or 0, last or 0
 
-    def longest_span(self) -> int:
-        """Return the longest time between two events of a unit, in µs."""
+    def longest_span(self) -> Duration:
+        """Return the longest time between two events of a unit."""
         query = "SELECT max(span) FROM (SELECT max(time) - min(time) AS span FROM spool GROUP BY unit_id)"
         [(span,)] = self._connection.sql(query).fetchall()
         return int(span or 0)

@@ -8,7 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from contracts.durations import parse_duration
+from contracts.durations import Duration, parse_duration
 from contracts.errors import SettingsError
 from contracts.flag_files.fields import Goal
 from contracts.flags import Contract, load_contract
@@ -50,8 +50,8 @@ class FlagProfile:
     variations: Counter[str] = field(default_factory=Counter)
     fields: dict[tuple[str, str], FieldProfile] = field(default_factory=dict)
     """The profile of each outcome field, by event name and field name."""
-    span: int = 0
-    """The longest time between the first and last event of a unit, in µs."""
+    span: Duration = 0
+    """The longest time between the first and last event of a unit."""
     experiment_key: str | None = None
 
 
@@ -300,7 +300,7 @@ def _aggregate_question(metric: _Metric, options: Sequence[MetricChoice]) -> Imp
     return ImportQuestion(f"A unit has several rows. How do their values of {cite(metric.name)} combine?", answers)
 
 
-def _experiment_fields(metrics: Sequence[_Metric], span: int, *, is_settled: bool) -> dict[str, Any]:
+def _experiment_fields(metrics: Sequence[_Metric], span: Duration, *, is_settled: bool) -> dict[str, Any]:
     """Return the metrics and rules of the experiment. A metric with an unknown goal does not become a guardrail."""
     # Use the shortest window that covers `span`, the longest time between a unit's events.
     window = next((window for window in _WINDOWS if parse_duration(window) > span), _WINDOWS[-1])

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
+from contracts.durations import Instant
 from contracts.flags import Contract, Metric, unit_kind
 from contracts.text.one_line import shorten
 from contracts.times import format_time, parse_time
@@ -123,7 +124,7 @@ class TableImport:
         self.layout.sheet.connection.execute("DROP TABLE parsed")
 
     @property
-    def _default_time(self) -> int:
+    def _default_time(self) -> Instant:
         """The event time of rows without a time: the start of the A/B test, or else a fixed date."""
         return dict(self.contract.states).get("ab", _UNDATED)
 

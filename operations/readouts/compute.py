@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from contracts.durations import Duration
 from contracts.errors import EvidenceError
 from operations.readouts.isolation.processes import ReadoutProcesses
 from pipeline.runtime.settings import Settings
@@ -89,8 +90,8 @@ def refresh_in_child(processes: ReadoutProcesses, settings: Settings, flag_key: 
     return ComputedReadout(*_run_in_child(processes, flag_key, refresh))
 
 
-def _run_in_child(processes: ReadoutProcesses, flag_key: str, function: Callable[[], _T]) -> tuple[_T | None, int]:
-    """Return a function's result and its CPU time in µs. A failure is logged once, and gives None."""
+def _run_in_child(processes: ReadoutProcesses, flag_key: str, function: Callable[[], _T]) -> tuple[_T | None, Duration]:
+    """Return a function's result and its CPU time. A failure is logged once, and gives None."""
     cpu_before = processes.cpu_s
     try:
         answer = processes.run(flag_key, function)

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Self
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.errors import LakeError, UnreadableTable
 from contracts.flags import Contract
 from contracts.times import to_datetime
@@ -22,13 +22,13 @@ from unit_metrics.lake.warehouse_rows import find_table_files
 class ReadoutFingerprint:
     """Everything that a flag's readout reads. Take it before the readout, so that no change in between is missed."""
 
-    at: int
-    """When it was taken, in µs."""
+    at: Instant
+    """When it was taken."""
     content: object
     """None if the lake is damaged or has just been compacted."""
 
     @classmethod
-    def read(cls, lake: str, flag_key: str, now: int) -> Self:
+    def read(cls, lake: str, flag_key: str, now: Instant) -> Self:
         """Return the current fingerprint of a flag. Raises UnknownFlag or StorageUnavailable."""
         try:
             return cls(now, _read_content(lake, flag_key, now))
@@ -45,7 +45,7 @@ class ReadoutFingerprint:
         return self.content == used.content and self.at - used.at < MAX_AGE
 
 
-def _read_content(lake: str, flag_key: str, now: int) -> object:
+def _read_content(lake: str, flag_key: str, now: Instant) -> object:
     storage = open_storage(lake)
     snapshot = list_snapshot(storage, flag_key)
     contract = snapshot.contracts[-1]

@@ -1,4 +1,4 @@
-"""Decides when a readout is computed again in the background, for the pages and for the responder. Times are µs.
+"""Decides when a readout is computed again in the background, for the pages and for the responder.
 
 A readout of eight days does not change in a minute. It is outdated when its flag file or its signals have changed, when
 its data has grown noticeably, and after an hour.
@@ -9,7 +9,7 @@ from collections.abc import Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.flags import Contract
 from readout.observe.release.checks import check_name
 from readout.observe.release.gate_results import gate_directory
@@ -36,11 +36,11 @@ class ComparisonBasis(NamedTuple):
     """Of the flag file that workers use. Each stage and exclusion of a plan makes a new version."""
     state: str | None
     is_decision_due: bool
-    deleted_at: int
+    deleted_at: Instant
     gap_count: int
 
     @classmethod
-    def of(cls, contract: Contract, manifests: Sequence[Manifest], now: int) -> Self:
+    def of(cls, contract: Contract, manifests: Sequence[Manifest], now: Instant) -> Self:
         return cls(
             version=contract.version,
             state=contract.state_at(now),
@@ -54,7 +54,7 @@ class ComparisonBasis(NamedTuple):
 class ReadoutInputs:
     """A summary of the data from which a flag's readout is computed."""
 
-    at: int
+    at: Instant
     basis: ComparisonBasis
     records: Mapping[str, int]
     """Approximate record counts; see `_count_records`."""
@@ -76,7 +76,7 @@ class ReadoutInputs:
         return has_grown or self.at - used.at >= MAX_AGE
 
 
-def last_deletion(manifests: Sequence[Manifest]) -> int:
+def last_deletion(manifests: Sequence[Manifest]) -> Instant:
     """Return when rows were last deleted on purpose; 0 if none were."""
     return max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
 
@@ -97,7 +97,7 @@ class ReadoutInputsReader:
         self.manifests: Sequence[Manifest] = ()
         """The snapshot of the last read."""
 
-    def read(self, contracts: Collection[Contract], now: int) -> dict[str, ReadoutInputs]:
+    def read(self, contracts: Collection[Contract], now: Instant) -> dict[str, ReadoutInputs]:
         """Return the inputs of each flag, from one snapshot of the manifests."""
         manifests = newest_manifests(self._storage)
         self.manifests = manifests
@@ -126,7 +126,7 @@ class ReadoutInputsReader:
             inputs[flag] = ReadoutInputs(now, basis, records[flag] + whole_lake_records, present)
         return inputs
 
-    def _read_plans(self, now: int) -> dict[str, Hashable]:
+    def _read_plans(self, now: Instant) -> dict[str, Hashable]:
         """Return, by flag, a tuple that changes with its plan, its steps and the responder's findings."""
         latest = {release.flag_key: release.plan for release in self._contracts.releases()}
         plans = {flag: version for flag, version in latest.items() if version}
@@ -141,7 +141,7 @@ class ReadoutInputsReader:
             for flag, version in plans.items()
         }
 
-    def _read_signals(self, now: int) -> defaultdict[str, list[Hashable]]:
+    def _read_signals(self, now: Instant) -> defaultdict[str, list[Hashable]]:
         """Return, by flag, a tuple for each signal that changes when it ends, is acknowledged or is rolled back."""
         acknowledgements = {key: review.acknowledgement for key, review in self._signals.reviews().items()}
         by_flag = defaultdict[str, list[Hashable]](list)

@@ -1,9 +1,9 @@
-"""Finds out how up to date the lake is, by comparing its offsets with the ends of the topics. Times are µs."""
+"""Finds out how up to date the lake is, by comparing its offsets with the ends of the topics."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from signals.failures import Failures
 from sinks.committing.lineage import newest_manifests
@@ -28,7 +28,7 @@ class LakeProgress:
         self.read_through = 0
         """A time before which all published records are in the lake; 0 if none is known yet."""
 
-    def has_reached(self, time: int, now: int) -> bool:
+    def has_reached(self, time: Instant, now: Instant) -> bool:
         """Return whether the lake has all records that were published before a time. Call it until it has."""
         if self.read_through < time and now >= self._next_look_at:
             self._next_look_at = now + min((now - time) // 10, MINUTE)  # workers may be down for days
@@ -36,7 +36,7 @@ class LakeProgress:
                 self._look(now)
         return self.read_through >= time
 
-    def _look(self, now: int) -> None:
+    def _look(self, now: Instant) -> None:
         """Note the end offsets of the topics as a mark, and find the newest mark that the lake has passed."""
         spans = {(topic, number): span for topic in self._topics for number, span in self._reader.spans(topic).items()}
         self._marks[now] = {partition: span.end for partition, span in spans.items() if span.first < span.end}

@@ -1,8 +1,8 @@
-"""Keeps the responder's readouts of large flags current between their comparisons. Times are µs."""
+"""Keeps the responder's readouts of large flags current between their comparisons."""
 
 from collections.abc import Callable, Mapping
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.times import to_datetime
 from operations.readouts.compute import ComputedReadout
 from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
@@ -20,7 +20,7 @@ class ReadoutRefresher:
         schedule: ReadoutSchedule,
         inputs_reader: ReadoutInputsReader,
         refresh: Callable[[str], ComputedReadout],
-        interval: int | None,
+        interval: Duration | None,
     ) -> None:
         """`interval` is as for the schedule."""
         self._schedule = schedule
@@ -29,7 +29,7 @@ class ReadoutRefresher:
         self._interval = interval
         self._next_at = 0
 
-    def step(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
+    def step(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
         """Refresh the readouts whose inputs have changed, if a round is due."""
         stamps = self._schedule.stamps.copy()
         usable = [key for key, stamp in stamps.items() if key in demands and now - stamp.inputs.at <= stamp.max_age]

@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from contracts.durations import Duration
 from contracts.flags import Contract, load_contract
 from contracts.times import to_microseconds
 from operations.readouts.inputs import ComparisonBasis
@@ -29,12 +30,12 @@ def find_comparison(  # noqa: PLR0913 - options
     now: datetime,
     *,
     experiment: str | None = None,
-    max_age: int | None = None,
+    max_age: Duration | None = None,
     may_be_outdated: bool = False,
 ) -> ObservedComparison | None:
     """Return the stored comparison of the flag's newest experiment; None if the caller must compute a readout.
 
-    `max_age` (µs) replaces `ComparisonStamp.max_age`. With `may_be_outdated`, a comparison with another basis is
+    `max_age` replaces `ComparisonStamp.max_age`. With `may_be_outdated`, a comparison with another basis is
     returned while a responder can replace it. It is marked, so it proposes no step.
     """
     storage = open_storage(lake)

@@ -1,11 +1,11 @@
-"""Keeps the responder's newest readout of each flag, for release steps and for notifications. Times are µs."""
+"""Keeps the responder's newest readout of each flag, for release steps and for notifications."""
 
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract
 from operations.readouts.compute import ComputedReadout
 from operations.readouts.inputs import MAX_DATA_GROWTH, ReadoutInputs, ReadoutInputsReader
@@ -40,9 +40,9 @@ class ReadoutDemand(NamedTuple):
     """A release plan needs a readout even while its flag has no traffic."""
     awaits_traffic: bool = False
     """Whether a step is not verified yet, so that any new record matters."""
-    read_through: int = 0
+    read_through: Instant = 0
     """An approved stage needs one readout with all records that were published before this time."""
-    current_at: int = 0
+    current_at: Instant = 0
     """It also needs a readout that was still current at this time."""
 
     @property
@@ -57,14 +57,14 @@ class ScheduledReadout:
 
     result: BaseReadout
     inputs: ReadoutInputs
-    read_through: int
+    read_through: Instant
     """The comparison has all records that were published before this time; 0 if that is unknown."""
-    duration: int = 0
+    duration: Duration = 0
     """How long the comparison took."""
-    lake_through: int = 0
+    lake_through: Instant = 0
     """Workers are known to have read up to this time since."""
 
-    def covers(self, read_through: int, current_at: int) -> bool:
+    def covers(self, read_through: Instant, current_at: Instant) -> bool:
         """Return whether the comparison has all records up to one time, and was still current at another time.
 
         It does not age while it is computed, as long as workers keep reading. For example, a comparison of the records
@@ -88,7 +88,7 @@ class ReadoutSchedule:
         settings: Settings,
         reader: TopicReader,
         compute: Callable[[str], ComputedReadout],
-        interval: int | None,
+        interval: Duration | None,
         health: HealthReader,
     ) -> None:
         """`interval` is the time between two rounds: by default a minute, or ten times the last round's CPU time."""
@@ -117,7 +117,7 @@ class ReadoutSchedule:
         self.failing: frozenset[str] = frozenset()
         """The flags whose last readout has failed. They have no entry in `newest`, so they take no step."""
 
-    def step(self, demands: Mapping[str, ReadoutDemand], clock: Callable[[], int]) -> None:
+    def step(self, demands: Mapping[str, ReadoutDemand], clock: Callable[[], Instant]) -> None:
         """Compute the readout that is needed most, if any is due."""
         now = clock()
         self._follow_health(demands, now)
@@ -149,7 +149,7 @@ class ReadoutSchedule:
             if refreshed.result.as_of >= newest.result.as_of and flag_key not in self.failing:
                 self.newest[flag_key] = replace(newest, result=refreshed.result, inputs=refreshed.inputs)
 
-    def _needs_readout_now(self, flag_key: str, demand: ReadoutDemand, now: int) -> bool:
+    def _needs_readout_now(self, flag_key: str, demand: ReadoutDemand, now: Instant) -> bool:
         """Return whether a step waits for records that the lake has, but the newest readout lacks."""
         needed = max(demand.read_through, demand.current_at)
         if not needed or flag_key in self.failing or not self._lake.has_reached(needed, now):
@@ -159,7 +159,7 @@ class ReadoutSchedule:
                 self.newest[flag_key] = newest = replace(newest, lake_through=self._lake.read_through)
         return newest is None or not newest.covers(demand.read_through, demand.current_at)
 
-    def _follow_health(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
+    def _follow_health(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
         """Discard a flag's readout when the flag becomes unguarded, so that no step is taken on an earlier readout."""
         health = self._health.read(now)
         unguarded = {flag_key for flag_key in demands if health.guard_of(flag_key).problem}
@@ -170,11 +170,11 @@ class ReadoutSchedule:
                 self.newest = {key: readout for key, readout in self.newest.items() if key not in unguarded}
             self._begin_round(demands, now)
 
-    def _next_round_at(self) -> int:
+    def _next_round_at(self) -> Instant:
         interval = self._interval or max(MINUTE, round(self._round_cpu / MAX_CPU_SHARE))
         return max(self._round_began_at, self._failed_at) + interval
 
-    def _begin_round(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
+    def _begin_round(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
         self._round_flags = {*demands}
         self._round_began_at = now
         self._round_cpu = 0
@@ -182,7 +182,7 @@ class ReadoutSchedule:
         with sharing_reads(self._round_reads):
             self._queue_outdated(demands, now)
 
-    def _queue_outdated(self, demands: Mapping[str, ReadoutDemand], now: int) -> None:
+    def _queue_outdated(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
         """Queue the flags that are in use and whose readout is outdated."""
         failed_before = self.failing
         self.failing = frozenset(demands)  # this stays if the lake cannot be read
@@ -205,7 +205,7 @@ class ReadoutSchedule:
         self._queue = {flag_key: inputs[flag_key] for flag_key in self._flags_in_use(outdated, now)}
         self.failing = failed_before.intersection(self._queue)
 
-    def _flags_in_use(self, demands: Mapping[str, ReadoutDemand], now: int) -> list[str]:
+    def _flags_in_use(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> list[str]:
         """Return the flags that have a plan, are at their offline gate, or whose verdicts can still change."""
         planned = [flag_key for flag_key, demand in demands.items() if demand.has_plan]
         others = {flag_key: demand.contract for flag_key, demand in demands.items() if not demand.has_plan}
@@ -215,7 +215,7 @@ class ReadoutSchedule:
         longest_window = max(contract.window.maximum for contract in others.values())
         return [*planned, *at_gate, *active_flags(self._storage, [*others], now - longest_window - DAY)]
 
-    def _update(self, flag_key: str, inputs: ReadoutInputs, clock: Callable[[], int]) -> None:
+    def _update(self, flag_key: str, inputs: ReadoutInputs, clock: Callable[[], Instant]) -> None:
         """Compute a flag's readout from all records, and keep it."""
         self._queue.pop(flag_key, None)
         began = clock()

@@ -1,4 +1,4 @@
-"""Keeps the newest comparison of each large flag in the lake, so that only the responder computes it. Times are µs.
+"""Keeps the newest comparison of each large flag in the lake, so that only the responder computes it.
 
 The file is only a cache. If it is missing, damaged, unreadable or from other code, readers compute their own readout.
 """
@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from contracts.durations import SECOND
+from contracts.durations import SECOND, Duration
 from contracts.errors import StorageUnavailable
 from operations.readouts.inputs import MAX_AGE, ReadoutInputs, last_deletion
 from sinks.committing.lineage import newest_manifests
@@ -36,7 +36,7 @@ class ComparisonStamp:
     inputs: ReadoutInputs
     cost: int
     """Its CPU time; on a Dask cluster, its duration."""
-    duration: int
+    duration: Duration
 
     def is_due(self, inputs: ReadoutInputs) -> bool:
         """Return whether the responder computes the next comparison: at once for a new basis, and else for new data."""
@@ -44,7 +44,7 @@ class ComparisonStamp:
         return inputs.basis != self.inputs.basis or (has_paused and inputs.has_new_data(self.inputs))
 
     @property
-    def max_age(self) -> int:
+    def max_age(self) -> Duration:
         """The age at which the next comparison is an hour overdue, so that readers stop relying on the responder.
 
         For example, a comparison of 2 minutes is repeated hourly, and is used for up to 2 hours and 2 minutes.
@@ -52,7 +52,7 @@ class ComparisonStamp:
         return max(MAX_AGE, self._pause) + self.duration + MAX_AGE
 
     @property
-    def _pause(self) -> int:
+    def _pause(self) -> Duration:
         return round(self.cost / MAX_CPU_SHARE)
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 from confluent_kafka import Message
 
+from contracts.durations import Instant
 from contracts.wire.columns import KINDS, Kind
 from contracts.wire.markers import DELETED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from operations.source_files.mapping import MappedEvent
@@ -36,7 +37,7 @@ _NUMBERED: Final = re.compile(r"#\d+$")
 class RetryCorrections:
     """Corrects published events that `evidence relay --retry` maps differently. Uses a temporary database."""
 
-    def __init__(self, now: int) -> None:
+    def __init__(self, now: Instant) -> None:
         self.uncorrected = 0
         """The number of changed events that cannot be corrected, so that their original version still counts."""
         self._now = now
@@ -46,8 +47,8 @@ class RetryCorrections:
     def close(self) -> None:
         self._database.close()
 
-    def read(self, settings: Settings, since: int) -> None:
-        """Load the events that were published since a time, in µs, into the temporary database."""
+    def read(self, settings: Settings, since: Instant) -> None:
+        """Load the events that were published since a time, into the temporary database."""
         topics = topic_offsets(settings)
         starts = offsets_since(settings, [*topics], since)
         # A start at the oldest record of a partition that has lost records may have missed events.

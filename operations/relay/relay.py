@@ -18,6 +18,7 @@ import msgspec
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 from confluent_kafka import KafkaError as Code
 
+from contracts.durations import Instant
 from contracts.errors import EvidenceError, KafkaError, KafkaUnavailable, RegistryUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
 from contracts.text.one_line import safe_text
@@ -50,7 +51,7 @@ class SourcePartition:
     """A partition that this relay owns."""
 
     next_offset: int
-    relayed_through: int
+    relayed_through: Instant
     """The event time up to which the partition has been relayed; 0 if that is not known yet."""
     stop_offset: int
     """The offset at which to stop."""

@@ -1,6 +1,6 @@
 """The fields of a source file, which says what another system's records mean, and the reader of such files.
 
-The descriptions also appear in the JSON Schema that editors read. `operations.source_files.mapping` applies a source file to records.
+The descriptions also appear in the JSON Schema that editors read. `mapping` applies a source file to records.
 """
 
 import json

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.metrics.conditions import Condition
 from contracts.times import MIN_TIME, to_datetime, to_microseconds
 from contracts.wire.columns import Kind
@@ -106,9 +106,9 @@ class SourceMapping:
         return tuple(dict.fromkeys(entry.possible_event for entry in self.entries))
 
     def apply(
-        self, record: Fields, record_id: str, record_time: int, sequence: int = 0, topic: str = ""
+        self, record: Fields, record_id: str, record_time: Instant, sequence: int = 0, topic: str = ""
     ) -> MappedRecord:
-        """Map a record to events. `record_id` and `record_time` (µs) are the defaults for their ID and time.
+        """Map a record to events. `record_id` and `record_time` are the defaults for their ID and time.
 
         The changes of a row are ordered by `record_time`, and then by `sequence`.
         """
@@ -134,7 +134,7 @@ class SourceMapping:
                 events.append(event)
         return MappedRecord(events, problem, lost)
 
-    def deletions(self, tombstone: Fields, record_time: int, sequence: int, topic: str) -> list[MappedEvent]:
+    def deletions(self, tombstone: Fields, record_time: Instant, sequence: int, topic: str) -> list[MappedEvent]:
         """Return the deletions for a tombstone (a record without a value): the rows whose ID is in its key."""
         events = []
         for entry in self.entries:
@@ -273,7 +273,7 @@ class CompiledChanges:
                 return event, f"{problem}; set the table's REPLICA IDENTITY to FULL"
         return event, fault
 
-    def markers(self, record: Fields, record_time: int, sequence: int, topic: str) -> dict[str, int]:
+    def markers(self, record: Fields, record_time: Instant, sequence: int, topic: str) -> dict[str, int]:
         """Return the fields that order the changes of a row, and that tell its table from others."""
         table_markers = self._table.markers(record, topic) if self._table else {}
         return {VERSION_MARKER: record_time, SEQUENCE_MARKER: sequence, **table_markers}

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from contracts.durations import Duration, Instant
 from contracts.errors import Fenced, OffsetsLost, WrongLake
 from contracts.records import TopicOffsets
 from contracts.times import record_time
@@ -62,8 +63,8 @@ class TopicAdoption:
     truncated: Collection[str] = ()
     """The topics that have lost records that the lake has read, whether or not new records have their offsets."""
     decoder: BatchDecoder
-    allowed_lateness: int
-    clock: Callable[[], int]
+    allowed_lateness: Duration
+    clock: Callable[[], Instant]
     new_id: Callable[[], str]
     progress: Callable[[int, int], None] = lambda _done, _all: None
     on_step: Callable[[str], None] = lambda _: None
@@ -209,7 +210,7 @@ class TopicAdoption:
                 until = self._first_record_time(committed.name, manifest.partition, retained)
                 yield self._gap(manifest, kind, "expired", retained.first, until)
 
-    def _first_record_time(self, topic: str, partition: int, retained: OffsetSpan) -> int:
+    def _first_record_time(self, topic: str, partition: int, retained: OffsetSpan) -> Instant:
         """Return the time of the oldest record that a partition still has, or the current time."""
         span = OffsetSpan(retained.first, min(retained.end, retained.first + _PEEK_OFFSETS))
         with suppress(OffsetsLost):
@@ -235,7 +236,7 @@ class TopicAdoption:
             elif retained is None and next_offset > 0:  # the old topic is gone, so the size of the loss is unknown
                 yield self._gap(manifest, kind, "topic_replaced", None, self.clock())
 
-    def _gap(self, manifest: Manifest, kind: Kind, reason: GapReason, end: int | None, until: int) -> Gap:
+    def _gap(self, manifest: Manifest, kind: Kind, reason: GapReason, end: int | None, until: Instant) -> Gap:
         """Return the gap from a partition's next offset to the offset `end`, which is None if unknown.
 
         In event time, the gap lasts from the partition's watermark to `until`.

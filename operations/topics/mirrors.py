@@ -13,7 +13,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.records import Record
 from contracts.times import MAX_TIME, record_time
 from contracts.wire.columns import EVENT, Kind, plain_schema
@@ -60,7 +60,7 @@ _SCHEMAS: Final = {
 class MirrorSearch:
     """Compares new topics with the lake's content as of the given manifests."""
 
-    def __init__(self, storage: Storage, manifests: Sequence[Manifest], decoder: BatchDecoder, now: int) -> None:
+    def __init__(self, storage: Storage, manifests: Sequence[Manifest], decoder: BatchDecoder, now: Instant) -> None:
         """Prepare the search, and compute for each flag the event time before which retention has deleted events."""
         self._storage = storage
         self._manifests = manifests

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from contracts.durations import Instant
 from contracts.errors import EvidenceError, SettingsError
 from pipeline.flags.directory import read_flag_files
 from pipeline.flags.in_use import read_released
@@ -23,7 +24,7 @@ log = logging.getLogger(__name__)
 class RetentionWatch:
     """Logs the shortfalls of a worker's retention periods, and records these periods in the lake. Thread-safe."""
 
-    def __init__(self, storage: Storage, policy: RetentionPolicy, clock: Callable[[], int]) -> None:
+    def __init__(self, storage: Storage, policy: RetentionPolicy, clock: Callable[[], Instant]) -> None:
         self._storage = storage
         self._store = ContractStore(storage)
         self._policy = policy
@@ -54,7 +55,7 @@ class RetentionWatch:
                 log.warning("%s", shortfall)
 
 
-def known_shortfalls(settings: Settings, storage: Storage, now: int) -> list[RetentionShortfall]:
+def known_shortfalls(settings: Settings, storage: Storage, now: Instant) -> list[RetentionShortfall]:
     """Return the shortfalls for a command, whose machine may have neither the workers' settings nor flag files.
 
     The periods that workers have recorded apply. If there are none, those of `settings` apply, as before a first start.

@@ -21,6 +21,7 @@ import pyarrow.compute as pc
 from pydantic_core import from_json
 
 from contracts.dead_letters import RecordRefusal, problem, refuse
+from contracts.durations import Duration, Instant
 from contracts.events import MODELS
 from contracts.flags import ContractBook
 from contracts.records import Headers, Record, strip_registry_framing
@@ -93,7 +94,7 @@ class BatchDecoder:
     faster.
     """
 
-    def __init__(self, book: ContractBook, max_value_bytes: int, max_future_us: int) -> None:
+    def __init__(self, book: ContractBook, max_value_bytes: int, max_future_us: Duration) -> None:
         """Store the contracts, the longest value that is parsed, and how far ahead of the clock an event may be."""
         self.book = book
         self._validator = RecordValidator(book, max_value_bytes, max_future_us)
@@ -104,7 +105,7 @@ class BatchDecoder:
         self._insights = {kind: InsightReader(reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
 
-    def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> DecodedBatch:
+    def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant) -> DecodedBatch:
         """Decode records of one partition of one topic, given in offset order.
 
         Event times are compared with `now_us`, or with the broker's time if the record has one. Raises nothing for any
@@ -125,7 +126,7 @@ class BatchDecoder:
                 [self.decode(kind, topic, part, now_us) for part in (records[:half], records[half:])]
             )
 
-    def _decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: int) -> DecodedBatch:
+    def _decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant) -> DecodedBatch:
         texts = list(map(_VALUE, records))
         headers = list(map(_HEADERS, records))
         values = pa.array(texts, pa.binary())
@@ -191,7 +192,9 @@ class BatchDecoder:
             ]
         return texts
 
-    def _read(self, kind: Kind, records: Sequence[Record], texts: Sequence[bytes | None], now_us: int) -> _ParsedRows:
+    def _read(
+        self, kind: Kind, records: Sequence[Record], texts: Sequence[bytes | None], now_us: Instant
+    ) -> _ParsedRows:
         """Parse each record with the fastest reader that accepts it. `texts` comes from `_plain_texts`.
 
         For example, take a batch of five records:
@@ -230,7 +233,7 @@ class BatchDecoder:
         return rows
 
     def _read_single_record(
-        self, kind: Kind, record: Record, now_us: int
+        self, kind: Kind, record: Record, now_us: Instant
     ) -> tuple[Struct | RecordRefusal, tuple[OddField, ...] | None]:
         """Read a record that is in an envelope or needs full validation.
 
@@ -285,16 +288,16 @@ class BatchDecoder:
         self._insights[kind].learn(value, parsed)
         return parsed
 
-    def _explain_refusal(self, kind: Kind, record: Record, now_us: int) -> RecordRefusal:
+    def _explain_refusal(self, kind: Kind, record: Record, now_us: Instant) -> RecordRefusal:
         verdict = self._validate(kind, record, now_us)
         if not isinstance(verdict, RecordRefusal):
             raise TypeError("a valid record was not accepted")
         return verdict
 
     def _read_times(
-        self, records: Sequence[Record], headers: Sequence[Headers], structs: Sequence[Struct], now_us: int
+        self, records: Sequence[Record], headers: Sequence[Headers], structs: Sequence[Struct], now_us: Instant
     ) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64], npt.NDArray[np.bool_]]:
-        """Return record times and event times in µs, and the rows whose event time is not accepted."""
+        """Return record times and event times, and the rows whose event time is not accepted."""
         count = len(records)
         milliseconds = np.fromiter(map(_TIMESTAMP, records), np.int64, count)
         event_times = np.clip(milliseconds, 0, MAX_TIME // 1000 + 1) * 1000

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from contracts.durations import Instant
 from contracts.times import epoch_time
 from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from pipeline.decode.envelopes import FIELD_PROPERTIES, INSIGHT_MARK
@@ -146,8 +147,8 @@ class InsightReader:
         return template_key, varying_fields
 
 
-def _to_microseconds(number: int) -> int:
-    """Return Unix time in µs."""
+def _to_microseconds(number: int) -> Instant:
+    """Return Unix time."""
     time = epoch_time(number)
     if time is None:
         raise ValueError("no time")

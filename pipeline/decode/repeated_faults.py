@@ -1,6 +1,7 @@
 """Gives the validator's results, but explains the fault of each shape of record only once."""
 
 from contracts.dead_letters import RecordNames, RecordRefusal
+from contracts.durations import Instant
 from contracts.records import Record
 from contracts.wire.columns import Kind
 from pipeline.decode.shapes import MAX_SHAPES, read_shape
@@ -14,7 +15,7 @@ class CachingValidator:
         self._validator = validator
         self._faults: dict[object, tuple[RecordRefusal, RecordNames]] = {}
 
-    def validate(self, kind: Kind, record: Record, now_us: int) -> ValidRecord | RecordRefusal:
+    def validate(self, kind: Kind, record: Record, now_us: Instant) -> ValidRecord | RecordRefusal:
         """Return the event in a record, or the reason to refuse it. A repeated refusal has its `names` set."""
         validator = self._validator
         shaped = read_shape(kind, record, validator.book)

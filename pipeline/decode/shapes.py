@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from pydantic_core import from_json
 
+from contracts.durations import Instant
 from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.times import MAX_TIME, MIN_TIME, parse_time
@@ -38,16 +39,16 @@ _DESCRIPTIVE: Final = frozenset({"attributes", "settings", "segments", "reason",
 
 
 class ShapedRecord(NamedTuple):
-    """A record's shape, and what distinguishes the record from others of that shape. Times are µs."""
+    """A record's shape, and what distinguishes the record from others of that shape."""
 
     shape: Hashable
     fields: Mapping[str, Json]
     """As they were sent."""
     unit: str | None
     """The unit ID, or else the record's key."""
-    stated_time: int | None
+    stated_time: Instant | None
     """The time in the field `timestamp`, if it is valid."""
-    time: int | None
+    time: Instant | None
     """The event time; None if it cannot be read."""
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.wire.columns import Kind
 from contracts.wire.forms import (
     FIELD_READERS,
@@ -207,8 +208,8 @@ def _read_kept_values(event: Struct, attributes: Mapping[str, str]) -> dict[str,
     return values
 
 
-def _read_timestamp(value: Json, _odd: list[OddField]) -> str | int | None:
-    """Return a text timestamp unchanged, and a Unix time in µs.
+def _read_timestamp(value: Json, _odd: list[OddField]) -> str | Instant | None:
+    """Return a text timestamp unchanged, and a Unix time.
 
     Converting a Unix time to text and parsing it again would take 3 µs.
     """

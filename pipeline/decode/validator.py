@@ -15,6 +15,7 @@ from pydantic import ValidationError
 from pydantic_core import from_json
 
 from contracts.dead_letters import TIMESTAMP_HEADER, RecordNames, RecordRefusal, problem, problems_of, refuse
+from contracts.durations import Duration, Instant
 from contracts.events import Event
 from contracts.flags import Contract, ContractBook, variations_serving
 from contracts.records import Headers, Record, TruncatedValue
@@ -49,9 +50,9 @@ class RecordValidator:
 
     book: ContractBook
     max_value_bytes: int
-    max_future_us: int
+    max_future_us: Duration
 
-    def validate(self, kind: Kind, record: Record, now_us: int) -> ValidRecord | RecordRefusal:
+    def validate(self, kind: Kind, record: Record, now_us: Instant) -> ValidRecord | RecordRefusal:
         """Return the event in a record of a topic of this kind, or the first reason to refuse the record."""
         try:
             return self._validate_or_raise(kind, record, now_us)
@@ -63,7 +64,7 @@ class RecordValidator:
                 return refuse(record, "not_json", "decode", problems)
             return refuse(record, "schema_violation", "validate", problems)
 
-    def _validate_or_raise(self, kind: Kind, record: Record, now_us: int) -> ValidRecord | RecordRefusal:
+    def _validate_or_raise(self, kind: Kind, record: Record, now_us: Instant) -> ValidRecord | RecordRefusal:
         value = record.value
         max_bytes = self.max_value_bytes
         if value is None:
@@ -87,7 +88,7 @@ class RecordValidator:
             event = event.model_copy(update={"variation": assigned[1]})
         return self.check_clock(record, time, now_us) or ValidRecord(event, as_sent, envelope, odd)
 
-    def check_clock(self, record: Record, event_time: int, now_us: int) -> RecordRefusal | None:
+    def check_clock(self, record: Record, event_time: Instant, now_us: Instant) -> RecordRefusal | None:
         """Return the refusal of a record whose event is too far in the future; None for other records."""
         clock = record_time(record.timestamp) if record.timestamp_type == LOG_APPEND_TIME else 0
         ahead = event_time - (clock if clock >= MIN_TIME else now_us)
@@ -132,14 +133,14 @@ def resolve_assignment(
     )
 
 
-def copied_time(headers: Headers) -> int | None:
+def copied_time(headers: Headers) -> Instant | None:
     """Return the event time in the header of a replayed or rerouted record: None if absent, 0 if invalid."""
     times = [value for name, value in headers if name == TIMESTAMP_HEADER]
     return _parse_time_or_zero((times[-1] or b"").decode(errors="replace")) if times else None
 
 
-def implied_time(envelope: EnvelopeContent | None, record: Record) -> int:
-    """Return the time of an event without a timestamp, in µs.
+def implied_time(envelope: EnvelopeContent | None, record: Record) -> Instant:
+    """Return the time of an event without a timestamp.
 
     Use the first of these that exists: the envelope's time, the time header of a replayed or rerouted record, and
     Kafka's record time.
@@ -152,7 +153,7 @@ def implied_time(envelope: EnvelopeContent | None, record: Record) -> int:
     return record_time(record.timestamp) if record.timestamp <= MAX_TIME // 1000 else MAX_TIME + 1
 
 
-def _parse_time_or_zero(text: str) -> int:
+def _parse_time_or_zero(text: str) -> Instant:
     try:
         return parse_time(text)
     except ValueError:
@@ -193,8 +194,8 @@ def extract_fields(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str
     return fields
 
 
-def _stated_time(timestamp: object) -> int | None:
-    """Return the time in a `timestamp` field, in µs; None if it is not a valid event time."""
+def _stated_time(timestamp: object) -> Instant | None:
+    """Return the time in a `timestamp` field; None if it is not a valid event time."""
     time = 0
     if isinstance(timestamp, str):
         time = _parse_time_or_zero(timestamp)

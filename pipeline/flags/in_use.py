@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from contracts.durations import Instant
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import Contract, ContractBook
 from contracts.releases.planned_flags import PlannedFlag
@@ -30,8 +31,8 @@ log = logging.getLogger(__name__)
 class FlagsInUse:
     """Synchronizes this worker's flag files with the lake, and provides the versions that all workers use."""
 
-    def __init__(self, directory: Path, store: ContractStore, clock: Callable[[], int]) -> None:
-        """Read the directory, not the lake. Raises SettingsError if it has no file. `clock` returns wall-clock µs."""
+    def __init__(self, directory: Path, store: ContractStore, clock: Callable[[], Instant]) -> None:
+        """Read the directory, not the lake. Raises SettingsError if it has no file."""
         self._directory = directory
         self._store = store
         self._clock = clock
@@ -108,7 +109,7 @@ class FlagsInUse:
         return None
 
     def _publish(
-        self, file: Contract, changed_at: int, source: str, releases: Sequence[ContractRelease]
+        self, file: Contract, changed_at: Instant, source: str, releases: Sequence[ContractRelease]
     ) -> Sequence[ContractRelease]:
         """Add a release of a flag file, unless another worker has added one after `releases`. Return all releases."""
         release = ContractRelease(file.flag_key, file.version, changed_at, source)
@@ -140,8 +141,8 @@ class FlagsInUse:
                 log.error("%s", problem)
         self._problems = problems
 
-    def _release_time(self, contract: Contract, releases: Sequence[ContractRelease]) -> int | None:
-        """Return a local flag file's change time (µs) if it should replace the lake's version; otherwise None."""
+    def _release_time(self, contract: Contract, releases: Sequence[ContractRelease]) -> Instant | None:
+        """Return a local flag file's change time if it should replace the lake's version; otherwise None."""
         current = _latest_releases(releases).get(contract.flag_key)
         if current is not None and current.file_version == contract.version:
             return None

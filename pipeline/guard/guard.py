@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection
 from functools import partial
 
+from contracts.durations import Instant
 from contracts.flags import ContractBook
 from pipeline.guard.guardrail_watch import GuardrailWatch
 from pipeline.guard.outage_watch import OutageWatch
@@ -50,7 +51,7 @@ class Guard:
         self.values.set_contracts(book)
         self.outages.sample.set_contracts(() if self._is_batch else book)
 
-    def start_urgent(self, book: ContractBook, read_at: int) -> None:
+    def start_urgent(self, book: ContractBook, read_at: Instant) -> None:
         """Signal severe issues, also while reading is stalled. `read_at` is 0 unless the worker reads partitions."""
         self.signals.start_due()
         if read_at and not self._is_batch:

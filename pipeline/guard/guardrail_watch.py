@@ -12,7 +12,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.errors import KafkaError
 from contracts.flags import ContractBook
 from contracts.times import record_time
@@ -45,15 +45,15 @@ class GuardrailWatch:
     clock: Clock
     _job: BackgroundJob = field(default_factory=partial(BackgroundJob, "look for severe issues"))
     _tail: TopicTail | None = None
-    _stalled_since: int = 0
+    _stalled_since: Instant = 0
 
-    def start_due(self, book: ContractBook, read_at: int) -> None:
-        """Start a background read if the worker is stalled. `read_at` is the time of its last read, in monotonic µs."""
+    def start_due(self, book: ContractBook, read_at: Instant) -> None:
+        """Start a background read if the worker is stalled. `read_at` is the monotonic time of its last read."""
         mono = self.clock.mono()
         if mono - read_at >= STALL_TIMEOUT and any(contract.rollback_rules for contract in book):
             self._job.start(partial(self._read, book, read_at), mono)
 
-    def _read(self, book: ContractBook, stalled_since: int) -> None:
+    def _read(self, book: ContractBook, stalled_since: Instant) -> None:
         topic = self.settings.guardrails_topic
         now = self.clock.now()
         decoder = BatchDecoder(book, self.settings.max_value_bytes, self.settings.max_future)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from pipeline.partitions.reader import PartitionReader
 from signals.evaluation.suspicion import RequestSample
 from signals.evaluation.windows import last_window_end
@@ -18,8 +18,8 @@ from signals.signal import Signal, SignalScope
 
 log = logging.getLogger(__name__)
 
-_CHECKPOINT_DELAY: Final = 2_000_000
-"""The delay before an early checkpoint, in µs.
+_CHECKPOINT_DELAY: Final[Duration] = 2_000_000
+"""The delay before an early checkpoint.
 
 It gives the rule evaluator time to fetch the topics' end offsets, and gives workers time to read up to these offsets.
 """
@@ -39,12 +39,12 @@ class OutageWatch:
     sample: RequestSample = field(default_factory=RequestSample)
     has_priority: bool = False
     """Whether closes must make way for the checkpoints of a suspected outage. Any thread may read it."""
-    _priority_since: int = 0
-    _window_end: int = 0
-    _checkpoint_at: int | None = None
+    _priority_since: Instant = 0
+    _window_end: Instant = 0
+    _checkpoint_at: Instant | None = None
     _suspects: Collection[SignalScope] = ()
 
-    def check(self, partitions: Collection[PartitionReader], now: int) -> None:
+    def check(self, partitions: Collection[PartitionReader], now: Instant) -> None:
         """Make the partitions' checkpoints urgent if an outage is suspected. Call it a few times per second."""
         if self._checkpoint_at is not None and now >= self._checkpoint_at:
             self._checkpoint_at = None
@@ -66,7 +66,7 @@ class OutageWatch:
             self._checkpoint_at = now + _CHECKPOINT_DELAY
             self.on_suspicion(self._window_end, {scope.flag_key for scope in self._suspects})
 
-    def _update_suspects(self, now: int) -> None:
+    def _update_suspects(self, now: Instant) -> None:
         try:
             suspects = self.sample.find_suspects(now, self.known_signals())
         except Exception:  # rules never stop the pipeline

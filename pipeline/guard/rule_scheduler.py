@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract, ContractBook
 from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.runtime.background_job import BackgroundJob
@@ -31,8 +31,8 @@ from signals.statistics.windows import STEP
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER
 
-INTERVAL: Final = STEP
-"""The time between evaluations of the rules, in µs."""
+INTERVAL: Final[Duration] = STEP
+"""The time between evaluations of the rules."""
 
 _MAX_INTERVAL: Final = MINUTE
 """Window rules are evaluated at least this often and once per checkpoint interval, whatever they cost."""
@@ -41,8 +41,8 @@ _WINDOW_CPU_SHARE: Final = 0.015
 """The target CPU usage of window rules, as a share of one core. The pause after each evaluation enforces it."""
 
 _POLL_INTERVAL: Final = 1_500_000
-_MAX_CHECKPOINT_WAIT: Final = 12_000_000
-"""How often and how long to look for the early checkpoints of a suspected outage, in µs."""
+_MAX_CHECKPOINT_WAIT: Final[Duration] = 12_000_000
+"""How often and how long to look for the early checkpoints of a suspected outage."""
 
 _FOLLOW_LAKE: Final = "find new events for rollback rules"
 _EVALUATE_WINDOWS: Final = "evaluate rollback rules"
@@ -80,26 +80,26 @@ class RuleScheduler:
         """Whether there are rules to evaluate, or signals that may have ended."""
         self._newest_minutes = BackgroundJob(_FOLLOW_LAKE)
         self._window_rules = BackgroundJob(_EVALUATE_WINDOWS, due_at=NEVER)
-        self._windows_rest_until = 0  # monotonic µs
+        self._windows_rest_until = 0  # monotonic
         self._comparison_rules = BackgroundJob("evaluate the comparisons with control")
         self._offset_reads = BackgroundJob("read the offsets of the topics")
-        self._responsible_since: dict[str, int] = {}
-        """By flag: since when this worker is responsible for its rules, in µs."""
+        self._responsible_since: dict[str, Instant] = {}
+        """By flag: since when this worker is responsible for its rules."""
         self._failures = Failures()
         self._max_interval = min(settings.checkpoint_interval, _MAX_INTERVAL)
         self._inherited: Mapping[tuple[str, RuleGroup], int | None] | None = None
         """How far the previous worker has evaluated the rules; None until that is read."""
         self._recorded_at = 0
         self._urgent_window = 0
-        self._urgent_until = 0  # monotonic µs
+        self._urgent_until = 0  # monotonic
 
     def set_contracts(self, book: ContractBook) -> None:
         """Evaluate the rules of these flags from now on."""
         self._contracts = [contract for contract in book if contract.rollback_rules]
         self._is_needed = True
 
-    def expedite(self, window_end: int, flags: Collection[str]) -> None:
-        """Evaluate the sliding window that ends at `window_end` (µs) as soon as its events are in the lake.
+    def expedite(self, window_end: Instant, flags: Collection[str]) -> None:
+        """Evaluate the sliding window that ends at `window_end` as soon as its events are in the lake.
 
         The rules of `flags` are evaluated first.
         """
@@ -134,8 +134,8 @@ class RuleScheduler:
         if is_evaluator and self._is_needed:
             await asyncio.to_thread(self._evaluate_all)
 
-    def lags(self) -> dict[tuple[str, RuleGroup], int]:
-        """Return how far the rules that this worker judges are behind the clock, by flag and kind, in µs."""
+    def lags(self) -> dict[tuple[str, RuleGroup], Duration]:
+        """Return how far the rules that this worker judges are behind the clock, by flag and kind."""
         now = self._clock.now()
         return {
             (progress.flag, progress.rules): now
@@ -229,6 +229,6 @@ class RuleScheduler:
         self._record_progress()
 
 
-def _pause_since(thread_time_ns: int, share: float) -> int:
+def _pause_since(thread_time_ns: int, share: float) -> Instant:
     """Return the pause in µs that limits this thread's CPU usage since `thread_time_ns` to `share` of a core."""
     return round((time.thread_time_ns() - thread_time_ns) / 1_000 / share)

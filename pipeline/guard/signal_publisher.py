@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.flags import Contract, ContractBook
 from pipeline.runtime.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
@@ -29,8 +29,8 @@ from signals.store import SignalStore
 
 log = logging.getLogger(__name__)
 
-LAKE_TIMEOUT: Final = 3_000_000
-"""How long to wait for the lake to record a severe issue before publishing its signal anyway, in µs."""
+LAKE_TIMEOUT: Final[Duration] = 3_000_000
+"""How long to wait for the lake to record a severe issue before publishing its signal anyway."""
 
 _CHECK_INTERVAL: Final = 20_000_000  # µs between checks of other workers' signals
 _RETRY_INTERVAL: Final = 5_000_000
@@ -45,8 +45,8 @@ _MessageKey = tuple[str, int | None]
 
 class _PendingIssue(NamedTuple):
     signal: Signal
-    noticed_at: int
-    """When this worker noticed the issue, in monotonic µs."""
+    noticed_at: Instant
+    """When this worker noticed the issue, by the monotonic clock."""
 
 
 class SignalPublisher:
@@ -75,8 +75,8 @@ class SignalPublisher:
         """
 
         self._lock = threading.RLock()  # guards the attributes below; never held during a request
-        self._reported: dict[SignalScope, int] = {}
-        """When a severe issue was last reported, in µs."""
+        self._reported: dict[SignalScope, Instant] = {}
+        """When a severe issue was last reported."""
         self._unrecorded: dict[str, _PendingIssue] = {}  # by ID, oldest first
         self._ended: dict[str, Signal] = {}  # the signals that this worker has ended, by ID
         self._queue: dict[_MessageKey, Signal] = {}

@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 from pydantic_core import from_json
 
+from contracts.durations import Instant
 from contracts.flag_files.fields import DEFAULT_CALL_EVENT
 from contracts.flags import ContractBook
 from contracts.wire.forms import OddField, OddText
@@ -72,14 +73,14 @@ class ValueWatch:
         if self._budget_s > 0:
             self._observe_unseen()
 
-    def lost_fields(self, now: int) -> Iterator[tuple[WatchedField, str]]:
+    def lost_fields(self, now: Instant) -> Iterator[tuple[WatchedField, str]]:
         """Yield each field that has an open signal and still lacks values here, with its new form."""
         open_scopes = {signal.scope for signal in self._signals.store.known() if signal.is_open(now)}
         for field, by_variation in self._histories.items():
             if field.scope in open_scopes:
                 yield from ((field, form) for form in sorted({*lost_variations(by_variation).values()}))
 
-    async def report(self, now: int) -> None:
+    async def report(self, now: Instant) -> None:
         """Record and publish the signals that begin or end."""
         self._observe_unseen()
         store = self._signals.store

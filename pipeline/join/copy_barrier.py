@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Self
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.records import TopicOffsets
 from pipeline.runtime.end_marks import EndMarks, has_reached
 from sinks.committing.manifest import Manifest
@@ -22,7 +22,7 @@ class ReadProgress:
     """How far a partition has been read. Kafka has all copies of these records, and no restart repeats a copy."""
 
     next_offsets: Mapping[str, int]
-    watermark: int
+    watermark: Instant
     manifest: Manifest
 
     @classmethod
@@ -34,7 +34,7 @@ class ReadProgress:
 class ClosePermit:
     """Lets a partition close windows up to the time `through`, once it has read its topics up to `copy_ends`."""
 
-    through: int = 0
+    through: Instant = 0
     copy_ends: Mapping[str, int] = field(default_factory=dict)
     """By topic: the offset after the copies. Empty if the partition has read all copies long ago."""
     slowest: int | None = None
@@ -51,8 +51,8 @@ class _Source:
     marks: EndMarks = field(default_factory=EndMarks)
     passed: int = 0
     """The time up to which its misplaced records are copied."""
-    moved_at: int | None = None
-    """When `passed` last advanced, in monotonic µs; None while the partition is not behind."""
+    moved_at: Instant | None = None
+    """When `passed` last advanced, by the monotonic clock; None while the partition is not behind."""
 
     @property
     def is_known(self) -> bool:
@@ -72,16 +72,16 @@ class CopyBarrier:
     A partition that is stuck for `patience` µs is ignored if the lake has copied nothing for `COPY_MEMORY`.
     """
 
-    def __init__(self, *, reroute: bool, patience: int) -> None:
+    def __init__(self, *, reroute: bool, patience: Duration) -> None:
         self._reroute = reroute
         self._patience = patience
         self._sources = defaultdict[int, _Source](_Source)
         self._topics: Mapping[str, TopicOffsets] = {}
         self._newest = 0
-        self._last_copy_time: int | None = None
+        self._last_copy_time: Instant | None = None
         self._observed_at = 0
 
-    def observe(self, progress: Mapping[int, ReadProgress], topics: Mapping[str, TopicOffsets], mono: int) -> None:
+    def observe(self, progress: Mapping[int, ReadProgress], topics: Mapping[str, TopicOffsets], mono: Instant) -> None:
         """Note the progress of all partitions. Read `topics` after `progress`, so that the ends include the copies."""
         self._topics = topics
         self._observed_at = mono

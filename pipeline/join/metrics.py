@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from contracts.flags import Contract, Metric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.conditions import Condition
@@ -66,8 +67,8 @@ class _Reader(NamedTuple):
 
     position: int
     """The metric's index among the metrics of its contract."""
-    window_us: int
-    after_us: int = 0
+    window_us: Duration
+    after_us: Instant = 0
     where: tuple[Condition, ...] = ()
 
 

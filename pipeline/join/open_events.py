@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.times import MAX_TIME
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
@@ -37,15 +38,15 @@ TimeOfFlag: TypeAlias = Callable[[str], int]
 
 @dataclass(frozen=True, slots=True)
 class CloseInput:
-    """The open events of a partition, and up to when to decide them. Times are µs since the epoch, durations µs."""
+    """The open events of a partition, and up to when to decide them."""
 
     partition: int
     checkpoint: int
     """The number of the checkpoint that publishes the facts."""
-    closed_through: int | None
+    closed_through: Instant | None
     """The watermark of the last close."""
-    watermark: int
-    allowed_lateness: int
+    watermark: Instant
+    allowed_lateness: Duration
     horizons: Mapping[str, "Horizon"]
     """By flag key: the flag's longest fact window, and the time up to which its events are decided."""
     contracts: Mapping[str, "Contract"]
@@ -58,8 +59,8 @@ class CloseInput:
     """The windows that earlier closes closed, for as long as an event may need them."""
     everything: bool = False
     """Whether the input is complete, so that all windows close."""
-    allowed_earliness: int = ALLOWED_EARLINESS
-    strict_through: int = 0
+    allowed_earliness: Duration = ALLOWED_EARLINESS
+    strict_through: Instant = 0
     """Only windows that end after this time accept events from just before their start.
 
     See `Manifest.strict_through`.
@@ -72,12 +73,12 @@ class CloseInput:
         return [*self.old, *self.new]
 
     @property
-    def lateness_cutoff(self) -> int:
+    def lateness_cutoff(self) -> Instant:
         """The watermark less the allowed lateness: windows that end by then close."""
         return self.watermark - self.allowed_lateness
 
     @property
-    def due_through(self) -> int:
+    def due_through(self) -> Instant:
         """The end of the last window that closes now."""
         return END_OF_TIME if self.everything else self.lateness_cutoff
 
@@ -86,15 +87,15 @@ class CloseInput:
         """The row ID of the first event that no close has judged yet."""
         return count_rows(self.old)
 
-    def longest_window(self, flag: str) -> int:
+    def longest_window(self, flag: str) -> Duration:
         """Return the longest window that the flag has had."""
         return self.horizons[flag].longest_window
 
-    def decided_through(self, flag: str) -> int:
+    def decided_through(self, flag: str) -> Instant:
         """Return the event time up to which earlier closes have decided the flag's events."""
         return self.horizons[flag].decided_through
 
-    def late_through(self, flag: str) -> int:
+    def late_through(self, flag: str) -> Instant:
         """Return the time up to which the flag's new outcomes and guardrails are late.
 
         Exposures are late up to `allowed_earliness` after this time. Otherwise an exposure could still open a window

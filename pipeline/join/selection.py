@@ -9,6 +9,7 @@ from typing import Final
 
 import numpy as np
 
+from contracts.durations import Instant
 from pipeline.join.fates import ASSIGNMENT_COLUMNS, read_assignments
 from pipeline.join.open_events import (
     TIMING_COLUMNS,
@@ -61,13 +62,13 @@ def _find_due_events(inputs: CloseInput) -> tuple[Booleans, Booleans]:
             contract.window_us, shortest_window.get(contract.flag_key, contract.window_us)
         )
 
-    def late_through(flag: str) -> int:
+    def late_through(flag: str) -> Instant:
         return inputs.late_through(flag) + inputs.allowed_earliness
 
-    def expired_through(flag: str) -> int:
+    def expired_through(flag: str) -> Instant:
         return inputs.due_through - inputs.longest_window(flag) - inputs.allowed_earliness
 
-    def due_through(flag: str) -> int:
+    def due_through(flag: str) -> Instant:
         return max(late_through(flag), inputs.due_through - shortest_window.get(flag, 0))
 
     is_due = np.zeros(count_rows(inputs.sources), np.bool_)

@@ -7,13 +7,13 @@ monotonic, so that a clock that jumps cannot move event time.
 from collections.abc import Iterable
 from typing import Final
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 
 EXPORT_PAUSE: Final = 5 * DAY
 """The longest usual pause between two batches of events: from Thursday to Tuesday, over a long weekend."""
 
-END_TTL: Final = 10_000_000
-"""How long a topic counts as fully read after a fetch response said so, in µs.
+END_TTL: Final[Duration] = 10_000_000
+"""How long a topic counts as fully read after a fetch response said so.
 
 A healthy consumer gets such a response twice a second. After 10 s without a response, the topic is paused, unreachable
 or gone, and it stops the watermark from advancing.
@@ -36,7 +36,12 @@ class JointWatermark:
     """
 
     def __init__(
-        self, topics: Iterable[str], *, out_of_orderness: int, idle_timeout: int, watermark: int | None = None
+        self,
+        topics: Iterable[str],
+        *,
+        out_of_orderness: Duration,
+        idle_timeout: Duration,
+        watermark: Instant | None = None,
     ) -> None:
         """Start with no topic at its end; `watermark` is that of the last manifest."""
         self._latest: dict[str, int | None] = dict.fromkeys(topics)
@@ -44,18 +49,18 @@ class JointWatermark:
         self._out_of_orderness = out_of_orderness
         self._idle_timeout = idle_timeout
         self._watermark = watermark
-        self._follows_from: int | None = None
+        self._follows_from: Instant | None = None
         """The processing time from which on the watermark follows the clock; None while topics are behind."""
-        self._idle_from: int | None = None
+        self._idle_from: Instant | None = None
         """The first `_follows_from` since the last record, also of an earlier worker."""
-        self._resumed_newest: int | None = None
+        self._resumed_newest: Instant | None = None
 
     @property
     def newest_times(self) -> dict[str, int | None]:
         """The newest event time of each topic."""
         return dict(self._latest)
 
-    def resume_idle(self, newest: int, idle_from: int) -> None:
+    def resume_idle(self, newest: Instant, idle_from: Instant) -> None:
         """Continue an earlier worker's idle time, from a processing time that may be long ago, unless a record comes.
 
         `newest` is the latest event time that the earlier worker has read.
@@ -64,26 +69,26 @@ class JointWatermark:
         self._resumed_newest = newest
         self._idle_from = idle_from
 
-    def idle_in(self, now: int) -> int:
+    def idle_in(self, now: Instant) -> Duration:
         """Return the time until the topics count as idle, if no record comes; negative if they already do."""
         return self._idle_timeout if self._idle_from is None else self._idle_from - now
 
-    def observe(self, topic: str, event_time: int | None) -> None:
+    def observe(self, topic: str, event_time: Instant | None) -> None:
         """Record the latest event time of a batch, None if it has no valid event; mark the topic as not at its end."""
         latest = self._latest[topic]
         if event_time is not None and (latest is None or event_time > latest):
             self._latest[topic] = event_time
         self._end_at[topic] = self._follows_from = self._idle_from = None
 
-    def mark_at_end(self, topic: str, now: int) -> None:
+    def mark_at_end(self, topic: str, now: Instant) -> None:
         """Mark the topic as at its end, as a fetch response said at the processing time `now`."""
         self._end_at[topic] = now
 
-    def advance_to(self, time: int) -> None:
+    def advance_to(self, time: Instant) -> None:
         """Advance the watermark to `time`, unless it is already later."""
         self._watermark = time if self._watermark is None else max(self._watermark, time)
 
-    def advance(self, now: int) -> int | None:
+    def advance(self, now: Instant) -> int | None:
         """Return the watermark at processing time `now`."""
         behind = [
             self._latest[topic] for topic, end_at in self._end_at.items() if end_at is None or now - end_at > END_TTL

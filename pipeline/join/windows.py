@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from contracts.durations import Duration, Instant
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
 
 
@@ -35,7 +36,7 @@ class GroupedInstants:
             self._width = len(instant) + 1
         self._keys = np.sort(self.key(group, instant), kind="stable")  # the stable sort is fast if it is sorted already
 
-    def key(self, group: Integers, instant: Integers | int) -> Integers:
+    def key(self, group: Integers, instant: Integers | Instant) -> Integers:
         """Return sort keys that order by group and then by instant, comparable with the keys of the stored instants."""
         if self._sorted_instants is None:
             offset: Integers = np.clip(instant - self._first, 0, self._width - 1)
@@ -44,7 +45,7 @@ class GroupedInstants:
         # Clamp group numbers above the highest stored group. Their keys still sort after all stored keys.
         return np.minimum(group, self._groups) * self._width + offset
 
-    def count_before(self, group: Integers, instant: Integers | int) -> Integers:
+    def count_before(self, group: Integers, instant: Integers | Instant) -> Integers:
         """For each pair of group and instant, count the stored pairs that sort before it: by group, then by instant."""
         return np.searchsorted(self._keys, self.key(group, instant))
 
@@ -104,7 +105,9 @@ class JoinWindows:
         first = np.append(windows, -1)[np.searchsorted(latest_end, ends.key(unit, time + 1))]
         return np.where((first >= 0) & (self.unit[first] == unit) & (self.start[first] <= time), first, -1)
 
-    def upcoming(self, unit: Integers, assignment: Integers, time: Integers, *, within: int, since: int) -> Integers:
+    def upcoming(
+        self, unit: Integers, assignment: Integers, time: Integers, *, within: Duration, since: Instant
+    ) -> Integers:
         """For each time, return the index of a window that starts at most `within` later, or -1.
 
         A window of the same unit and variation is preferred; otherwise the unit's earliest window is used. Only windows
@@ -120,7 +123,7 @@ class JoinWindows:
         same_variation = earlier.of_assignment(assignment, time)
         return np.append(windows, -1)[np.where(same_variation >= 0, same_variation, earlier.of_unit(unit, time))]
 
-    def any_ended(self, unit: Integers, after: Integers, through: Integers | int) -> Booleans:
+    def any_ended(self, unit: Integers, after: Integers, through: Integers | Instant) -> Booleans:
         """For each given unit, return whether any of its windows ended in the interval `(after, through]`."""
         windows = self._windows_of_units(unit)
         ends = GroupedInstants(self.unit[windows], self.end[windows])

@@ -10,6 +10,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Final
 
+from contracts.durations import Instant
 from contracts.text.formatting import count_of
 from contracts.times import record_time
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
@@ -41,8 +42,8 @@ class FetchIntake:
     clock: Clock
     is_outbox_full: Callable[[], bool] = lambda: False
     """Returns whether too many dead letters and copies wait for the brokers."""
-    read_at: int = 0
-    """The time of the last read, in monotonic µs."""
+    read_at: Instant = 0
+    """The time of the last read, by the monotonic clock."""
     stopped: bool = False
     """Ignore all further fetches."""
     _copy_ends: dict[tuple[str, int], int] = field(default_factory=dict)

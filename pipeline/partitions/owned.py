@@ -16,6 +16,7 @@ from typing import Final
 import faust
 from faust.types import TP
 
+from contracts.durations import Duration, Instant
 from contracts.errors import KafkaUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
 from contracts.wire.columns import KINDS
@@ -56,22 +57,22 @@ VERSION: Final = version("evidence-pipeline")
 
 @dataclass(slots=True)
 class TopicFetches:
-    """What fetches say about one topic of a partition. Times are monotonic µs."""
+    """What fetches say about one topic of a partition. Times are monotonic."""
 
     end: int
     """The next offset after the last record in Kafka."""
-    fetched_at: int
+    fetched_at: Instant
     """When the last fetch arrived."""
-    record_time: int | None = None
-    """Time of the newest record read, in µs since the epoch."""
-    first_end: int | None = None
+    record_time: Instant | None = None
+    """Time of the newest record read."""
+    first_end: Instant | None = None
     """The offset after the last record at the first fetch."""
     held: int = 0
     """If reading has reached an open transaction: how many records wait in or behind it."""
-    held_since: int = 0
+    held_since: Instant = 0
     """When reading reached that transaction."""
 
-    def note(self, fetch: PartitionFetch, mono: int) -> None:
+    def note(self, fetch: PartitionFetch, mono: Instant) -> None:
         """Record what a fetch says about the end of the topic."""
         written = fetch.end + fetch.held
         self.first_end = written if self.first_end is None else self.first_end
@@ -83,22 +84,22 @@ class TopicFetches:
 
 @dataclass(slots=True)
 class OwnedPartition:
-    """A partition that this worker owns. Times are monotonic µs."""
+    """A partition that this worker owns. Times are monotonic."""
 
     partition: PartitionReader
     base: Manifest
     """The newest manifest."""
     fetches: dict[str, TopicFetches]
     """The state of fetching, by topic name."""
-    closed_at: int
+    closed_at: Instant
     """When the last close ended; at first, when the partition was taken over."""
-    chores_at: int
+    chores_at: Instant
     """The earliest time of the next retention or compaction."""
-    earlier_wait: int = 0
+    earlier_wait: Duration = 0
     """The time from the last close to the takeover, until `resume_close_interval` counts it."""
-    close_check_at: int = 0
+    close_check_at: Instant = 0
     """When to check next whether a close is due."""
-    close_target: int | None = None
+    close_target: Instant | None = None
     """The watermark at which the next close became due; None while no close is due."""
     permit: ClosePermit = field(default_factory=ClosePermit)
     running: asyncio.Task[None] | None = None
@@ -149,7 +150,7 @@ class OwnedPartition:
         """The known number of unread records in the three topics."""
         return sum(max(topic.end - self.partition.next_offsets[name], 0) for name, topic in self.fetches.items())
 
-    def resume_close_interval(self, mono: int) -> None:
+    def resume_close_interval(self, mono: Instant) -> None:
         """Count the time before the takeover towards the next close, once the backlog is read.
 
         A close at the very start would find an old watermark, and the next close would be a whole interval later.
@@ -160,8 +161,8 @@ class OwnedPartition:
             self.closed_at -= self.earlier_wait
             self.earlier_wait = 0
 
-    def waiting_for(self, mono: int) -> int:
-        """Return how long the oldest record read has waited to be in the lake, in µs; 0 if none waits."""
+    def waiting_for(self, mono: Instant) -> Duration:
+        """Return how long the oldest record read has waited to be in the lake; 0 if none waits."""
         since = None if self.unsaved is None else self.unsaved.since
         return self.partition.age(mono) if since is None else mono - since
 
@@ -185,8 +186,8 @@ class OwnedPartitions:
     """The owned partitions, by partition number."""
     has_assignment: bool = False
     """Whether Kafka has sent an assignment yet, even an empty one."""
-    taking_over_since: int | None = None
-    """When the current takeover began, in monotonic µs; None if no takeover is running."""
+    taking_over_since: Instant | None = None
+    """When the current takeover began, by the monotonic clock; None if no takeover is running."""
     _relay_progress: RelayProgress | None = None
     _generation: int | None = None
     _tombstones: TombstoneStore | None = None

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.dead_letters import ORIGIN_HEADER, TIMESTAMP_HEADER, RecordRefusal, wrong_field
+from contracts.durations import Duration, Instant
 from contracts.records import Record, record_checksum
 from contracts.times import MAX_TIME, format_time, record_time
 from contracts.wire.partitioners import partition_of_hashes, partitioner_of, unit_hashes
@@ -50,10 +51,10 @@ class PartitionOptions:
     """Partitions of each topic."""
     reroute: bool
     """Whether a misplaced record is copied to its right partition; otherwise it becomes a dead letter."""
-    out_of_orderness: int
-    """How far the watermark lags behind the newest event time, in µs."""
-    idle_timeout: int
-    """How long all topics must be idle before the watermark follows the clock, in µs."""
+    out_of_orderness: Duration
+    """How far the watermark lags behind the newest event time."""
+    idle_timeout: Duration
+    """How long all topics must be idle before the watermark follows the clock."""
     on_guardrails: Callable[[pa.RecordBatch, int], bool] = lambda _events, _partition: False
     """Called with guardrail events as they are read; returns whether they need a checkpoint at once."""
     on_events: Callable[["Kind", pa.RecordBatch], None] = lambda _kind, _events: None
@@ -68,14 +69,14 @@ class PartitionOptions:
 class _PendingRecords:
     """Successive records of a topic that wait to be decoded."""
 
-    since: int
-    """When the first record arrived, in monotonic µs."""
+    since: Instant
+    """When the first record arrived, by the monotonic clock."""
     records: list[Record] = field(default_factory=list)
     size: int = 0
-    now: int = 0
+    now: Instant = 0
     """When the last record arrived, in wall-clock µs."""
-    end_at: int | None = None
-    """When a fetch last said that the topic ends with these records, in monotonic µs."""
+    end_at: Instant | None = None
+    """When a fetch last said that the topic ends with these records, by the monotonic clock."""
 
 
 class PartitionReader:
@@ -120,15 +121,15 @@ class PartitionReader:
         """The buffer for the next checkpoint. Its `rows` and `size` include records that are not decoded yet."""
 
     @property
-    def undecoded_since(self) -> int | None:
-        """When the oldest undecoded record arrived, in monotonic µs; None if all records are decoded."""
+    def undecoded_since(self) -> Instant | None:
+        """When the oldest undecoded record arrived, by the monotonic clock; None if all records are decoded."""
         return next((undecoded.since for undecoded in self._undecoded.values()), None)
 
-    def age(self, mono: int) -> int:
-        """Return how long the oldest buffered record has waited for a checkpoint, in µs; 0 if there is none."""
+    def age(self, mono: Instant) -> Duration:
+        """Return how long the oldest buffered record has waited for a checkpoint; 0 if there is none."""
         return 0 if self.unsaved.since is None else mono - self.unsaved.since
 
-    def accept(self, topic: str, fetched: FetchPart, now: int, mono: int) -> bool:
+    def accept(self, topic: str, fetched: FetchPart, now: Instant, mono: Instant) -> bool:
         """Read a part of a fetch. Return False if it starts after the next offset.
 
         Then records were dropped on the way, and the caller must fetch again from `next_offsets`. A part that starts
@@ -156,11 +157,11 @@ class PartitionReader:
         for topic in [*self._undecoded]:
             self._decode(topic)
 
-    def advance(self, mono: int) -> int | None:
-        """Return the watermark at `mono`, in µs of event time; None before the first event."""
+    def advance(self, mono: Instant) -> Instant | None:
+        """Return the watermark at `mono`; None before the first event."""
         return self.relay_limit.apply(self._watermark.advance(mono), self._saved_watermark, self.next_offsets)
 
-    def freeze(self, mono: int) -> PartitionBuffer:
+    def freeze(self, mono: Instant) -> PartitionBuffer:
         """Return the buffer with the current offsets and watermark, and start an empty buffer."""
         self.decode()
         frozen = self.unsaved
@@ -173,30 +174,30 @@ class PartitionReader:
         self.unsaved = PartitionBuffer()
         return frozen
 
-    def mark_end(self, ends: dict[str, int], mono: int) -> None:
+    def mark_end(self, ends: dict[str, int], mono: Instant) -> None:
         """Tell the watermark that a topic is fully read, if its next offset equals its end offset in `ends`."""
         for topic, end in ends.items():
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
 
-    def resume_idle(self, manifest: Manifest, now: int, mono: int) -> None:
+    def resume_idle(self, manifest: Manifest, now: Instant, mono: Instant) -> None:
         """Continue the idle time of the worker that wrote a manifest, unless a record has come since."""
         if manifest.segments:
             idle_from = manifest.idle_from or manifest.committed_at + self._options.idle_timeout
             newest = max(segment.max_event_time for segment in manifest.segments)
             self._watermark.resume_idle(newest, idle_from=mono - (now - idle_from))
 
-    def catch_up(self, watermark: int) -> None:
+    def catch_up(self, watermark: Instant) -> None:
         """Take over the watermark of another partition, once both are read to their ends."""
         self._watermark.advance_to(watermark)
 
-    def _note_end(self, topic: str, mono: int) -> None:
+    def _note_end(self, topic: str, mono: Instant) -> None:
         if topic in self._undecoded:  # the watermark must not pass undecoded records
             self._undecoded[topic].end_at = mono
         else:
             self._watermark.mark_at_end(topic, mono)
 
-    def _move_offset(self, topic: str, fetched: FetchPart, mono: int) -> None:
+    def _move_offset(self, topic: str, fetched: FetchPart, mono: Instant) -> None:
         """Advance the topic's next offset past the fetched records, and note any skipped offsets that had no record."""
         if self.unsaved.since is None:
             self.unsaved.since = mono
@@ -209,7 +210,7 @@ class PartitionReader:
         if fetched.deleted:
             self.unsaved.compacted[topic] += fetched.deleted
 
-    def _collect(self, topic: str, fetched: FetchPart, now: int, mono: int) -> None:
+    def _collect(self, topic: str, fetched: FetchPart, now: Instant, mono: Instant) -> None:
         """Add records to the topic's pending records, and decode them once there are enough."""
         self._watermark.observe(topic, None)  # the topic is not at its end, even if no record is valid
         size = fetched.size + _RECORD_BYTES * len(fetched.records)
@@ -232,7 +233,7 @@ class PartitionReader:
         if undecoded.end_at is not None:
             self._note_end(topic, undecoded.end_at)
 
-    def _read(self, topic: str, records: Sequence[Record], now: int) -> None:
+    def _read(self, topic: str, records: Sequence[Record], now: Instant) -> None:
         """Decode records, buffer the valid events, and refuse or reroute the other records."""
         kind = self._kinds[topic]
         records = self._drop_mirrored(topic, records)
@@ -290,7 +291,7 @@ class PartitionReader:
         return events
 
     def _reroute_misplaced(
-        self, topic: str, events: pa.RecordBatch, records: Sequence[Record], now: int
+        self, topic: str, events: pa.RecordBatch, records: Sequence[Record], now: Instant
     ) -> pa.RecordBatch:
         """Reroute or refuse misplaced events. Return the remaining events, with a column of unit hashes added."""
         hashes = unit_hashes(events["unit_id"])
@@ -306,7 +307,7 @@ class PartitionReader:
             self._handle_misplaced(topic, record, events["unit_id"][row].as_py(), int(targets[row]), now)
         return events.filter(pa.array(is_here))
 
-    def _handle_misplaced(self, topic: str, record: Record, unit: str, target: int, now: int) -> None:
+    def _handle_misplaced(self, topic: str, record: Record, unit: str, target: int, now: Instant) -> None:
         if record.offset < self._backlog_ends[topic]:  # placed under the old partition count: no producer is at fault
             self._copy(topic, record, target)
             return
@@ -337,7 +338,7 @@ class PartitionReader:
         names = extract_names(record, self.decoder.book)
         self.unsaved.refused.append(RefusedRecord("rerouted", "placement", topic, record.offset, time, *names))
 
-    def _refuse(self, topic: str, refusal: RecordRefusal, now: int) -> None:
+    def _refuse(self, topic: str, refusal: RecordRefusal, now: Instant) -> None:
         """Send the dead letter of a record, and note it for the table `refused`."""
         record = refusal.record
         time = record_time(record.timestamp)

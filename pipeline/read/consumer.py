@@ -30,6 +30,7 @@ from aiokafka.errors import (
 from aiokafka.structs import OffsetAndMetadata, TopicPartition
 from faust.types import TP, ConsumerMessage, StreamT
 
+from contracts.durations import Instant
 from pipeline.read.background_tasks import explain_refusal
 from pipeline.read.faust_driver import driver
 from pipeline.runtime.kafka.connection import aiokafka_options
@@ -148,7 +149,7 @@ class _Report:
     """
 
     next_offset: int
-    responded_at: int
+    responded_at: Instant
     at_end: bool
     state: Any
 

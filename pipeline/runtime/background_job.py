@@ -6,6 +6,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 
+from contracts.durations import Instant
 from signals.failures import Failures
 
 
@@ -18,13 +19,13 @@ class BackgroundJob:
 
     task: str
     """What it does, as a phrase that can follow "cannot"."""
-    due_at: int = 0
+    due_at: Instant = 0
     """Monotonic µs."""
     _thread: ThreadPoolExecutor = field(default_factory=partial(ThreadPoolExecutor, 1, "lane"))
     _failures: Failures = field(default_factory=Failures)
     _last_run: Future[None] | None = None
 
-    def start(self, work: Callable[[], None], mono: int) -> None:
+    def start(self, work: Callable[[], None], mono: Instant) -> None:
         """Start a run if it is due and the previous run has ended."""
         if mono >= self.due_at and (self._last_run is None or self._last_run.done()):
             self._last_run = self._thread.submit(self._run, work)

@@ -4,6 +4,8 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
+from contracts.durations import Instant
+
 _MAX_MARKS: Final = 1_000  # a reader may be behind for days
 
 
@@ -13,17 +15,17 @@ class EndMarks:
     For example, the topic ended at offset 50 at 10:00, and at 80 at 10:01. A reader at 60 is complete through 10:00.
     """
 
-    def __init__(self, through: int = 0) -> None:
+    def __init__(self, through: Instant = 0) -> None:
         self._through = through
         self._marks = deque[tuple[int, Mapping[str, int]]]()
 
-    def add(self, time: int, ends: Mapping[str, int]) -> None:
+    def add(self, time: Instant, ends: Mapping[str, int]) -> None:
         """Note that the records up to `time` are before the offsets `ends`, by topic."""
         self._marks.append((time, ends))
         if len(self._marks) > _MAX_MARKS:  # keep every second mark, so that the rest still cover the whole delay
             self._marks = deque([*self._marks][::2])
 
-    def reach(self, next_offsets: Mapping[str, int]) -> int:
+    def reach(self, next_offsets: Mapping[str, int]) -> Instant:
         """Drop the marks that a reader has passed, and return the time of the last mark that it has ever passed."""
         while self._marks and has_reached(next_offsets, self._marks[0][1]):
             self._through, _ = self._marks.popleft()

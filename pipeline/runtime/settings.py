@@ -23,7 +23,7 @@ from pydantic import (
     model_validator,
 )
 
-from contracts.durations import DAY, Duration
+from contracts.durations import DAY, Duration, DurationText
 from contracts.errors import SettingsError
 from contracts.flags import Contract
 from contracts.records import MAX_VALUE_BYTES
@@ -38,8 +38,8 @@ _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,245}", re.ASCII)  # Kafka's 249 le
 _HOST_AND_PORT: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})", re.ASCII)
 _MAX_PORT: Final = 65_535
 
-MAX_SESSION: Final = 90_000_000
-"""The longest session timeout, in µs.
+MAX_SESSION: Final[Duration] = 90_000_000
+"""The longest session timeout.
 
 It equals the request timeout, because a request to join the group may wait for dead members to time out.
 """
@@ -55,7 +55,7 @@ def _validate_topic(value: str) -> str:
     return value
 
 
-def _validate_session(value: int) -> int:
+def _validate_session(value: int) -> Duration:
     if value > MAX_SESSION:
         raise ValueError("too long, because a dead worker's partitions stay unread until it expires; set at most 90s")
     return value
@@ -92,9 +92,9 @@ def _validate_registry_url(value: str) -> str:
 
 Size = Annotated[int, BeforeValidator(_parse_size), Field(gt=0)]
 TopicName = Annotated[str, AfterValidator(_validate_topic)]
-Session = Annotated[Duration, Field(gt=0), AfterValidator(_validate_session)]
+Session = Annotated[DurationText, Field(gt=0), AfterValidator(_validate_session)]
 Lake = Annotated[str, BeforeValidator(os.fspath)]
-PositiveDuration = Annotated[Duration, Field(gt=0)]
+PositiveDuration = Annotated[DurationText, Field(gt=0)]
 
 
 def _setting(default: object, meaning: str, **limits: Any) -> Any:  # noqa: ANN401 - stands where a field's default does
@@ -133,19 +133,19 @@ class Settings(BaseModel):
         default_factory=_default_close_interval,
         description="How often windows are closed; the default is `1h` for a bucket, and grows with a partition's size",
     )
-    compact_interval: Duration = _setting(
+    compact_interval: DurationText = _setting(
         "1h", "How often small files of past days are compacted; 0s disables compaction"
     )
     keep_events: PositiveDuration | None = _setting(
         None, "Retention period of events and other records, such as `180d`; unlimited if not set"
     )
     keep_facts: PositiveDuration | None = _setting(None, "Retention period of facts; unlimited if not set")
-    out_of_orderness: Duration = _setting("1m", "How far the watermark is behind the latest event time")
-    allowed_lateness: Duration = _setting("1h", "How long after its end a window still accepts events")
+    out_of_orderness: DurationText = _setting("1m", "How far the watermark is behind the latest event time")
+    allowed_lateness: DurationText = _setting("1h", "How long after its end a window still accepts events")
     idle_timeout: PositiveDuration = _setting(
         "5m", "How long all topics must be idle before the watermark follows the clock"
     )
-    max_future: Duration = _setting("10m", "How far ahead of the clock an event time may be")
+    max_future: DurationText = _setting("10m", "How far ahead of the clock an event time may be")
     max_value_bytes: Size = _setting("1MiB", "Size limit of a record's value", le=MAX_VALUE_BYTES)
     max_buffered_rows: int = _setting(1_000_000, "Events in memory before reading pauses for a checkpoint", gt=0)
     max_buffered_bytes: Size = _setting(

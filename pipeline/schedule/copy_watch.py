@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from contracts.durations import Instant
 from contracts.records import TopicOffsets
 from pipeline.join.copy_barrier import ClosePermit, CopyBarrier, ReadProgress
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
@@ -26,7 +27,7 @@ class CopyWatch:
     storage: Storage
     topic_offsets: Callable[[], Mapping[str, TopicOffsets]]
     clock: Clock
-    _poll_at: int = 0  # monotonic µs
+    _poll_at: Instant = 0  # monotonic
     _failures: Failures = field(default_factory=Failures)
 
     @property

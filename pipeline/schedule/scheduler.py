@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Duration, Instant
 from contracts.errors import Fenced, StorageUnavailable
 from contracts.times import MAX_TIME, format_time
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
@@ -85,7 +85,7 @@ class CheckpointScheduler:
     _polling: asyncio.Task[None] | None = None
     _busy_with_close: bool = False
     _busy_with_chores: bool = False
-    _chores_at: int = 0  # the earliest time for the next chore of any partition, in monotonic µs
+    _chores_at: Instant = 0  # the earliest time for the next chore of any partition, by the monotonic clock
 
     def start_due(self) -> None:
         """Start each checkpoint and compaction that is due; call it a few times a second.
@@ -148,14 +148,14 @@ class CheckpointScheduler:
             return self._do_chores(owned)
         return None
 
-    def _update_close_target(self, owned: OwnedPartition, watermark: int | None, mono: int) -> None:
+    def _update_close_target(self, owned: OwnedPartition, watermark: Instant | None, mono: Instant) -> None:
         if owned.close_target is not None:
             owned.close_target = min(owned.close_target, watermark or 0)  # a relay may lower the watermark
         elif mono >= owned.close_check_at:
             owned.close_check_at = mono + min(self.settings.close_interval // 10, _MAX_CLOSE_CHECK_INTERVAL)
             owned.close_target = watermark if self._is_close_due(owned, watermark, mono) else None
 
-    def _is_close_due(self, owned: OwnedPartition, watermark: int | None, mono: int) -> bool:
+    def _is_close_due(self, owned: OwnedPartition, watermark: Instant | None, mono: Instant) -> bool:
         if self.is_batch and owned.has_read_backlog:  # its last close is about to come
             return False
         return close_is_due(
@@ -168,7 +168,7 @@ class CheckpointScheduler:
             lateness=self.settings.allowed_lateness,
         )
 
-    def _is_checkpoint_due(self, owned: OwnedPartition, mono: int) -> bool:
+    def _is_checkpoint_due(self, owned: OwnedPartition, mono: Instant) -> bool:
         is_old = owned.partition.age(mono) >= self.settings.checkpoint_interval
         return self._is_buffer_full(owned) or is_old or owned.partition.unsaved.is_urgent
 
@@ -230,7 +230,7 @@ class CheckpointScheduler:
             owned.close_target = None
             owned.closed_at = self.clock.mono()
 
-    async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode, close_limit: int = MAX_TIME) -> None:
+    async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode, close_limit: Instant = MAX_TIME) -> None:
         """Write a partition's buffer to the lake as a checkpoint. That is done even if its close is postponed."""
         unsaved = owned.partition.freeze(self.clock.mono())
         unsaved.close_limit = close_limit
@@ -337,5 +337,5 @@ def _describe_checkpoint(manifest: Manifest, unsaved: PartitionBuffer, closes: C
     return read
 
 
-def _log_commit(manifest: Manifest, summary: str, duration: int) -> None:
+def _log_commit(manifest: Manifest, summary: str, duration: Duration) -> None:
     log.info("partition %d: checkpoint %d, %s, %.1f s", manifest.partition, manifest.seq, summary, duration / 1_000_000)

@@ -1,6 +1,6 @@
 """Decides when full buffers require a checkpoint, and when a checkpoint should close windows. Does no I/O.
 
-Times are monotonic µs unless stated otherwise.
+Times are monotonic unless stated otherwise.
 """
 
 from bisect import bisect_left
@@ -8,7 +8,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Duration, Instant
 from contracts.times import MAX_TIME
 from pipeline.runtime.settings import Settings
 from sinks.committing.manifest import Manifest
@@ -49,7 +49,7 @@ class BufferLimits:
         return rows * buffers >= self.rows or size >= min(self.size // buffers, CHECKPOINT_BYTES)
 
 
-def close_interval(settings: Settings, base: Manifest) -> int:
+def close_interval(settings: Settings, base: Manifest) -> Duration:
     """Return the time between two closes of a partition.
 
     Each close has a cost per open event, so by default a large partition closes less often, but at least hourly. For
@@ -63,13 +63,13 @@ def close_interval(settings: Settings, base: Manifest) -> int:
 
 def close_is_due(  # noqa: PLR0913 - everything the decision depends on
     base: Manifest,
-    watermark: int | None,
+    watermark: Instant | None,
     *,
     buffered: int,
-    waited: int,
-    interval: int,
+    waited: Duration,
+    interval: Duration,
     due_rows: int,
-    lateness: int,
+    lateness: Duration,
 ) -> bool:
     """Return whether the next checkpoint of a partition should close.
 
@@ -92,14 +92,14 @@ def close_is_due(  # noqa: PLR0913 - everything the decision depends on
     return rows_due(base, watermark, lateness) >= max(due_rows, open_rows // 2)
 
 
-def close_step(base: Manifest, watermark: int, lateness: int) -> int:
+def close_step(base: Manifest, watermark: Instant, lateness: Duration) -> Instant:
     """Return the watermark for the next close: `watermark`, or an earlier time if over `CLOSE_STEP_ROWS` are due."""
     start = min(base.closed_through or 0, watermark)
     max_rows = rows_due(base, start, lateness) + CLOSE_STEP_ROWS
     return start + bisect_left(range(start, watermark), max_rows, key=lambda time: rows_due(base, time, lateness))
 
 
-def first_due(base: Manifest, lateness: int) -> int | None:
+def first_due(base: Manifest, lateness: Duration) -> Instant | None:
     """Return the earliest watermark at which an open event may be decided; None if no event is open."""
     if not base.open_events:
         return None
@@ -114,7 +114,7 @@ def first_due(base: Manifest, lateness: int) -> int | None:
     return min(due_times, default=None)
 
 
-def rows_due(base: Manifest, watermark: int, lateness: int) -> int:
+def rows_due(base: Manifest, watermark: Instant, lateness: Duration) -> int:
     """Estimate how many events in the segments can be decided since the last close.
 
     Assumes that the events of a segment are evenly spread in time. `watermark` and `lateness` are µs of event time.

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
+from contracts.durations import Duration, Instant
 from contracts.text.formatting import count_of
 from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
 from signals.rule_progress import RuleGroup, RuleProgress
@@ -19,11 +20,11 @@ from sinks.worker_reports import RelayReport
 if TYPE_CHECKING:  # commands import this module, too
     from pipeline.partitions.owned import OwnedPartition
 
-MAX_FETCH_SILENCE: Final = 60_000_000
-"""The longest time without a fetch, in µs. Topics are fetched twice a second, and a broker failover is shorter."""
+MAX_FETCH_SILENCE: Final[Duration] = 60_000_000
+"""The longest time without a fetch. Topics are fetched twice a second, and a broker failover is shorter."""
 
-MAX_TAKEOVER_TIME: Final = 30_000_000
-"""The longest acceptable takeover, in µs. A takeover normally needs a second, or a few seconds with a bucket."""
+MAX_TAKEOVER_TIME: Final[Duration] = 30_000_000
+"""The longest acceptable takeover. A takeover normally needs a second, or a few seconds with a bucket."""
 
 _OVERDUE_INTERVALS: Final = 5
 _MIN_OVERDUE: Final = 10_000_000  # µs; closing windows and slow disks take seconds, however short the interval is
@@ -33,17 +34,17 @@ _MIN_OVERDUE: Final = 10_000_000  # µs; closing windows and slow disks take sec
 class WorkerState:
     """A view of the worker's state for metrics and health checks. It is valid only until the next `await`."""
 
-    now: int
-    mono: int
-    checkpoint_interval: int
+    now: Instant
+    mono: Instant
+    checkpoint_interval: Duration
     partitions: Sequence["OwnedPartition"]
     assigned: bool
     """Whether Kafka has sent this worker an assignment, which may be empty."""
-    taking_over_for: int
+    taking_over_for: Duration
     """How long it has been taking over partitions that Kafka assigned; 0 if it is not."""
     full: bool
     """Whether the worker has paused reading until a checkpoint frees memory."""
-    unacknowledged_for: int
+    unacknowledged_for: Duration
     """How long the oldest dead letter or rerouted record has waited for a broker to accept it."""
     unacknowledged_why: str
     """Why no broker has accepted the waiting dead letters or rerouted records; empty if none are waiting."""
@@ -104,8 +105,8 @@ class NotReady:
     message: str
 
 
-def overdue_after(checkpoint_interval: int) -> int:
-    """Return how long records may wait for their checkpoint, in µs."""
+def overdue_after(checkpoint_interval: Duration) -> Duration:
+    """Return how long records may wait for their checkpoint."""
     return max(_OVERDUE_INTERVALS * checkpoint_interval, _MIN_OVERDUE)
 
 

@@ -1,4 +1,4 @@
-"""Measures how far the lake is behind the topics, and writes the worker's report to the lake. Times are µs.
+"""Measures how far the lake is behind the topics, and writes the worker's report to the lake.
 
 Producers set the times of records, so those say nothing about a delay. Instead, the worker notes where the topics end
 at each moment. Once a checkpoint has passed these offsets, the lake is complete through that moment.
@@ -8,6 +8,7 @@ import logging
 import socket
 from collections.abc import Sequence
 
+from contracts.durations import Instant
 from contracts.errors import EvidenceError
 from pipeline.partitions.owned import VERSION, OwnedPartition
 from pipeline.runtime.end_marks import EndMarks
@@ -33,7 +34,7 @@ log = logging.getLogger(__name__)
 class WorkerReporter:
     """Follows the progress of one worker. `observe` runs in the event loop, and `publish` in a thread."""
 
-    def __init__(self, storage: Storage, worker_id: str, partitions: int, now: int) -> None:
+    def __init__(self, storage: Storage, worker_id: str, partitions: int, now: Instant) -> None:
         """Continue from the reports of earlier workers, so that a restart does not hide a delay."""
         reports = read_reports(storage)
         self._storage = storage
@@ -93,7 +94,7 @@ class WorkerReporter:
         except EvidenceError as error:
             log.warning("pages will say that this worker is missing: %s", error)
 
-    def late_links(self, now: int) -> list[tuple[str, str]]:
+    def late_links(self, now: Instant) -> list[tuple[str, str]]:
         """Return the name and flag key of the late links that this worker follows: the relay and the rules."""
         report = self._published
         if report is None or 0 not in report.owned:
@@ -104,7 +105,7 @@ class WorkerReporter:
         late = [link.problem for link in links if link.is_late(now)]
         return [*dict.fromkeys((problem.link, problem.flag_key or "") for problem in late)]
 
-    def _report_rules(self, progress: Sequence[RuleProgress], now: int) -> list[RulesReport]:
+    def _report_rules(self, progress: Sequence[RuleProgress], now: Instant) -> list[RulesReport]:
         """Return the reports of the rules. Each continues the previous report of the same rules."""
         known = {(report.flag, report.rules): report for report in self._rules}
         reports = []

@@ -24,6 +24,7 @@ from typing import Literal
 
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from pipeline.join.close import DEFAULT_CLOSE_MEMORY
 from pipeline.runtime.kafka.producer import OutgoingRecord
 from pipeline.write.dead_letters import DeadLetterFactory
@@ -53,11 +54,10 @@ class CheckpointWriter:
     send: Callable[[OutgoingRecord], None]
     flush: Callable[[], None]
     """Blocks until the brokers have acknowledged every record that was sent."""
-    clock: Callable[[], int]
-    """Returns wall-clock µs."""
+    clock: Callable[[], Instant]
     new_id: Callable[[], str]
     """Returns a new hexadecimal name for each attempt."""
-    allowed_lateness: int
+    allowed_lateness: Duration
     memory: int = DEFAULT_CLOSE_MEMORY
     """The approximate memory limit of a close, in bytes."""
     on_step: Callable[[str], None] = lambda _: None

@@ -15,6 +15,7 @@ from contracts.dead_letters import (
     RecordRefusal,
     replay_count,
 )
+from contracts.durations import Instant
 from contracts.records import Record, TruncatedValue
 from contracts.times import record_time
 from pipeline.runtime.kafka.producer import OutgoingRecord
@@ -36,8 +37,10 @@ class DeadLetterFactory:
     group: str
     version: str
 
-    def for_refusal(self, refusal: RecordRefusal, names: RecordNames, log: PartitionLog, now: int) -> OutgoingRecord:
-        """Return the dead letter of a refused record, at `now` (µs)."""
+    def for_refusal(
+        self, refusal: RecordRefusal, names: RecordNames, log: PartitionLog, now: Instant
+    ) -> OutgoingRecord:
+        """Return the dead letter of a refused record, at `now`."""
         record = refusal.record
         return _to_record(
             DeadLetter(
@@ -63,8 +66,8 @@ class DeadLetterFactory:
             )
         )
 
-    def for_unjoined(self, row: Mapping[str, Any], target: PartitionLog, now: int) -> OutgoingRecord:
-        """Return the dead letter of an event that a close has not joined, at `now` (µs).
+    def for_unjoined(self, row: Mapping[str, Any], target: PartitionLog, now: Instant) -> OutgoingRecord:
+        """Return the dead letter of an event that a close has not joined, at `now`.
 
         `row` has the schema `join.close.DEAD_LETTERS`. The details say whether the record was rerouted, since that may
         be why it is late. The dead letter goes to the dead-letter topic of `target`, the topic partition that is now

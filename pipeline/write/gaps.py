@@ -1,11 +1,12 @@
 """Notes the records that Kafka's compaction deleted before a worker read them, so that readouts know of the loss."""
 
+from contracts.durations import Instant
 from contracts.times import MIN_TIME
 from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.manifest import Gap, Manifest
 
 
-def with_compacted_records(base: Manifest, unsaved: PartitionBuffer, now: int) -> tuple[Gap, ...]:
+def with_compacted_records(base: Manifest, unsaved: PartitionBuffer, now: Instant) -> tuple[Gap, ...]:
     """Return the gaps of the next manifest. A loss that continues from the last checkpoint extends its gap.
 
     The lost events are taken to be between the last watermark and the newest event of their topic.

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from contracts.times import MAX_TIME
 from sinks.committing.manifest import LastRecord, Range
 
@@ -17,11 +18,11 @@ class RefusedRecord(NamedTuple):
     stage: str
     topic: str
     offset: int
-    record_time: int
+    record_time: Instant
     flag_key: str | None
     variation: str | None
     unit_id: str | None
-    event_time: int | None = None
+    event_time: Instant | None = None
     field: str | None = None
 
 
@@ -31,11 +32,11 @@ class PartitionBuffer:
 
     next_offsets: dict[str, int] = field(default_factory=dict)
     """The next offset of each topic, set when the buffer is frozen."""
-    watermark: int | None = None
+    watermark: Instant | None = None
     """The watermark, set when the buffer is frozen."""
-    idle_in: int = 0
+    idle_in: Duration = 0
     """In how many µs the watermark will follow the clock, if no record comes; negative if it has yet to catch up."""
-    close_limit: int = MAX_TIME
+    close_limit: Instant = MAX_TIME
     """A checkpoint that closes the windows that are due goes no further than this time."""
     last_records: dict[str, LastRecord] = field(default_factory=dict)
     """The last record of each topic, set when the buffer is frozen."""
@@ -51,7 +52,7 @@ class PartitionBuffer:
     size: int = 0
     """The size of the buffered events in memory, in bytes."""
     refused: list[RefusedRecord] = field(default_factory=list)
-    last_copy_time: int | None = None
+    last_copy_time: Instant | None = None
     """The event time that the partition had reached at its last copy of a misplaced record; None without a copy."""
     undelivered: dict[str, list[Range]] = field(default_factory=dict)
     """By topic: offsets for which Kafka delivers no record."""
@@ -61,8 +62,8 @@ class PartitionBuffer:
     """By rule and topic: the offsets of records that were dropped; see `pipeline.partitions.suppression`."""
     versions: dict[str, dict[str, tuple[int, int]]] = field(default_factory=dict)
     """By contract version and topic: the first and the last offset that the version validated."""
-    since: int | None = None
-    """When the oldest record was read, in monotonic µs; None if nothing was read."""
+    since: Instant | None = None
+    """When the oldest record was read, by the monotonic clock; None if nothing was read."""
     is_urgent: bool = False
     """Whether it has an event that cannot wait for the next checkpoint."""
     misplaced: Counter[str] = field(default_factory=Counter)

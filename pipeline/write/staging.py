@@ -24,6 +24,7 @@ from typing import Final, Literal, TypeAlias, TypeVar
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from contracts.errors import EvidenceError
 from pipeline.join.close import CloseResult, close
 from pipeline.join.due_times import DueTimes
@@ -153,7 +154,7 @@ class StagedCheckpoint:
         """Write the new events as a segment, for a later close."""
         self._segments += self._write_file(self._write_segment, _as_tables(self._unsaved.events))
 
-    def write_close(self, watermark: int, allowed_lateness: int, memory: int, *, everything: bool) -> None:
+    def write_close(self, watermark: Instant, allowed_lateness: Duration, memory: int, *, everything: bool) -> None:
         """Close the windows up to the watermark. Write the decided rows in parts, then the events that stay open."""
         base = self._base
         new, loaded = self._load_small([segment for segment in base.segments if base.is_new(segment)], memory)
@@ -203,8 +204,8 @@ class StagedCheckpoint:
             self._write(tables, "unit_events", build_table(events, origin, UNIT_EVENTS))
         self._files += tables.finish()
 
-    def manifest(self, now: int) -> Manifest:
-        """Return the manifest that names all that was written, created at `now` (µs)."""
+    def manifest(self, now: Instant) -> Manifest:
+        """Return the manifest that names all that was written, created at `now`."""
         base = self._base
         unsaved = self._unsaved
         new_close = self._close

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.flag_files.fields import State
 from contracts.flags import ROUTE_DIMENSIONS, Contract
 from contracts.times import to_datetime, to_microseconds
@@ -105,8 +106,8 @@ def _decision_details(contract: Contract) -> DecisionDetails:
     return DecisionDetails(contract.owner, date, stop=action.immediate, scoped=action.scoped)
 
 
-def _state_rows(contract: Contract, now: int) -> list[StateRow]:
-    """Return the flag file's states in order, marking the past states and the state at `now` (µs)."""
+def _state_rows(contract: Contract, now: Instant) -> list[StateRow]:
+    """Return the flag file's states in order, marking the past states and the state at `now`."""
     states_begun = sum(since <= now for _, since in contract.states)
     return [
         StateRow(state, to_second(to_datetime(since)), current=number == states_begun, past=number < states_begun)

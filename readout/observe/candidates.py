@@ -7,7 +7,7 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_datetime, to_microseconds
@@ -55,8 +55,8 @@ class CandidateReader:
 
     population: ExperimentPopulation
     candidate: str
-    final_at: int | None
-    """The planned end of the test in µs, if it has come and qualifies for a final analysis."""
+    final_at: Instant | None
+    """The planned end of the test, if it has come and qualifies for a final analysis."""
     _measurements: dict[str, CohortMeasurement] = field(default_factory=dict)
 
     def read(self) -> CandidateStats:

@@ -7,6 +7,7 @@ from typing import Final
 
 import numpy as np
 
+from contracts.durations import Instant
 from contracts.flags import Contract, Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.decide.assessment import assess
@@ -117,7 +118,7 @@ def add_unit_counts(observed: ObservedRelease, reader: SnapshotReader, history: 
     return replace(observed, units=shown, first_entry=to_datetime(entered.since) if entered else None)
 
 
-def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> int | None:
+def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> Instant | None:
     """Return the time before which units must enter to count in the final analysis; None if there will be none."""
     if metadata.imported and metadata.imported.single_look:  # an imported test that is analysed once, with all units
         return entered.until

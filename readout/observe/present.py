@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from contracts.durations import Instant
 from contracts.releases.steps import Step
 from contracts.releases.summaries import summarize_releases
 from contracts.times import to_microseconds
@@ -104,8 +105,8 @@ def _add_running_state(
     )
 
 
-def _rollback_time(rollbacks: Sequence[RollbackRecord], last_step: Step | None) -> int | None:
-    """Return when the responder or a plan's last step rolled the flag back, in µs; None if that is over."""
+def _rollback_time(rollbacks: Sequence[RollbackRecord], last_step: Step | None) -> Instant | None:
+    """Return when the responder or a plan's last step rolled the flag back; None if that is over."""
     if last_step and last_step.kind == "stop":
         return to_microseconds(last_step.since or last_step.approved_at)
     is_finished = last_step is not None and last_step.kind == "finish"

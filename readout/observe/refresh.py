@@ -6,7 +6,7 @@ from typing import Final, Self
 
 import pyarrow as pa
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_microseconds
 from readout.observe.metadata import FlagMetadata
@@ -34,7 +34,7 @@ class ObservedComparison:
     traffic: bytes
     """`TrafficCounts.rows`, as an Arrow stream."""
     covered: TimeSpan
-    last_call: int
+    last_call: Instant
 
     @classmethod
     def of(cls, release: ObservedRelease, history: ExperimentHistory) -> Self:

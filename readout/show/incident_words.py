@@ -1,9 +1,10 @@
-"""The words of incidents, the same on the terminal, on the pages and in notifications. Times are µs."""
+"""The words of incidents, the same on the terminal, on the pages and in notifications."""
 
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
+from contracts.durations import Instant
 from contracts.text.formatting import count_of, duration, share
 from contracts.times import to_datetime
 from readout import format as figures
@@ -11,7 +12,7 @@ from signals.incident_status import IncidentStatus
 from signals.incidents import Incident
 
 
-def describe_status(status: IncidentStatus, now: int) -> str:
+def describe_status(status: IncidentStatus, now: Instant) -> str:
     """Say how an incident stands, and whether it is acknowledged: "quiet since 14:05, awaits acknowledgement"."""
     course = _describe_course(status, now)
     if not status.own_reviews:
@@ -19,7 +20,7 @@ def describe_status(status: IncidentStatus, now: int) -> str:
     return f"{course}, {'awaits acknowledgement' if status.unacknowledged else 'acknowledged'}"
 
 
-def _describe_course(status: IncidentStatus, now: int) -> str:
+def _describe_course(status: IncidentStatus, now: Instant) -> str:
     """Say whether an incident was rolled back, continues, has been quiet for less than an hour, or is over."""
     incident = status.incident
     if status.rollback and all(map(status.rollback.has_stopped, incident.signals)):
@@ -30,7 +31,7 @@ def _describe_course(status: IncidentStatus, now: int) -> str:
     return f"{'over' if incident.is_over(now) else 'quiet'} since {time}"
 
 
-def describe_extent(incident: Incident, now: int) -> str:
+def describe_extent(incident: Incident, now: Instant) -> str:
     """Say how many signals an incident has, and how long it has lasted: "18 signals in 3 hours"."""
     length = min(incident.ended or now, now) - incident.time
     signals = count_of(len(incident.signals), "signal")

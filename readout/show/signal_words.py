@@ -5,7 +5,7 @@ from datetime import datetime
 from pathlib import PurePath
 from typing import Any, Final
 
-from contracts.durations import format_duration
+from contracts.durations import Instant, format_duration
 from contracts.text.formatting import amount, count_of
 from contracts.times import parse_time
 from readout import format as figures
@@ -23,8 +23,8 @@ def moment(text: str) -> str:
     return figures.moment(datetime.fromisoformat(text))
 
 
-def describe_end(signal: Json, now: int) -> str:
-    """Say whether a signal's harm continues at `now` (µs), or when it ended. The date is left out on its first day."""
+def describe_end(signal: Json, now: Instant) -> str:
+    """Say whether a signal's harm continues at `now`, or when it ended. The date is left out on its first day."""
     ended = signal["ended"]
     if ended is None or datetime.fromisoformat(ended).timestamp() * 1_000_000 > now:
         return "continues"

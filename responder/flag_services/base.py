@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, ClassVar
 from urllib.parse import quote
 
+from contracts.durations import Instant
 from responder.flag_services.api import ApiClient
 from responder.flag_services.rollback import RollbackRefused, RollbackRequest
 
@@ -72,7 +73,7 @@ def url_path(template: str, *names: object) -> str:
     return template.format(*(quote(str(name), safe="") for name in names))
 
 
-def parse_timestamp(text: str) -> int:
-    """Return an ISO 8601 time in µs since the epoch. A time without a zone is UTC."""
+def parse_timestamp(text: str) -> Instant:
+    """Return an ISO 8601 time. A time without a zone is UTC."""
     time = datetime.fromisoformat(text)
     return round(time.replace(tzinfo=time.tzinfo or UTC).timestamp() * 1_000_000)

@@ -8,6 +8,7 @@ from http import HTTPStatus
 from typing import Final
 from uuid import uuid4
 
+from contracts.durations import Instant
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
@@ -42,8 +43,8 @@ _SEGMENT_PROPERTIES: Final = frozenset({"User is in segment", "User is not in se
 class FeatBit(HttpService):
     """A rollback serves the target wherever the default, a rule or the disabled flag served the harmful variation."""
 
-    _revised_at: dict[tuple[str, str], int] = field(default_factory=dict)
-    """By flag and revision: the earliest `updatedAt` that was seen, in µs."""
+    _revised_at: dict[tuple[str, str], Instant] = field(default_factory=dict)
+    """By flag and revision: the earliest `updatedAt` that was seen."""
 
     default_url = "https://app-api.featbit.co"
     needs = ("FLAGS_TOKEN", "--environment")
@@ -168,8 +169,8 @@ class FeatBit(HttpService):
             raise RollbackRefused(f"FeatBit rejected the change: {answer['errors']}")
         return answer.get("data")
 
-    def _changed_at(self, rollback: RollbackRequest, flag: Json) -> int:
-        """Return when the flag itself was last changed, in µs.
+    def _changed_at(self, rollback: RollbackRequest, flag: Json) -> Instant:
+        """Return when the flag itself was last changed.
 
         An edit of a segment also moves `updatedAt` of the flags that use it, but adds neither a revision nor an entry
         to their audit log.

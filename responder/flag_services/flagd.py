@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from ruamel.yaml import YAML
 from ruamel.yaml.error import YAMLError
 
+from contracts.durations import Instant
 from contracts.errors import SettingsError
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
@@ -33,8 +34,8 @@ _LOCK: Final = threading.Lock()  # rollbacks, access checks and release steps ea
 
 class _FlagVersion(NamedTuple):
     definition: str
-    edited_at: int
-    """When someone else last changed the definition, in µs."""
+    edited_at: Instant
+    """When someone else last changed the definition."""
 
     @property
     def revision(self) -> str:
@@ -204,6 +205,6 @@ def _find_flag(flags: Any, key: str, file_name: str) -> Any:  # noqa: ANN401 - J
     return matches[0]
 
 
-def _modified_at(path: Path) -> int:
-    """Return the file's modification time in µs."""
+def _modified_at(path: Path) -> Instant:
+    """Return the file's modification time."""
     return path.stat().st_mtime_ns // 1000

@@ -4,6 +4,7 @@ import json
 from collections.abc import Sequence
 from typing import Final
 
+from contracts.durations import Instant
 from responder.flag_services.base import HttpService, Json, parse_timestamp, url_path
 from responder.flag_services.rollback import CODE_DEFAULT, RollbackRefused, RollbackRequest
 
@@ -70,8 +71,8 @@ class Flagsmith(HttpService):
                 " back by hand"
             )
 
-    def _changed_at(self, feature_id: int, *, has_overrides: bool) -> int:
-        """Return when the feature's default or any of its segment overrides was last changed, in µs.
+    def _changed_at(self, feature_id: int, *, has_overrides: bool) -> Instant:
+        """Return when the feature's default or any of its segment overrides was last changed.
 
         An override for one identity is no restart, and a rollback leaves it alone.
         """

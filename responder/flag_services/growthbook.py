@@ -7,6 +7,7 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import Final
 
+from contracts.durations import Instant
 from responder.flag_services.api import BadRequest, NotFound
 from responder.flag_services.base import HttpService, Json, check_environment, parse_timestamp, url_path
 from responder.flag_services.rollback import (
@@ -57,8 +58,8 @@ class GrowthBook(HttpService):
                 "GrowthBook answered HTTP 400: it has no such feature, or its database has failed; check the flag key"
             ) from None
 
-    def _changed_at(self, rollback: RollbackRequest, path: str, feature: Json) -> int:
-        """Return when the feature may have been restarted in our environment, in µs; 0 if it is disabled there.
+    def _changed_at(self, rollback: RollbackRequest, path: str, feature: Json) -> Instant:
+        """Return when the feature may have been restarted in our environment; 0 if it is disabled there.
 
         `dateUpdated` covers all environments. So the revisions decide, or else a comparison with the last read.
         """
@@ -84,7 +85,7 @@ class GrowthBook(HttpService):
         is_unexplained = differences == {"dateUpdated"}
         return is_unexplained or earlier["environments"][self.environment] != feature["environments"][self.environment]
 
-    def _revised_at(self, newest_first: list[Json], updated_at: int) -> int:
+    def _revised_at(self, newest_first: list[Json], updated_at: Instant) -> Instant:
         """Return the time of the newest revision that has changed our environment, or else of the oldest revision.
 
         A revision has the date of its draft. Only the live revision is known to be published at `updated_at`.

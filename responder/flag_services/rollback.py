@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Protocol, runtime_checkable
 
+from contracts.durations import Instant
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, variations_serving
 from contracts.releases.planned_flags import describe_role
@@ -54,8 +55,8 @@ class RollbackRequest:
     """The variation to serve instead."""
     apply: bool
     contract: Contract | None = None
-    own_changes: Sequence[tuple[int, int]] = ()
-    """When our earlier rollbacks and release steps of this flag began and ended, in µs. Such changes are our own."""
+    own_changes: Sequence[tuple[Instant, Instant]] = ()
+    """When our earlier rollbacks and release steps of this flag began and ended. Such changes are our own."""
     may_restart: bool = False
     """Whether a release plan may restart the flag, and needs its targeting rules for that."""
 
@@ -95,18 +96,18 @@ class RollbackRequest:
                 f"a disabled flag is false, which is {self.signal.variation}; change the flag by hand"
             )
 
-    def may_undo_restart(self, changed_at: int) -> bool:
-        """Return whether someone else changed the flag after the signal. `changed_at` is its last change, in µs.
+    def may_undo_restart(self, changed_at: Instant) -> bool:
+        """Return whether someone else changed the flag after the signal. `changed_at` is its last change.
 
         That change may be a deliberate restart, which a rollback would undo.
         """
         is_own = any(began - _CLOCK_SKEW <= changed_at <= ended + _CLOCK_SKEW for began, ended in self.own_changes)
         return changed_at > self.signal.time and not is_own
 
-    def authorize(self, changed_at: int, change: str, served: str) -> None:
+    def authorize(self, changed_at: Instant, change: str, served: str) -> None:
         """Raise RollbackRefused if this is a dry run, or if someone else changed the flag after the signal.
 
-        `changed_at` is the flag's last change, in µs. `change` and `served` describe the rollback for a dry run.
+        `changed_at` is the flag's last change. `change` and `served` describe the rollback for a dry run.
         """
         if self.may_undo_restart(changed_at):
             raise ChangedAfterSignal("the flag was changed after the signal, so someone may have restarted it")

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
+from contracts.durations import Instant
 from responder.flag_services.api import NotFound
 from responder.flag_services.base import HttpService, Json, url_path
 from responder.flag_services.rollback import RollbackRefused, RollbackRequest
@@ -51,8 +52,8 @@ class Statsig(HttpService):
         return f"Disabled the gate in Statsig, so users get {served}"
 
 
-def _changed_at(entity: Json) -> int:
-    """Return when a gate or an experiment was last changed, in µs; 0 if it was never changed."""
+def _changed_at(entity: Json) -> Instant:
+    """Return when a gate or an experiment was last changed; 0 if it was never changed."""
     return round((entity["lastModifiedTime"] or 0) * 1000)
 
 

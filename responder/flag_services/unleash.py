@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from contracts.durations import Instant
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
 from responder.flag_services.api import BadRequest, NotFound
@@ -138,8 +139,8 @@ class Unleash(HttpService):
         check_environment(self.environment, environments)
         return flag, environments[self.environment]
 
-    def _changed_at(self, key: str) -> int:
-        """Return when the flag last changed in this environment, in µs. Events such as a new tag do not count."""
+    def _changed_at(self, key: str) -> Instant:
+        """Return when the flag last changed in this environment. Events such as a new tag do not count."""
         try:
             events = self.api.get(url_path("/api/admin/search/events?feature=IS:{}", key))["events"]
         except RollbackRefused:  # older servers have only this endpoint, which newer servers deprecate

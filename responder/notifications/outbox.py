@@ -1,4 +1,4 @@
-"""Sends each notification once, however many responders share the lake, and also across restarts. Times are µs.
+"""Sends each notification once, however many responders share the lake, and also across restarts.
 
 A notification may open a *subject*, such as an incident or an outage. Its sender keeps telling `Outbox.resolve` which
 subjects go on, and the outbox resolves the others. So a subject also ends if its end came while no responder ran.
@@ -14,7 +14,7 @@ from uuid import uuid4
 
 import msgspec
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.errors import StorageUnavailable
 from contracts.times import to_datetime
 from operations.lake_deadline import CallDeadline
@@ -35,7 +35,7 @@ class _OpenAlert(msgspec.Struct):
     """The file of an open alert, with its last notification."""
 
     name: str
-    sent_at: int
+    sent_at: Instant
     title: str
     link: str
     is_urgent: bool
@@ -54,7 +54,7 @@ class _Waiting:
     notification: Notification
     on_sending: Callable[[], None]
     claim_number: int = 0
-    claim_at: int = 0
+    claim_at: Instant = 0
 
 
 class Outbox:
@@ -78,12 +78,12 @@ class Outbox:
         self._delivered: set[str] = set()
         self._unsaved: dict[str, _OpenAlert] = {}
         self._last_needs: dict[str, str] = {}  # by subject
-        self._ongoing_at: dict[str, int] = {}
+        self._ongoing_at: dict[str, Instant] = {}
         """By unresolved subject: when it was last known to go on."""
         self._listed_directories: set[str] = set()
 
     def send(
-        self, name: str, notification: Notification, now: int, on_sending: Callable[[], None] = lambda: None
+        self, name: str, notification: Notification, now: Instant, on_sending: Callable[[], None] = lambda: None
     ) -> None:
         """Send a notification, unless one with this file name was sent. `on_sending` runs if this process sends it."""
         if name not in self._unrecorded:
@@ -94,7 +94,7 @@ class Outbox:
         """Return whether a notification was given to `send`, and the lake does not list it as delivered yet."""
         return name in self._waiting or name in self._unrecorded
 
-    def flush(self, now: int) -> None:
+    def flush(self, now: Instant) -> None:
         """Send what no other responder has delivered in time, and record deliveries. Call it every few seconds."""
         for name, waiting in [*self._waiting.items()]:
             if now < waiting.claim_at or name not in self._waiting:
@@ -116,7 +116,9 @@ class Outbox:
         self._save_alerts()
         self._record_deliveries()
 
-    def resolve(self, directory: str, ongoing: Collection[str], now: int, *, unseen_since: int | None = None) -> None:
+    def resolve(
+        self, directory: str, ongoing: Collection[str], now: Instant, *, unseen_since: Instant | None = None
+    ) -> None:
         """Resolve the subjects of a directory that are not `ongoing`. Call it regularly; it rarely uses the lake.
 
         With `unseen_since`, a subject stays open if it was ongoing after that time.
@@ -130,7 +132,7 @@ class Outbox:
                 if dirname(subject) == directory and subject not in ongoing and ongoing_at <= (unseen_since or now):
                     self._end(subject, now)
 
-    def _open(self, name: str, notification: Notification, now: int) -> Notification:
+    def _open(self, name: str, notification: Notification, now: Instant) -> Notification:
         """Record that a notification opens its subject. Return it with its need."""
         subject = notification.subject
         if subject is None or notification.effect != "open":
@@ -152,7 +154,7 @@ class Outbox:
         self._save_alerts()
         return notification
 
-    def _end(self, subject: str, now: int) -> None:
+    def _end(self, subject: str, now: Instant) -> None:
         """Resolve a subject's alerts, and let the subject open again. An alert's file stays until that is delivered."""
         if self._is_waiting(subject) or subject in map(_subject_of, self._unsaved):
             return
@@ -165,7 +167,7 @@ class Outbox:
             del self._ongoing_at[subject]
             self._last_needs.pop(subject, None)
 
-    def _resolve_alert(self, file: str, now: int) -> bool:
+    def _resolve_alert(self, file: str, now: Instant) -> bool:
         """Send the resolution of the alert in a file, and return whether it is delivered."""
         if opened := self._read(file):
             name = f"{Folder.RESPONSES}/resolved/{log_id(file.removesuffix(_OPEN))}-{opened.sent_at}"

@@ -1,4 +1,4 @@
-"""The control loop of releases: visits each flag, reads its situation, and does what `decision` says. Times are µs.
+"""The control loop of releases: visits each flag, reads its situation, and does what `decision` says.
 
 It runs beside the loop of rollbacks, in a thread and with connections of its own.
 """
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Instant
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
 from contracts.times import to_datetime
@@ -56,7 +56,7 @@ class _Visit:
     """The last visit of a flag."""
 
     flag: PlannedFlag
-    next_at: int = 0
+    next_at: Instant = 0
     problems: Sequence[ReleaseProblem] | None = None
     """None until a visit has ended."""
 
@@ -86,7 +86,7 @@ class ReleaseConductor:
         visit = self._visits.get(flag_key)
         return (visit.problems if visit else None) or ()
 
-    def step(self, clock: Callable[[], int]) -> None:
+    def step(self, clock: Callable[[], Instant]) -> None:
         """Make one pass: look for new steps, and visit some of the flags that are due."""
         began = clock()
         is_lake_readable = False
@@ -103,12 +103,12 @@ class ReleaseConductor:
             if clock() < deadline:
                 self._visit(flag, len(flags), clock)
 
-    def _due_at(self, flag: PlannedFlag) -> int:
+    def _due_at(self, flag: PlannedFlag) -> Instant:
         """Return when to visit a flag: at once if its file or its log has changed."""
         visit = self._visits.get(flag.file.flag_key)
         return visit.next_at if visit and visit.flag == flag else 0
 
-    def _visit(self, flag: PlannedFlag, flag_count: int, clock: Callable[[], int]) -> None:
+    def _visit(self, flag: PlannedFlag, flag_count: int, clock: Callable[[], Instant]) -> None:
         """Conduct a release, and schedule its next visit. Visits are frequent after an approval, and then slow down."""
         flag_key = flag.file.flag_key
         visit = self._visits.setdefault(flag_key, _Visit(flag))
@@ -120,7 +120,7 @@ class ReleaseConductor:
         routine_interval = min(max(flag_count * _TIME_PER_FLAG, _MIN_ROUTINE_INTERVAL), MINUTE)
         visit.next_at = clock() + min(age // 4, routine_interval)
 
-    def _conduct(self, visit: _Visit, clock: Callable[[], int]) -> None:
+    def _conduct(self, visit: _Visit, clock: Callable[[], Instant]) -> None:
         """Record and carry out decisions until there is nothing left to do, and then tell people what remains."""
         while flag := self._tracker.flag(visit.flag.file.flag_key):
             if stop := lost_stop(visit.flag, flag):
@@ -143,14 +143,14 @@ class ReleaseConductor:
                 with self._failures.attempt(f"carry out step {step.number} of {step.flag_key}"):
                     self._set_split(self._policy.splits, situation, step, clock)
 
-    def _read(self, visit: _Visit, clock: Callable[[], int]) -> ReleaseSituation | None:
+    def _read(self, visit: _Visit, clock: Callable[[], Instant]) -> ReleaseSituation | None:
         """Return the situation of a flag, confirmed if it calls for action; None if the flag has changed meanwhile."""
         situation = self._witnesses.read(visit.flag, self._rollbacks(), clock)
         is_routine = not decide(situation) and find_problems(situation) == visit.problems
         return situation if is_routine else self._witnesses.confirm(situation, clock())
 
     def _set_split(
-        self, service: SplitService, situation: ReleaseSituation, step: Step, clock: Callable[[], int]
+        self, service: SplitService, situation: ReleaseSituation, step: Step, clock: Callable[[], Instant]
     ) -> None:
         """Change the flag. The step stays `applying` until the service is seen to have its split."""
         flag = PlannedFlag(situation.flag.file, (*situation.flag.records, step))

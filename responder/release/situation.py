@@ -1,6 +1,6 @@
 """Everything that a responder knows about a release, and how what is served compares with what is allowed.
 
-Pure; times are µs.
+Pure.
 """
 
 from collections.abc import Mapping, Sequence
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final, NamedTuple
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.releases.history import ReleaseHistory
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import BY_PLAN, NOBODY, Split, Step
@@ -61,7 +61,7 @@ class ReleaseSituation:
     """Everything that a decision depends on."""
 
     flag: PlannedFlag
-    now: int
+    now: Instant
     service: ServiceReport
     traffic: ReleaseTraffic
     readout: ScheduledReadout | None
@@ -73,7 +73,7 @@ class ReleaseSituation:
     """Whether no worker has the flag file any more."""
     is_still_exposed: bool
     """Whether the rollback of the release's stop has failed to move the traffic."""
-    stopped_at: int
+    stopped_at: Instant
     """When the newest stop was approved that the topic of signals has a copy of; 0 if there is none."""
 
     @property
@@ -169,7 +169,7 @@ class ReleaseSituation:
         return deadline is not None and deadline <= self.timestamp
 
     @property
-    def max_pending_time(self) -> int:
+    def max_pending_time(self) -> Duration:
         """How long a stage may be pending. It may wait for a running comparison, and then for its own."""
         return STAGE_DEADLINE + 2 * (self.readout.duration if self.readout else 0)
 

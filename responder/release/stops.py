@@ -1,10 +1,11 @@
-"""What a release's log means for a rollback, and the records that a rollback adds to the log. Pure; times are µs."""
+"""What a release's log means for a rollback, and the records that a rollback adds to the log. Pure."""
 
 from collections.abc import Iterator
 from itertools import pairwise
 
 from msgspec.structs import replace
 
+from contracts.durations import Instant
 from contracts.releases.history import ReleaseHistory
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import BY_RESPONDER, WRITE_TIME, Step
@@ -69,7 +70,7 @@ def is_outdated(flag: PlannedFlag | None, signal: Signal) -> bool:
     return any(before.kind == "stop" and step.stage and signal.time < step.since_us for before, step in steps)
 
 
-def own_changes(history: ReleaseHistory, now: int) -> Iterator[tuple[int, int]]:
+def own_changes(history: ReleaseHistory, now: Instant) -> Iterator[tuple[int, int]]:
     """Yield the start and end of each time span in which a step may have changed the flag.
 
     Unlike a person's edit after a signal, such a change does not block a rollback.

@@ -1,11 +1,11 @@
-"""Compares the latest exposures of a release with what each route is allowed. Pure; times are µs."""
+"""Compares the latest exposures of a release with what each route is allowed. Pure."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import EVERYONE, NOBODY, Split
 from readout.decide.release.excess import UnitExposure, find_excess
@@ -22,12 +22,12 @@ class ReleaseTraffic:
 
     counts_from: Mapping[str, int]
     """After a reduction, exposures count only once services have had time to follow."""
-    watched_since: int
+    watched_since: Instant
     granted: Mapping[str, Split]
     served: Mapping[str, Split] = field(default_factory=dict)
     excess: Mapping[str, Sequence[GroupTraffic]] = field(default_factory=dict)
     """The groups of users in which a variation has far more than its allowed share."""
-    excess_since: Mapping[str, int] = field(default_factory=dict)
+    excess_since: Mapping[str, Instant] = field(default_factory=dict)
     seen: Collection[str] = ()
     """The variations that a unit has got whom the flag file does not exclude."""
     replacements: Mapping[str, str] = field(default_factory=dict)
@@ -36,7 +36,7 @@ class ReleaseTraffic:
     """The variations that mostly fail since a recent stop has sent users to them."""
 
     @classmethod
-    def at_start(cls, flag: PlannedFlag, grace: int, now: int) -> "ReleaseTraffic":
+    def at_start(cls, flag: PlannedFlag, grace: Duration, now: Instant) -> "ReleaseTraffic":
         """Return the state of a responder that has just started, perhaps just after a reduction."""
         counts_from = {}
         for step in flag.history.taken:
@@ -45,7 +45,12 @@ class ReleaseTraffic:
         return cls(counts_from, now, flag.granted)
 
     def updated(
-        self, flag: PlannedFlag, served: Mapping[str, Split] | None, units: Sequence[UnitExposure], grace: int, now: int
+        self,
+        flag: PlannedFlag,
+        served: Mapping[str, Split] | None,
+        units: Sequence[UnitExposure],
+        grace: Duration,
+        now: Instant,
     ) -> "ReleaseTraffic":
         """Return the state after a visit. `served` is what the flag service reports, if it can be read."""
         served = self.served if served is None else served
@@ -98,7 +103,7 @@ def _reduced(before: Mapping[str, Split], after: Mapping[str, Split]) -> set[str
     return {name for name, audience in before.items() if name not in after or audience.exceeds(after[name])}
 
 
-def _failing_since_stop(flag: PlannedFlag, units: Sequence[UnitExposure], now: int) -> list[str]:
+def _failing_since_stop(flag: PlannedFlag, units: Sequence[UnitExposure], now: Instant) -> list[str]:
     """Return the other variations that mostly fail, if the last step has stopped the candidate within a day."""
     stop = flag.history.last_taken
     if stop is None or stop.kind != "stop":

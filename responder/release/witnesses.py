@@ -1,10 +1,10 @@
-"""Reads the situation of a release: the flag service, the traffic, the readout and the signals. Times are µs."""
+"""Reads the situation of a release: the flag service, the traffic, the readout and the signals."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.flags import Contract
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
@@ -57,7 +57,7 @@ class ReleaseWitnesses:
         self.service_reports: dict[str, ServiceReport] = {}
         """By flag: the flag service's last answer. It stays during an outage."""
 
-    def refresh(self, now: int) -> None:
+    def refresh(self, now: Instant) -> None:
         """Look for new steps, and read the flag files, signals and withdrawals if those are old.
 
         Each listing is a paid request to a bucket, so steps are polled only in a lake that has a plan.
@@ -69,7 +69,7 @@ class ReleaseWitnesses:
                 self._read_lake(now)
             self._refreshed_at = now
 
-    def read(self, flag: PlannedFlag, rollbacks: Sequence[Rollback], clock: Callable[[], int]) -> ReleaseSituation:
+    def read(self, flag: PlannedFlag, rollbacks: Sequence[Rollback], clock: Callable[[], Instant]) -> ReleaseSituation:
         """Ask the flag service, and take everything else from memory."""
         flag_key = flag.file.flag_key
         service = self.ask(self.policy.splits, flag) if self.policy.splits else ServiceReport()
@@ -107,7 +107,7 @@ class ReleaseWitnesses:
             self.service_reports[flag.file.flag_key] = report
         return report
 
-    def confirm(self, situation: ReleaseSituation, now: int) -> ReleaseSituation | None:
+    def confirm(self, situation: ReleaseSituation, now: Instant) -> ReleaseSituation | None:
         """Read the lake again before an action, so that harm up to the last moment stops a step.
 
         Returns None if the flag file or the log has changed. The service's answer may then be about a newer step.
@@ -139,11 +139,11 @@ class ReleaseWitnesses:
         if readout and (step.kind != "stop" or step.is_taken):
             keep_readout(self.storage, step, readout.result)
 
-    def readout_demands(self, now: int) -> dict[str, ReadoutDemand]:
+    def readout_demands(self, now: Instant) -> dict[str, ReadoutDemand]:
         """Return how fresh the readout of each flag must be, by flag key."""
         return {contract.flag_key: self._readout_demand(contract, now) for contract in self.tracker.released.book}
 
-    def _readout_demand(self, contract: Contract, now: int) -> ReadoutDemand:
+    def _readout_demand(self, contract: Contract, now: Instant) -> ReadoutDemand:
         flag = self.tracker.flag(contract.flag_key)
         if flag is None:
             return ReadoutDemand(contract)
@@ -169,7 +169,7 @@ class ReleaseWitnesses:
             current_at=current_at,
         )
 
-    def _read_lake(self, now: int) -> None:
+    def _read_lake(self, now: Instant) -> None:
         self._withdrawn = PlanWithdrawals(self.storage).withdrawn(now)
         self._stored_signals.all()
 
@@ -196,7 +196,7 @@ def ask_service(service: SplitService | None, flag: PlannedFlag) -> ServiceRepor
     return ServiceReport(split, targeting=split.targeting) if split else ServiceReport()
 
 
-def _awaits_last_values(contract: Contract, now: int) -> bool:
+def _awaits_last_values(contract: Contract, now: Instant) -> bool:
     """Return whether a test's last metric windows have just ended, so that the next records may decide it."""
     end = contract.decision_time
     if end is None:

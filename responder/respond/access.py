@@ -1,4 +1,4 @@
-"""Checks that each live flag could be rolled back, so that an expired token is found before an incident. Times are µs.
+"""Checks that each live flag could be rolled back, so that an expired token is found before an incident.
 
 A check is the dry run of a rollback. It reads the flag, so it cannot show that the token may also change it.
 """
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Instant
 from contracts.flags import UNUSED_STATES, Contract, ContractBook
 from responder.flag_services.rollback import (
     DryRun,
@@ -41,10 +41,10 @@ class AccessChecks:
     pages_url: str
     results: dict[str, bool] = field(default_factory=dict)
     """By live flag: whether its last check has passed."""
-    _due_at: dict[str, int] = field(default_factory=dict)  # by version of a flag file
+    _due_at: dict[str, Instant] = field(default_factory=dict)  # by version of a flag file
     _refusals: dict[str, str] = field(default_factory=dict)  # by flag: the subject of its last refusal
 
-    def step(self, now: int) -> None:
+    def step(self, now: Instant) -> None:
         """Check the flag that has been due for longest, if any."""
         self.outbox.flush(now)
         live = {contract.flag_key: contract for contract in self.flags() if _is_live(contract, now)}
@@ -71,11 +71,11 @@ class AccessChecks:
             if isinstance(error, RollbackRefused):  # an outage may pass, but a refusal needs a person
                 self._notify(contract.flag_key, str(error), now)
 
-    def _next_check_at(self, contract: Contract) -> int:
+    def _next_check_at(self, contract: Contract) -> Instant:
         """Return when the flag's next check is due; 0 if this version of its file was never checked."""
         return self._due_at.get(contract.version, 0)
 
-    def _notify(self, flag_key: str, problem: str, now: int) -> None:
+    def _notify(self, flag_key: str, problem: str, now: Instant) -> None:
         """Notify people that a rollback would fail, once for as long as the problem lasts."""
         subject = f"{_DIRECTORY}/{log_id(problem)}"  # one expired token affects all flags
         self._refusals[flag_key] = subject
@@ -85,14 +85,14 @@ class AccessChecks:
         self.outbox.send(subject, Notification(title, lines, link, needs_action=False, subject=subject), now)
 
 
-def _is_live(contract: Contract, now: int) -> bool:
+def _is_live(contract: Contract, now: Instant) -> bool:
     """Return whether the flag has rollback rules and is in a state that serves users."""
     has_users = not contract.states or contract.state_at(now) not in UNUSED_STATES
     has_emergency_route = contract.serves_winner_at(now) and contract.rollback_target not in contract.allocation
     return (has_users or has_emergency_route) and bool(contract.rollback_rules)
 
 
-def _dry_run_request(contract: Contract, now: int) -> RollbackRequest:
+def _dry_run_request(contract: Contract, now: Instant) -> RollbackRequest:
     """Return the dry run for a signal about the flag's first candidate."""
     target = rollback_target(contract)
     signal = Signal(

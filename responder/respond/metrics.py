@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, get_args
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from pipeline.runtime.monitor import PrometheusMetric, PrometheusSample
 from readout.release_result import ProblemCode
 from responder.respond.process import ResponderProcess
@@ -50,7 +50,7 @@ class ResponderHealth:
     """Collects the responder's metrics. Its parts run in other threads, so collections are copied before iterating."""
 
     process: ResponderProcess
-    started_at: int
+    started_at: Instant
 
     def samples(self) -> Iterator[PrometheusSample]:
         """Yield the name, label values and current value of each metric in `RESPONDER_METRICS`."""
@@ -89,6 +89,6 @@ class ResponderHealth:
             for code in get_args(ProblemCode):
                 yield "evidence_responder_release_problem", [flag_key, code], code in codes
 
-    def _elapsed_since(self, time: int) -> int:
-        """Return the µs since a time, or since the responder started if that was later."""
+    def _elapsed_since(self, time: Instant) -> Duration:
+        """Return the time since a time, or since the responder started if that was later."""
         return self.process.clock() - max(time, self.started_at)

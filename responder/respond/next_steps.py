@@ -1,4 +1,4 @@
-"""Tells people when the next step of a flag's readout changes, in the words of its page. Times are µs."""
+"""Tells people when the next step of a flag's readout changes, in the words of its page."""
 
 from collections.abc import Callable
 from functools import partial
@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.releases.plan import REDUCTIONS
 from readout.decide.explain import explanation
 from readout.result import BaseReadout
@@ -32,7 +32,7 @@ class _AnnouncedSteps(msgspec.Struct):
     stage: str
     steps: list[str]
     """Distinct steps, the most recent last."""
-    differs_since: int | None = None
+    differs_since: Instant | None = None
     """Since when the readout's step has differed from the last announced step."""
     count: int = 0
     """How many steps of the flag were announced, in all stages."""
@@ -51,7 +51,7 @@ class NextStepAnnouncer:
         self._show = show
         self.outbox = Outbox(storage, notifier)
 
-    def announce_if_changed(self, readout: BaseReadout, now: int) -> None:
+    def announce_if_changed(self, readout: BaseReadout, now: Instant) -> None:
         """Notify people if the readout's next step differs from the step that was announced last.
 
         A step that was announced earlier in the same stage is announced again only after it has lasted 6 hours. So a
@@ -76,7 +76,7 @@ class NextStepAnnouncer:
         if after != stored:
             self._storage.replace(f"{name}.json", msgspec.json.encode(after))
 
-    def _send(self, name: str, readout: BaseReadout, step: str, now: int) -> None:
+    def _send(self, name: str, readout: BaseReadout, step: str, now: Instant) -> None:
         headline = explanation.headline(readout)
         reasons = explanation.summary(readout)
         link = flag_link(self._pages_url, readout.flag_key)

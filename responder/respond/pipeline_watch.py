@@ -1,10 +1,10 @@
-"""Tells people when flags are not guarded, whichever link of the chain has failed. Times are µs."""
+"""Tells people when flags are not guarded, whichever link of the chain has failed."""
 
 import logging
 from collections.abc import Sequence
 from typing import Final
 
-from contracts.durations import MINUTE, SECOND
+from contracts.durations import MINUTE, SECOND, Duration, Instant
 from contracts.text.formatting import count_of
 from readout.format import join_names
 from responder.notifications.notifier import Notification, Notifier
@@ -37,7 +37,9 @@ class PipelineWatch:
     A link must stay late for one more report of the workers. So a restart or a short storage error pages nobody.
     """
 
-    def __init__(self, storage: Storage, health: HealthReader, notifier: Notifier, pages_url: str, now: int) -> None:
+    def __init__(
+        self, storage: Storage, health: HealthReader, notifier: Notifier, pages_url: str, now: Instant
+    ) -> None:
         self._health = health
         self._outbox = Outbox(storage, notifier)
         self._link = f"{pages_url.rstrip('/')}/pipeline/"
@@ -47,7 +49,7 @@ class PipelineWatch:
         """The outages that go on and that people know of, each with the subject of its notification."""
         self._warned: set[str] = set()
 
-    def step(self, now: int) -> None:
+    def step(self, now: Instant) -> None:
         """Notify people of new outages, and of outages that have ended. Call it every few seconds."""
         if now < self._started_at + START_TIME:
             return
@@ -68,7 +70,7 @@ class PipelineWatch:
         if untold := [problem for problem in lasting if _outage_name(problem) in due]:
             self._tell([problem for problem in untold if problem.link == untold[0].link], now)
 
-    def _warn(self, now: int) -> None:
+    def _warn(self, now: Instant) -> None:
         """Tell people once of each silence that is only a guess, without waking them."""
         warnings = {f"{_WARNINGS}/{log_id(warning.title)}": warning for warning in self._health.judge(now).warnings}
         for subject in sorted(warnings.keys() - self._warned):
@@ -79,7 +81,7 @@ class PipelineWatch:
         self._warned = {*warnings}
         self._outbox.resolve(_WARNINGS, warnings, now)
 
-    def _problems(self, now: int, patience: int = 0) -> Sequence[PipelineProblem]:
+    def _problems(self, now: Instant, patience: Duration = 0) -> Sequence[PipelineProblem]:
         """Return the problems. A responder always expects a worker, even if none has ever reported."""
         health = self._health.judge(now, patience=patience)
         has_waited = now - patience > self._started_at + self._health.records.max_delay
@@ -87,7 +89,7 @@ class PipelineWatch:
             return [unreported_workers(self._started_at)]
         return health.problems
 
-    def _tell(self, problems: Sequence[PipelineProblem], now: int) -> None:
+    def _tell(self, problems: Sequence[PipelineProblem], now: Instant) -> None:
         """Send one notification about one link. A hung worker may stop the rules of many flags at once."""
         first = problems[0]
         log.warning("%s. %s", first.title, first.fix)

@@ -1,11 +1,11 @@
-"""Connects the parts of one `evidence respond`, and runs them. Times are µs."""
+"""Connects the parts of one `evidence respond`, and runs them."""
 
 import logging
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.errors import EvidenceError
 from contracts.times import to_datetime
 from operations.readouts.compute import ComputedReadout
@@ -55,7 +55,7 @@ class ResponderConnections:
     """Returns a flag's readout from its stored comparison. By default, `compute` does that work too."""
     notifier: Notifier
     show: Callable[[Update], None]
-    clock: Callable[[], int]
+    clock: Callable[[], Instant]
 
 
 class ResponderProcess:
@@ -70,7 +70,7 @@ class ResponderProcess:
         policy: ResponsePolicy,
         world: ResponderConnections,
         *,
-        readout_interval: int | None = None,
+        readout_interval: Duration | None = None,
         announces_readouts: bool = True,
     ) -> None:
         storage = world.storage
@@ -107,7 +107,7 @@ class ResponderProcess:
         self._last_presence: object = None
 
     @property
-    def succeeded_at(self) -> int:
+    def succeeded_at(self) -> Instant:
         """When all signals were last read and handled; 0 if that has never happened."""
         return min(self.signals.read_at, self.rollbacks.stepped_at)
 

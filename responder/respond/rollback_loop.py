@@ -1,4 +1,4 @@
-"""Runs the state machine of each rollback: writes to the flag service, retries, verifies and reports. Times are µs.
+"""Runs the state machine of each rollback: writes to the flag service, retries, verifies and reports.
 
 It never waits for Kafka, and its calls to the lake have a deadline.
 """
@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Instant
 from contracts.errors import EvidenceError
 from contracts.flags import Contract, ContractBook
 from contracts.releases.planned_flags import PlannedFlag
@@ -71,14 +71,14 @@ class RollbackLoop:
         self.followed: list[Rollback] = []
         self.book = ContractBook()
         self.stepped_at = 0
-        self.failed_at: dict[str, int] = {}
+        self.failed_at: dict[str, Instant] = {}
         """By flag: when a rollback last failed."""
         self.withdrawn: set[tuple[str, str | None]] = set()
         """The flags and variations that were rolled back, or that a person was asked to roll back."""
-        self.stopped_through: dict[tuple[str, str], int] = {}
+        self.stopped_through: dict[tuple[str, str], Instant] = {}
         """By flag and variation: signals up to this time are covered by a verified rollback."""
 
-    def step(self, clock: Callable[[], int]) -> None:
+    def step(self, clock: Callable[[], Instant]) -> None:
         """Take new signals and stops, change flags, and check earlier changes."""
         if isinstance(self._policy.service, PolledFlagService):
             self._policy.service.poll()
@@ -101,7 +101,7 @@ class RollbackLoop:
                 self.followed[index] = self._update_log(rollback)
         self.stepped_at = clock()
 
-    def _take_signals(self, signals: Sequence[Signal], now: int) -> None:
+    def _take_signals(self, signals: Sequence[Signal], now: Instant) -> None:
         """Add each new signal that was open in the last day to a rollback. Note ends, and reread the flag files."""
         self._ended_ids.update(signal.id for signal in signals if signal.ended is not None)
         if signals or now - self._flags_read_at >= MINUTE:
@@ -119,7 +119,7 @@ class RollbackLoop:
                 if (last_state.ended or now) >= now - DAY:
                     self._take_signal(signal, thread, now)
 
-    def _take_signal(self, signal: Signal, thread: NotificationThread, now: int) -> None:
+    def _take_signal(self, signal: Signal, thread: NotificationThread, now: Instant) -> None:
         """Add a signal to its rollback, unless the signal is over or was already dealt with.
 
         The journal says what was done before a restart of the responder. A flag that was changed then is only verified.
@@ -150,7 +150,7 @@ class RollbackLoop:
             self._reports.show(RollbackUpdate(signal, "rolled_back", "An earlier rollback covers this signal."))
         self.followed = [*(other for other in self.followed if other is not known), rollback]
 
-    def _take_stops(self, now: int) -> None:
+    def _take_stops(self, now: Instant) -> None:
         """Give each rollback its stop as the log has it now, and open a rollback for each other stop."""
         rollbacks = [rollback.with_stop(self._stop_of(rollback), now) for rollback in self.followed]
         followed_stops = [rollback.stop for rollback in rollbacks]
@@ -168,7 +168,7 @@ class RollbackLoop:
 
         self.followed = [rollback for rollback in rollbacks if rollback.stop or rollback.signals]
 
-    def _attempt_due(self, clock: Callable[[], int]) -> None:
+    def _attempt_due(self, clock: Callable[[], Instant]) -> None:
         """Attempt each due rollback. First writes come before retries, and a new signal waits for one retry at most."""
         for index, rollback in sorted(enumerate(self.followed), key=lambda entry: entry[1].retry_at):
             must_yield = rollback.retry_at and self._witnesses.signals.has_news.is_set()
@@ -176,7 +176,7 @@ class RollbackLoop:
                 with self._failures.attempt(f"continue the rollback of {rollback.flag_key}"):
                     self.followed[index] = self._attempt(rollback, clock).paused(clock())
 
-    def _attempt(self, rollback: Rollback, clock: Callable[[], int]) -> Rollback:
+    def _attempt(self, rollback: Rollback, clock: Callable[[], Instant]) -> Rollback:
         """Call the flag service for a rollback that is due, and return its new state."""
         flag = self._tracker.flag(rollback.flag_key)
         if flag and rollback.stop:
@@ -208,7 +208,9 @@ class RollbackLoop:
         )
         return self._write(rollback, request, clock)
 
-    def _enforce_stop(self, rollback: Rollback, flag: PlannedFlag, stop: Step, clock: Callable[[], int]) -> Rollback:
+    def _enforce_stop(
+        self, rollback: Rollback, flag: PlannedFlag, stop: Step, clock: Callable[[], Instant]
+    ) -> Rollback:
         """Write a stop if its candidate may have users, and read the flag back. No edit of the flag cancels it."""
         if not self._policy.apply:
             return rollback.after_failure("", clock(), needs_person=True)
@@ -235,7 +237,7 @@ class RollbackLoop:
             written = written.after_write("The flag serves the candidate to nobody", clock())
         return replace(written, is_served=is_served)
 
-    def _write(self, rollback: Rollback, request: RollbackRequest, clock: Callable[[], int]) -> Rollback:
+    def _write(self, rollback: Rollback, request: RollbackRequest, clock: Callable[[], Instant]) -> Rollback:
         """Ask the flag service to take the variation away."""
         began = clock()
         if self._policy.service is None:
@@ -256,7 +258,7 @@ class RollbackLoop:
         self._reports.show(RollbackUpdate(request.signal, "changed", f"{change}."))
         return rollback.after_write(change, clock())
 
-    def _after_error(self, rollback: Rollback, error: EvidenceError, now: int) -> Rollback:
+    def _after_error(self, rollback: Rollback, error: EvidenceError, now: Instant) -> Rollback:
         """Retry after an outage, and after a refusal: some services answer 400 or 401 while their database fails."""
         if isinstance(error, FlagServiceUnavailable):
             if rollback.problem != str(error):
@@ -284,14 +286,14 @@ class RollbackLoop:
         }
         return next((objection for objection, applies in objections.items() if applies), None)
 
-    def _is_confirmed(self, rollback: Rollback, now: int) -> bool:
+    def _is_confirmed(self, rollback: Rollback, now: Instant) -> bool:
         """Return whether the harm of an old signal is known to go on, as after a long outage of a worker or responder.
 
         It is if the flag's rules were just evaluated, since they would have ended the signal.
         """
         return self._health.judge(now).guard_of(rollback.flag_key).is_active
 
-    def _verify(self, rollback: Rollback, now: int) -> Rollback:
+    def _verify(self, rollback: Rollback, now: Instant) -> Rollback:
         if not rollback.is_verifying:
             return rollback
         evidence = self._evidence(rollback)
@@ -300,7 +302,7 @@ class RollbackLoop:
             self.failed_at[rollback.flag_key] = evidence.last_harm_at
         return rollback
 
-    def _is_over(self, incident: Incident, now: int) -> bool:
+    def _is_over(self, incident: Incident, now: Instant) -> bool:
         """Return whether an incident is known to be over. An hour in which no signal could arrive shows nothing."""
         if not incident.is_over(min(now, self._witnesses.signals.read_at)):
             return False
@@ -331,7 +333,7 @@ class RollbackLoop:
         split = ask_service(self._policy.splits, flag).split
         return split.served.serves_candidate if split else None
 
-    def _is_watched(self, rollback: Rollback, now: int) -> bool:
+    def _is_watched(self, rollback: Rollback, now: Instant) -> bool:
         """Return whether to keep a rollback. After a release has restarted, new harm needs a new rollback."""
         has_no_stop = rollback.state.is_written and not rollback.stop
         was_restarted = has_no_stop and all(map(self._is_outdated, rollback.signals))

@@ -1,4 +1,4 @@
-"""Compares what each flag serves with the exposures that arrive: the first link of the guard chain. Times are µs."""
+"""Compares what each flag serves with the exposures that arrive: the first link of the guard chain."""
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
@@ -7,7 +7,7 @@ from copy import copy
 from functools import cached_property
 from typing import Final, NamedTuple, TypeAlias
 
-from contracts.durations import MINUTE, SECOND
+from contracts.durations import MINUTE, SECOND, Instant
 from contracts.errors import EvidenceError
 from contracts.flags import UNUSED_STATES, Contract
 from contracts.releases.planned_flags import PlannedFlag
@@ -41,7 +41,7 @@ class SilenceWatch:
     def __init__(self, witnesses: ReleaseWitnesses, health: HealthReader) -> None:
         self._health = health
         self._witnesses = witnesses
-        self._asked_at: dict[str, int] = {}
+        self._asked_at: dict[str, Instant] = {}
         self._reports = witnesses.service_reports
         self._tests: dict[tuple[str, str], SilenceTest] = {}
         self._variations: list[WatchedVariation] | None = None
@@ -59,7 +59,7 @@ class SilenceWatch:
             return leading_presence(read_presences(self._witnesses.storage))
         return None
 
-    def flags(self, now: int) -> list[Contract]:
+    def flags(self, now: Instant) -> list[Contract]:
         """Return the flags that have rollback rules or a plan, and whose state expects exposures."""
         released = self._witnesses.tracker.released
         return [
@@ -68,7 +68,7 @@ class SilenceWatch:
             if (contract.rollback_rules or contract.flag_key in released.planned) and _is_in_use(contract, now)
         ]
 
-    def ask_service(self, now: int) -> None:
+    def ask_service(self, now: Instant) -> None:
         """Read the targeting of the flag that has waited longest, among those that the conductor does not read."""
         policy, tracker = self._witnesses.policy, self._witnesses.tracker
         flags = [flag for flag in self.flags(now) if not (policy.splits and tracker.flag(flag.flag_key))]
@@ -79,7 +79,7 @@ class SilenceWatch:
             self._asked_at[contract.flag_key] = now
             self._witnesses.ask(policy.service, tracker.flag(contract.flag_key) or PlannedFlag(contract))
 
-    def update(self, exposures: Sequence[SeenExposure], withdrawn: _Variations, now: int) -> None:
+    def update(self, exposures: Sequence[SeenExposure], withdrawn: _Variations, now: Instant) -> None:
         """Take the exposures that were just read, and judge each variation. See `RollbackLoop.withdrawn`."""
         if not self._witnesses.tracker.released.book:  # the lake's flag files are not read yet
             return
@@ -104,7 +104,7 @@ class SilenceWatch:
         self._tests = tests
         self._variations = [copy(tests[key].state) for key in sorted(tests)]
 
-    def _recall(self, now: int) -> None:
+    def _recall(self, now: Instant) -> None:
         """Continue from the last responder. After a long absence, only a silence that it had noticed goes on."""
         was_running = self._last_presence and self._last_presence.is_running(to_datetime(now))
         for state in map(copy, self.variations):
@@ -113,7 +113,12 @@ class SilenceWatch:
             self._tests[state.flag_key, state.variation] = SilenceTest(state)
 
     def _follow(
-        self, test: SilenceTest, contract: Contract, served: ServedShares, exposures: Sequence[SeenExposure], now: int
+        self,
+        test: SilenceTest,
+        contract: Contract,
+        served: ServedShares,
+        exposures: Sequence[SeenExposure],
+        now: Instant,
     ) -> None:
         state = test.state
         is_candidate = state.variation in contract.candidates
@@ -134,7 +139,7 @@ class SilenceWatch:
         if relay is None or relay.through > state.since + MINUTE:  # otherwise its exposures may wait in the relay
             test.judge(now, is_candidate=is_candidate)
 
-    def _served(self, contract: Contract, withdrawn: _Variations, now: int) -> ServedShares:
+    def _served(self, contract: Contract, withdrawn: _Variations, now: Instant) -> ServedShares:
         """Return what the flag service serves. If that is unknown, the plan stands in, or else the flag's state."""
         report = self._reports.get(contract.flag_key, ServiceReport())
         if report.is_disabled or (report.targeting and not report.targeting.is_on):
@@ -156,7 +161,7 @@ class SilenceWatch:
         return ServedShares("traffic", dict.fromkeys(names, 1))
 
 
-def _is_in_use(contract: Contract, now: int) -> bool:
+def _is_in_use(contract: Contract, now: Instant) -> bool:
     return not contract.states or contract.state_at(now) not in UNUSED_STATES or contract.serves_winner_at(now)
 
 

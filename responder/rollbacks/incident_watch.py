@@ -1,4 +1,4 @@
-"""Follows the incidents in the topic of signals, to say which notifications are repeats. Pure; times are µs.
+"""Follows the incidents in the topic of signals, to say which notifications are repeats. Pure.
 
 It decides only what people are told. Every signal still gets its rollback.
 """
@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Instant
 from signals.incidents import Incident, incidents_of, is_gap
 from signals.lost_values import is_about_values
 from signals.rules.harms import is_about_failures
@@ -103,7 +103,7 @@ class IncidentWatch:
             if any(thread.is_announced for thread in threads):
                 yield incident
 
-    def _ongoing_thread(self, concern: _Concern, time: int) -> NotificationThread | None:
+    def _ongoing_thread(self, concern: _Concern, time: Instant) -> NotificationThread | None:
         thread = self._newest_threads.get(concern)
         if thread is None or thread.is_rolled_back:
             return None

@@ -1,4 +1,4 @@
-"""Tells people and readouts about each new status of a rollback, and people only once per incident. Times are µs."""
+"""Tells people and readouts about each new status of a rollback, and people only once per incident."""
 
 import logging
 from collections.abc import Callable, Iterable
@@ -6,6 +6,7 @@ from functools import partial
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
 from contracts.times import to_datetime
 from operations.lake_deadline import CallDeadline
@@ -68,7 +69,7 @@ class RollbackReports:
             self._warn_once(error)
             return None
 
-    def report(self, rollback: Rollback, now: int) -> None:
+    def report(self, rollback: Rollback, now: Instant) -> None:
         """Record a rollback's status for each of its signals, and notify people if the status is new."""
         status = rollback.state.status
         if status is None:
@@ -99,7 +100,7 @@ class RollbackReports:
             for signal in rollback.signals:
                 self.incidents.thread_of(signal).is_rolled_back = True
 
-    def report_ends(self, is_over: Callable[[Incident], bool], rollbacks: Iterable[Rollback], now: int) -> None:
+    def report_ends(self, is_over: Callable[[Incident], bool], rollbacks: Iterable[Rollback], now: Instant) -> None:
         """Notify people of each incident that is over, if they were told of it, and resolve its alert."""
         for incident in self.incidents.take_over(is_over):
             ended = incident.ended or now
@@ -118,7 +119,7 @@ class RollbackReports:
         flag_keys |= {rollback.flag_key for rollback in rollbacks if not rollback.state.is_closed}
         self._outbox.resolve(self._subjects_directory, {*map(self._subject, flag_keys)}, now)
 
-    def flush(self, now: int) -> None:
+    def flush(self, now: Instant) -> None:
         """Send the waiting notifications, and write the waiting files."""
         self._outbox.flush(now)
         for name in [name for name in self._after_delivery if not self._outbox.is_pending(name)]:
@@ -151,7 +152,7 @@ class RollbackReports:
             case _:
                 return self._file_name(thread.id, entry)
 
-    def _record_change(self, rollback: Rollback, signal: Signal, now: int) -> None:
+    def _record_change(self, rollback: Rollback, signal: Signal, now: Instant) -> None:
         """Store what was done to the flag: in the journal, and in the record that readouts and pages show."""
         status = rollback.state.status
         if status not in ("changed", "unverified", "still_exposed", "rolled_back"):
@@ -167,7 +168,7 @@ class RollbackReports:
         self._unsaved[self._file_name(signal.id, "changed")] = rollback.change
         self._unsaved[record.file_name] = msgspec.json.encode(record).decode()
 
-    def _notification(self, rollback: Rollback, status: ReportedStatus, now: int) -> Notification:
+    def _notification(self, rollback: Rollback, status: ReportedStatus, now: Instant) -> Notification:
         """Return the message about a rollback: its cause, what was done, the flag file's advice, and a link."""
         harmful = " of ".join(filter(None, (rollback.variation, rollback.flag_key)))
         title = f"{STATUS_TITLES[status]}: {harmful}"
@@ -215,7 +216,7 @@ def _can_wait(signal: Signal) -> bool:
     return signal.severity == "warning" and not (signal.is_about_excluded_users or is_about_values(signal))
 
 
-def _first_order(rollback: Rollback, now: int) -> Signal:
+def _first_order(rollback: Rollback, now: Instant) -> Signal:
     """Return the rollback's first signal, or else its stop in the form of a signal."""
     if rollback.stop and not rollback.signals:
         return stop_payload(rollback.stop, rollback.variation, now)

@@ -1,4 +1,4 @@
-"""Follows the topic of signals, and keeps a copy of each stop there. Times are µs."""
+"""Follows the topic of signals, and keeps a copy of each stop there."""
 
 import logging
 import threading
@@ -8,7 +8,7 @@ from typing import Final
 
 from pydantic import ValidationError
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from operations.publishing import ANY_PARTITION
 from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
 from pipeline.runtime.kafka.topic_reader import TopicReader, TopicTail
@@ -31,12 +31,12 @@ class SignalFeed:
         self._batches = deque[list[Signal]]()
         self._copied_at: dict[tuple[str, int], int] = {}
         self.has_news = threading.Event()
-        self.stopped_at: dict[str, int] = {}
+        self.stopped_at: dict[str, Instant] = {}
         """By flag: when the newest stop in the topic was approved."""
         self.attempted_at = 0
         self.read_at = 0
 
-    def read(self, now: int) -> None:
+    def read(self, now: Instant) -> None:
         """Read the new records, which report that a signal has begun or ended. Raises KafkaError."""
         self.attempted_at = now
         signals = []
@@ -64,7 +64,7 @@ class SignalFeed:
             signals += self._batches.popleft()
         return signals
 
-    def copy_stops(self, rollbacks: Iterable[Rollback], now: int) -> None:
+    def copy_stops(self, rollbacks: Iterable[Rollback], now: Instant) -> None:
         """Publish each stop that neither the flag nor a rule's signal shows, so that it outlasts a restore.
 
         The copy is a warning that has already ended, so no consumer acts on it. A failure is retried after a minute.

@@ -1,4 +1,4 @@
-"""The state of one rollback, and its transitions. Pure; times are µs.
+"""The state of one rollback, and its transitions. Pure.
 
 docs/architecture.md has the diagram of all transitions, and a test compares it with this module.
 
@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum, auto
 from typing import Final, Self, cast
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.releases.steps import WRITE_TIME, Step
 from contracts.text.formatting import duration
 from responder.notifications.updates import ReportedStatus
@@ -75,7 +75,7 @@ class Rollback:
     variation: str | None
     """None stands for all candidates."""
     target: str
-    opened_at: int
+    opened_at: Instant
     signals: tuple[Signal, ...] = ()
     stop: Step | None = None
     """Its step in a release's log, until a later step follows."""
@@ -91,9 +91,9 @@ class Rollback:
     """Whether the flag service still serves the variation; None if that is unknown."""
     is_logged: bool = False
     """Whether a release's log has got its change, or needs no record of it."""
-    changed_at: int = 0
-    retry_at: int = 0
-    verified_at: int = 0
+    changed_at: Instant = 0
+    retry_at: Instant = 0
+    verified_at: Instant = 0
 
     @property
     def order_ids(self) -> list[str]:
@@ -125,13 +125,13 @@ class Rollback:
         has_relapsed = self.state.is_written and have_ended and signal.time > self.changed_at
         return not has_relapsed and self.state not in {RollbackState.STILL_EXPOSED, RollbackState.BLOCKED}
 
-    def is_due(self, now: int) -> bool:
+    def is_due(self, now: Instant) -> bool:
         """Return whether to call the flag service. A stop keeps checking the flag after its write."""
         if self.state.is_closed or now < self.retry_at:
             return False
         return not self.state.is_written or self.stop is not None
 
-    def needs_write(self, evidence: RollbackEvidence, now: int) -> bool:
+    def needs_write(self, evidence: RollbackEvidence, now: Instant) -> bool:
         """Return whether to change the flag: for the first time, or again because a stopped candidate has users."""
         if not self.state.is_written:
             return True
@@ -141,13 +141,13 @@ class Rollback:
             return self.is_served
         return evidence.harmful_began_at > max(self.changed_at + WRITE_TIME, now - MINUTE)
 
-    def needs_all_exposures(self, now: int) -> bool:
+    def needs_all_exposures(self, now: Instant) -> bool:
         """Return whether a sample of the traffic is too little. After harm, a single exposure matters."""
         if self.signals:
             return self._is_written_or_ordered
         return self.is_verifying and now - (self.changed_at or self.opened_at) < _CLOSE_WATCH
 
-    def is_watched(self, evidence: RollbackEvidence, now: int) -> bool:
+    def is_watched(self, evidence: RollbackEvidence, now: Instant) -> bool:
         """Return whether to keep it in memory.
 
         It is kept for an hour after its end, because slower rules may still raise signals about the same harm. If the
@@ -163,18 +163,18 @@ class Rollback:
         is_served_again = evidence.harmful_began_at > self.verified_at
         return self.state is RollbackState.ROLLED_BACK and now - self.verified_at < HOUR and not is_served_again
 
-    def paused(self, now: int) -> Self:
+    def paused(self, now: Instant) -> Self:
         """Schedule the next call to the flag service, with exponential backoff."""
         longest = _MAX_PAUSE_OF_STOP if self.stop else _MAX_PAUSE
         return replace(self, retry_at=now + min(now - self.opened_at, longest))
 
-    def after_write(self, change: str, now: int) -> Self:
+    def after_write(self, change: str, now: Instant) -> Self:
         """Note that the flag was changed. A repeated write does not restart the verification."""
         if self.state.is_written:
             return self
         return replace(self, state=RollbackState.CHANGED, change=change, changed_at=now, problem="")
 
-    def after_failure(self, problem: str, now: int, *, needs_person: bool = False) -> Self:
+    def after_failure(self, problem: str, now: Instant, *, needs_person: bool = False) -> Self:
         """Note a write that will be tried again. People hear of an outage once it has lasted a minute."""
         if not self.state.awaits_write:
             return self
@@ -191,7 +191,7 @@ class Rollback:
         """Note a write that will not be tried again. An earlier write is still verified."""
         return replace(self, state=RollbackState.GIVEN_UP, problem=problem) if self.state.awaits_write else self
 
-    def with_stop(self, stop: Step | None, now: int) -> Self:
+    def with_stop(self, stop: Step | None, now: Instant) -> Self:
         """Take over what the log says about its stop, which another responder or a command may have advanced."""
         rollback = replace(self, stop=stop)
         if stop is None or stop.is_pending:
@@ -201,7 +201,7 @@ class Rollback:
             return rollback.verified("The traffic shows it", now)
         return rollback
 
-    def after_traffic(self, evidence: RollbackEvidence, policy: ResponsePolicy, now: int) -> Self:
+    def after_traffic(self, evidence: RollbackEvidence, policy: ResponsePolicy, now: Instant) -> Self:
         """Judge whether the rollback has worked.
 
         A request that began before the flag was changed delays the verification, but does not fail it.
@@ -226,12 +226,12 @@ class Rollback:
             return self
         return self._with_doubt(evidence, policy, now - last_harm_at, has_stopped=has_stopped)
 
-    def verified(self, finding: str, now: int) -> Self:
+    def verified(self, finding: str, now: Instant) -> Self:
         written = self.after_write("Set by hand", now)
         return replace(written, state=RollbackState.ROLLED_BACK, finding=finding, verified_at=now)
 
     def _with_doubt(
-        self, evidence: RollbackEvidence, policy: ResponsePolicy, waited: int, *, has_stopped: bool
+        self, evidence: RollbackEvidence, policy: ResponsePolicy, waited: Duration, *, has_stopped: bool
     ) -> Self:
         """Say why a change is not verified, once that is more than a matter of time."""
         if has_stopped:
@@ -250,7 +250,7 @@ class Rollback:
         return self
 
 
-def stop_payload(stop: Step, variation: str | None, time: int) -> Signal:
+def stop_payload(stop: Step, variation: str | None, time: Instant) -> Signal:
     """Return a stop in the form in which webhooks and the lines of `evidence respond --json` get every rollback."""
     return Signal(
         id=str(stop.signal_id),

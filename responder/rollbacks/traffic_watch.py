@@ -1,8 +1,9 @@
-"""Follows the exposures and heartbeats of the flags that are in use, or have a rollback. Times are µs."""
+"""Follows the exposures and heartbeats of the flags that are in use, or have a rollback."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from contracts.durations import Instant
 from contracts.flags import Contract, ContractBook
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
@@ -18,7 +19,7 @@ _INTERVAL: Final = 10_000_000
 class _Sample(NamedTuple):
     """The traffic of one flag up to a time."""
 
-    read_at: int = 0
+    read_at: Instant = 0
     units: Sequence[UnitExposure] = ()
     exposures: Mapping[str | None, VariationTraffic] = {}
     heartbeats: Mapping[ReportedRoute, int] = {}
@@ -36,7 +37,7 @@ class TrafficWatch:
         self._samples: Mapping[str, _Sample] = {}
 
     def update(
-        self, book: ContractBook, flags: Collection[Contract], rollbacks: Sequence[Rollback], now: int
+        self, book: ContractBook, flags: Collection[Contract], rollbacks: Sequence[Rollback], now: Instant
     ) -> list[SeenExposure] | None:
         """Read the latest exposures, and heartbeats while a rollback is being verified. Raises KafkaError.
 

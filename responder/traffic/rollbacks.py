@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.flags import Contract, Route
 
 _QUIET_GAP_FACTOR: Final = 7  # see `significant_pause`
@@ -25,8 +25,8 @@ class VariationTraffic:
     """The latest exposures of one variation."""
 
     arrivals: list[int] = field(default_factory=list)
-    last_began_at: int = 0
-    last_answered_at: int = 0
+    last_began_at: Instant = 0
+    last_answered_at: Instant = 0
     last_route: ReportedRoute | None = None
     """The route of the last answer that needed no fallback."""
 
@@ -36,15 +36,15 @@ class RollbackEvidence(NamedTuple):
 
     harmful_arrivals: list[int]
     """When the latest exposures of the harmful variation arrived, in order."""
-    harmful_began_at: int
-    harmful_heartbeat_at: int
-    harmless_answer_at: int
-    read_at: int = 0
+    harmful_began_at: Instant
+    harmful_heartbeat_at: Instant
+    harmless_answer_at: Instant
+    read_at: Instant = 0
     is_shown_by_readout: bool = False
     """Whether the release's readout finds the stop in the lake's exposures."""
 
     @property
-    def significant_pause(self) -> int:
+    def significant_pause(self) -> Duration:
         """How long a pause of the harmful exposures must last to be more than chance.
 
         In a Poisson process, a gap of seven times the mean has a probability of e^-7, about 0.1%. So if exposures came
@@ -56,7 +56,7 @@ class RollbackEvidence(NamedTuple):
         return min(_QUIET_GAP_FACTOR * (times[-1] - times[0]) // (len(times) - 1), _MAX_QUIET)
 
     @property
-    def last_harm_at(self) -> int:
+    def last_harm_at(self) -> Instant:
         return max([self.harmful_heartbeat_at, *self.harmful_arrivals])
 
 

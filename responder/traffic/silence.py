@@ -1,11 +1,11 @@
-"""Finds out whether the exposures of a variation that the flag serves have stopped. Pure; times are µs."""
+"""Finds out whether the exposures of a variation that the flag serves have stopped. Pure."""
 
 import math
 from collections.abc import Collection, Sequence
 from statistics import median_low
 from typing import Final
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Instant
 from contracts.times import MAX_TIME
 from readout.decide.release.excess import UnitExposure
 from responder.traffic.topics import SeenExposure
@@ -62,7 +62,7 @@ class SilenceTest:
         self._witnesses: dict[str, int] = {}  # by unit, when its first request in the silence began
         self._recent: dict[str, SeenExposure] = {}  # by unit, of all variations; see `_note_recent`
 
-    def expect(self, share: float, source: ShareSource, now: int, *, is_exact: bool = True) -> None:
+    def expect(self, share: float, source: ShareSource, now: Instant, *, is_exact: bool = True) -> None:
         """Note the variation's share. Earlier witnesses say nothing about a larger share.
 
         A share is not exact if a targeting rule may take users away. Past traffic then shows how many are left.
@@ -103,7 +103,7 @@ class SilenceTest:
             if exposure.unit_id and len(self._witnesses) < _MAX_WITNESSES:
                 self._witnesses.setdefault(exposure.unit_id, exposure.began_at)
 
-    def judge(self, now: int, *, is_candidate: bool) -> None:
+    def judge(self, now: Instant, *, is_candidate: bool) -> None:
         """Note whether the variation is silent. A silence that only the past traffic shows ends after a day."""
         state = self.state
         # An exposure is published when its request ends, so the newest requests cannot have one yet.
@@ -130,7 +130,7 @@ class SilenceTest:
             self._remember_stop()
             self._forget(now)
 
-    def _cached_shares(self, now: int) -> list[tuple[int, float]]:
+    def _cached_shares(self, now: Instant) -> list[tuple[int, float]]:
         """Return the `former_shares` that services may still serve."""
         return [(until, share) for until, share in self.state.former_shares if now - until < _UPTAKE_TIME]
 
@@ -166,7 +166,7 @@ class SilenceTest:
         """Count the variation's last units that have come back with another variation."""
         return len(self._latest.keys() & self._witnesses.keys())
 
-    def _is_witnessed(self, share: float, due_through: int) -> bool:
+    def _is_witnessed(self, share: float, due_through: Instant) -> bool:
         times = [time for time in self._witnesses.values() if time <= due_through]
         if not times or due_through - min(times) < MIN_SILENCE:
             return False
@@ -176,7 +176,7 @@ class SilenceTest:
             return (1 - min(share, 0.99)) ** len(times) < _MAX_CHANCE
         return _chance_to_miss(*self.state.sample, later=len(times)) < _MAX_CHANCE
 
-    def _chance_that_none_returns(self, due_through: int) -> float:
+    def _chance_that_none_returns(self, due_through: Instant) -> float:
         """Return the chance that none of the recent units that came back is the variation's own."""
         own = {unit for unit, exposure in self._recent.items() if exposure.variation == self.state.variation}
         returned = {unit for unit in self._recent if self._witnesses.get(unit, MAX_TIME) <= due_through}
@@ -186,7 +186,7 @@ class SilenceTest:
             return 1
         return _chance_to_miss(len(own), len(self._recent) - len(returned), later=len(returned))
 
-    def _is_unusual_stop(self, due_through: int) -> bool:
+    def _is_unusual_stop(self, due_through: Instant) -> bool:
         """Return whether most users had the variation, and it does not stop often or at this time of day."""
         state = self.state
         if not (self._has_most_users and self._was_steady):
@@ -200,7 +200,7 @@ class SilenceTest:
         comes_in_bursts = len(stops if was_short_run else _last_of_each_hour(stops)) >= _BURST_STOPS
         return not is_closing_time and not comes_in_bursts
 
-    def _expected_witnesses(self, due_through: int) -> float:
+    def _expected_witnesses(self, due_through: Instant) -> float:
         """Return how many units of other variations should have come in the silence, at the rate before it."""
         if self._is_exact and self.state.share == 1:  # it may have got their users only just now
             return 0
@@ -225,14 +225,14 @@ class SilenceTest:
             stops = sorted({*state.stops, state.since} - {repeated})
             state.stops = tuple(sorted({*_last_of_each_hour(stops), *stops[-_BURST_STOPS:]}))
 
-    def _restart(self, time: int) -> None:
+    def _restart(self, time: Instant) -> None:
         state = self.state
         state.since = time
         state.noticed_at = 0
         state.has_witnesses = state.is_rejected = state.is_guess = False
         self._witnesses.clear()
 
-    def _forget(self, now: int) -> None:
+    def _forget(self, now: Instant) -> None:
         self._restart(now)
         self._latest.clear()
         self._recent.clear()

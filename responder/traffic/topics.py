@@ -1,4 +1,4 @@
-"""Follows the topics of exposures and outcomes, without a consumer group. Times are µs."""
+"""Follows the topics of exposures and outcomes, without a consumer group."""
 
 import logging
 from collections import OrderedDict, defaultdict
@@ -10,7 +10,7 @@ import msgspec
 import pyarrow as pa
 from pydantic import ValidationError
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Duration, Instant
 from contracts.errors import KafkaError
 from contracts.events import HEARTBEAT_UNIT_PREFIX, UNNAMED, Outcome
 from contracts.flags import ROUTE_COLUMNS, ROUTE_DIMENSIONS, Contract, ContractBook
@@ -52,21 +52,21 @@ class SeenExposure(NamedTuple):
 
     flag: str | None
     variation: str | None
-    published_at: int
-    duration: int = 0
+    published_at: Instant
+    duration: Duration = 0
     was_answered: bool = False
     route: ReportedRoute | None = None
-    event_time: int = 0
+    event_time: Instant = 0
     unit_id: str | None = None
     attributes: Sequence[tuple[str, str]] = ()
     is_excluded: bool = False
     has_failed: bool = False
     other_model: str | None = None
     is_rejected: bool = False
-    arrived_at: int = 0
+    arrived_at: Instant = 0
 
     @property
-    def began_at(self) -> int:
+    def began_at(self) -> Instant:
         """When the request began. A backlog or a replay of old events says nothing about who gets a variation now."""
         return min(self.arrived_at, self.event_time)
 
@@ -81,10 +81,10 @@ class RecentExposures:
         self._decoder = BatchDecoder(ContractBook(), settings.max_value_bytes, settings.max_future)
         self._units = defaultdict[str | None, OrderedDict[str, UnitExposure]](OrderedDict)
         self._traffic: dict[str | None, dict[str | None, VariationTraffic]] = defaultdict(dict)
-        self._own_model_at: dict[tuple[str | None, str | None], int] = {}  # by flag and variation
+        self._own_model_at: dict[tuple[str | None, str | None], Instant] = {}  # by flag and variation
         self._is_following = False
 
-    def update(self, book: ContractBook, now: int, *, may_skip: bool = False) -> list[SeenExposure]:
+    def update(self, book: ContractBook, now: Instant, *, may_skip: bool = False) -> list[SeenExposure]:
         """Read to the end of the topic, and return the new exposures; with `may_skip`, only its newest records.
 
         New records are timed by our clock, since a producer's clock may be wrong.
@@ -149,7 +149,7 @@ class RecentExposures:
             if len(units) > MAX_UNITS:
                 units.popitem(last=False)
 
-    def _decode(self, records: Sequence[Record], now: int) -> Iterator[SeenExposure]:
+    def _decode(self, records: Sequence[Record], now: Instant) -> Iterator[SeenExposure]:
         """Yield an exposure for each record: first the valid events, then what can be read from refused records."""
         decoded = self._decoder.decode("exposure", self._topic, records, now)
         events = decoded.events
@@ -191,7 +191,7 @@ class RecentHeartbeats:
 
     def __init__(self, reader: TopicReader, topic: str) -> None:
         self._tail = TopicTail(reader, topic, look_back=0)
-        self._seen_at: dict[bytes, dict[ReportedRoute, int]] = defaultdict(dict)  # by the record's key
+        self._seen_at: dict[bytes, dict[ReportedRoute, Instant]] = defaultdict(dict)  # by the record's key
         self._has_warned = False
         self._is_paused = False
 
@@ -199,7 +199,7 @@ class RecentHeartbeats:
         """Let the next update begin at the end of the topic."""
         self._is_paused = True
 
-    def update(self, now: int) -> None:
+    def update(self, now: Instant) -> None:
         """Read to the end of the topic. Exposures can verify a rollback too, so an error is only logged."""
         prefix = HEARTBEAT_UNIT_PREFIX.encode()
         try:
@@ -215,7 +215,7 @@ class RecentHeartbeats:
 
     def of(self, flag_key: str, experiment_key: str | None) -> dict[ReportedRoute, int]:
         """Return when each route last had a heartbeat for a flag."""
-        seen_at: dict[ReportedRoute, int] = {}
+        seen_at: dict[ReportedRoute, Instant] = {}
         for name in filter(None, (experiment_key, flag_key)):
             seen_at |= self._seen_at[f"{HEARTBEAT_UNIT_PREFIX}{name}".encode()]
         return seen_at

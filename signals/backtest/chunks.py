@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Duration
 from signals.backtest.events import BacktestEvents
 from signals.backtest.store import count_by_hour
 from signals.evaluation.recent import MAX_EVENTS, sample_units
@@ -95,7 +95,7 @@ class RuleChunks:
             size += count / self._one_in
         return [*map(TimeSpan._make, pairwise([*edges, self.events.until]))]
 
-    def _read_chunk(self, span: TimeSpan, lookback: int) -> Chunk:
+    def _read_chunk(self, span: TimeSpan, lookback: Duration) -> Chunk:
         # A further hour on each side completes the requests that are under way.
         pieces = self._read(TimeSpan(span.since - lookback - HOUR, span.until + HOUR))
         time_range = TimeRange(

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.wire.columns import KINDS
 from signals.backtest.store import ObservationStore
@@ -43,13 +44,13 @@ from unit_metrics.tasks.reader import LakePart
 class BacktestEvents:
     """The events of a flag in a span of time."""
 
-    since: int
-    """When the first event happened, in µs."""
-    until: int
+    since: Instant
+    """When the first event happened."""
+    until: Instant
     """When the backtest ends: at the last event or at the workers' last evaluation of rules, whichever is later."""
     event_count: int
     observations: ObservationStore
-    known_until: Mapping[str, int] = field(default_factory=dict)
+    known_until: Mapping[str, Instant] = field(default_factory=dict)
     """For each rule that reads warehouse tables, the time up to which the tables are complete."""
     histories: RouteHistories = field(default_factory=dict)
     closures: Mapping[str, Closures] = field(default_factory=dict)
@@ -67,12 +68,12 @@ def read_history(  # noqa: PLR0913 - what to read, and where to report
     lake: str | Path,
     detectors: Sequence[Detector[Any]],
     version: str,
-    since: int,
-    until: int,
+    since: Instant,
+    until: Instant,
     *,
     progress: Progress = no_progress,
 ) -> BacktestEvents:
-    """Read the events that the rules of a flag need from `since` to `until`, in µs.
+    """Read the events that the rules of a flag need from `since` to `until`.
 
     `version` is the version of the flag's latest contract in the lake.
     """
@@ -149,7 +150,9 @@ def _within(span: TimeSpan, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.Ta
             yield pa.table(filter_batch(batch, is_within))
 
 
-def _store_table_rows(lake: str, detector: ControlComparisonDetector[Any], store: ObservationStore, now: int) -> int:
+def _store_table_rows(
+    lake: str, detector: ControlComparisonDetector[Any], store: ObservationStore, now: Instant
+) -> int:
     """Add the warehouse's rows of the exposed units; return the time up to which its tables are complete."""
     parts = []
     for events in store.read(detector.key):

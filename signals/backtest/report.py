@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.times import format_time
 from signals.backtest.chunks import RuleChunks
 from signals.backtest.events import BacktestEvents
@@ -189,5 +189,5 @@ def _downsample(until: Integers, values: Floats, worst: Callable[..., Any]) -> l
     return points
 
 
-def _point(until: int, value: float) -> Point:
+def _point(until: Instant, value: float) -> Point:
     return {"at": format_time(until), "value": float(f"{value:.4g}") if math.isfinite(value) else None}

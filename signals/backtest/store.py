@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from signals.unit_values.observations import Observations, concatenate
 from sinks.storage.temporary import translate_temporary_file_errors
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -24,15 +24,15 @@ _MAX_BYTES_IN_MEMORY: Final = 16 * 2**20
 class _Block(NamedTuple):
     """A compressed pickle of some observations, with the times of the first and the last."""
 
-    first: int
-    last: int
+    first: Instant
+    last: Instant
     position: int
     stored_size: int
     size: int
 
 
 class ObservationStore:
-    """The observations of detectors, by their `key`. Times are in µs.
+    """The observations of detectors, by their `key`.
 
     The lake cannot be read in order of time, because it stores an event under the day on which its window began.
     """

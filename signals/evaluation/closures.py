@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from contracts.durations import Instant
 from signals.failures import Failures
 from signals.rules.detector import TimeRange
 from signals.rules.missing_telemetry import MissingTelemetryDetector
@@ -22,8 +23,8 @@ class _Record:
     """What a worker knows about the closures of one rule."""
 
     closures: Closures
-    through: int
-    """Up to which event time they were followed, in µs."""
+    through: Instant
+    """Up to which event time they were followed."""
     stored: Closures | None
     """What the lake has; None if it could not be read."""
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Duration, Instant
 from contracts.flag_files.changes import is_shared_change
 from contracts.flags import Contract
 from signals.evaluation.recent import RecentEvents
@@ -77,15 +77,15 @@ class ComparisonEvaluator:
         self._saved: dict[SignalScope, _Record | None] = {}
         """What the lake has, for each scope whose file was read; None if there is no file."""
         self._failures = Failures()
-        self._last_looks: dict[ControlComparisonDetector[Any], int] = {}
-        """When each rule was last evaluated, in µs; 0 before its first evaluation."""
-        self._due_at: dict[tuple[str, str], int] = {}
-        """By flag and rule: the event time of its next look, in µs. It outlasts changes of the flag file."""
+        self._last_looks: dict[ControlComparisonDetector[Any], Instant] = {}
+        """When each rule was last evaluated; 0 before its first evaluation."""
+        self._due_at: dict[tuple[str, str], Instant] = {}
+        """By flag and rule: the event time of its next look. It outlasts changes of the flag file."""
 
-    def evaluate(self, contracts: Sequence[Contract], until: int) -> Iterator[Signal]:
+    def evaluate(self, contracts: Sequence[Contract], until: Instant) -> Iterator[Signal]:
         """Read new events and evaluate the rules that are due; yield the signals that begin or end.
 
-        All partitions are read up to `until`, in µs. Errors are logged, and `progress` reports them.
+        All partitions are read up to `until`. Errors are logged, and `progress` reports them.
         """
         if until - self._read_until > _MAX_GAP:
             self._records.clear()
@@ -100,7 +100,7 @@ class ComparisonEvaluator:
                 yield from self._take_looks(due, until)
 
     def progress(
-        self, contracts: Sequence[Contract], until: int | None, responsible_since: int = 0
+        self, contracts: Sequence[Contract], until: Instant | None, responsible_since: Instant = 0
     ) -> Iterator[RuleProgress]:
         """Yield how far each rule is evaluated, if all partitions are read up to `until`. Any thread may call it.
 
@@ -136,7 +136,7 @@ class ComparisonEvaluator:
         }
         self._contracts = contracts
 
-    def _take_looks(self, due: Sequence[ControlComparisonDetector[Any]], until: int) -> Iterator[Signal]:
+    def _take_looks(self, due: Sequence[ControlComparisonDetector[Any]], until: Instant) -> Iterator[Signal]:
         """Evaluate the due rules, most frequent first. A rule that fails does not stop the others."""
         events = self._recent.read(newest_manifests(self._storage), [*self._last_looks], until)
         for detector in sorted(due, key=lambda detector: (detector.reads_warehouse, detector.interval)):
@@ -232,11 +232,11 @@ def _state_path(scope: SignalScope) -> str:
     return f"{Folder.COMPARISONS}/{hashlib.sha256(json.dumps(scope).encode()).hexdigest()[:16]}.json"
 
 
-def _latest_due_look(detector: ControlComparisonDetector[Any], until: int) -> int:
+def _latest_due_look(detector: ControlComparisonDetector[Any], until: Instant) -> Instant:
     """Return when a rule's latest evaluation was due."""
     return until // _look_interval(detector) * _look_interval(detector)
 
 
-def _look_interval(detector: ControlComparisonDetector[Any]) -> int:
+def _look_interval(detector: ControlComparisonDetector[Any]) -> Duration:
     """Return the time between two evaluations. Warehouse tables are read in full, so their rules run hourly."""
     return HOUR if detector.reads_warehouse else detector.interval

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Instant
 from contracts.flag_files.model_names import is_same_model
 from contracts.flags import Contract
 from signals.failures import Failures
@@ -29,13 +29,13 @@ class HistoryKeeper:
         self._histories: dict[str, RouteHistories] = {}
         self._updated_for: dict[str, tuple[str, int]] = {}
         """By flag: the version of its file, and the hour."""
-        self._retry_at: dict[str, int] = {}
-        """By flag whose history is not saved: the event time of the next attempt, in µs."""
+        self._retry_at: dict[str, Instant] = {}
+        """By flag whose history is not saved: the event time of the next attempt."""
         self._loaded: set[str] = set()
         """The flags whose stored history has been read."""
 
-    def update(self, contract: Contract, events: CallEvents, since: int, now: int) -> RouteHistories:
-        """Return a flag's histories at `now`. `events` are complete from `since` on. Times are µs."""
+    def update(self, contract: Contract, events: CallEvents, since: Instant, now: Instant) -> RouteHistories:
+        """Return a flag's histories at `now`. `events` are complete from `since` on."""
         flag_key = contract.flag_key
         state = contract.version, summarised_through(now)
         if self._updated_for.get(flag_key) == state and now < self._retry_at.get(flag_key, NEVER):
@@ -89,7 +89,7 @@ def _merge(stored: RouteHistories, unsaved: RouteHistories) -> RouteHistories:
     return merged
 
 
-def _extend(stored: RouteHistories, contract: Contract, traffic: RouteTraffic, now: int) -> RouteHistories:
+def _extend(stored: RouteHistories, contract: Contract, traffic: RouteTraffic, now: Instant) -> RouteHistories:
     """Return the history of each variation in the flag file, with the new hours and without the oldest."""
     first_whole_hour = (traffic.since + HOUR - 1) // HOUR * HOUR
     oldest = summarised_through(now) - LONGEST_PATTERN - DAY  # a worker may evaluate the last day again

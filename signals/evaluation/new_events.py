@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.wire.columns import EVENT, TIMESTAMP, Kind
 from signals.signal import OffsetRange, Signal
 from sinks.committing.archives import table_files
@@ -51,13 +51,13 @@ _POSITION_SCHEMA: Final = pa.schema([("topic", pa.string()), ("offset", pa.int64
 class EventFilter(NamedTuple):
     """Which events to read."""
 
-    since: int
-    """Event time in µs."""
+    since: Instant
+    """Event time."""
     columns: Collection[str]
     flags: Collection[str]
-    windows: Mapping[str, int]
-    """The flags whose events are also read from the lake's tables, each with the length of its fact window in µs."""
-    until: int = ALL_TIME.until
+    windows: Mapping[str, Duration]
+    """The flags whose events are also read from the lake's tables, each with the length of its fact window."""
+    until: Instant = ALL_TIME.until
     """Files that have only later events are skipped. Other files may still yield such events."""
 
     def may_match(self, segment: SegmentRef) -> bool:

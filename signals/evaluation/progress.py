@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from contracts.durations import Duration, Instant
 from contracts.records import TopicOffsets
 from sinks.committing.manifest import Manifest
 
@@ -11,23 +12,23 @@ _MAX_SNAPSHOTS: Final = 400
 
 
 class ReadProgress:
-    """Compares the checkpoints in the lake with snapshots of the topics' end offsets. Times are in µs.
+    """Compares the checkpoints in the lake with snapshots of the topics' end offsets.
 
     A partition is read up to the latest snapshot whose offsets are all in the lake, or up to its newest events if those
     are later. So a quiet partition does not delay the others, but a partition that no worker reads does.
     """
 
-    def __init__(self, out_of_orderness: int) -> None:
+    def __init__(self, out_of_orderness: Duration) -> None:
         """`out_of_orderness` is how far a manifest's watermark lags behind its newest event."""
         self._out_of_orderness = out_of_orderness
         self._snapshots = list[tuple[int, Mapping[str, TopicOffsets]]]()
         """The time and offsets of each snapshot, newest first."""
 
-    def record_offsets(self, at: int, topics: Mapping[str, TopicOffsets]) -> None:
+    def record_offsets(self, at: Instant, topics: Mapping[str, TopicOffsets]) -> None:
         """Store the state of the topics at a time. The list is replaced, since another thread may be reading it."""
         self._snapshots = sorted([(at, topics), *self._snapshots], key=lambda snapshot: -snapshot[0])[:_MAX_SNAPSHOTS]
 
-    def read_through(self, manifests: Mapping[int, Manifest]) -> int | None:
+    def read_through(self, manifests: Mapping[int, Manifest]) -> Instant | None:
         """Return the time up to which all partitions are read; None if any partition has not begun.
 
         `manifests` has the newest manifest of each partition that has a checkpoint.
@@ -43,7 +44,7 @@ class ReadProgress:
             partition_times.append(max(read_times))
         return min(partition_times, default=0) or None
 
-    def stalled_partitions(self, manifests: Mapping[int, Manifest], since: int) -> Mapping[int, int]:
+    def stalled_partitions(self, manifests: Mapping[int, Manifest], since: Instant) -> Mapping[int, int]:
         """Return the unread records of each partition that had a backlog at `since`, and no checkpoint after it."""
         topics = next((topics for at, topics in self._snapshots if at <= since), None)
         if topics is None:

@@ -7,6 +7,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
 from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.unit_values.observations import EventArrays, concatenate
@@ -60,7 +61,7 @@ class _RuleBuffer:
         factors = np.append(self.factors, self.factors.min())[observations.variation]
         return observations.at(_is_sampled(observations.unit, factors, self.partitions))
 
-    def drop_before(self, time: int) -> None:
+    def drop_before(self, time: Instant) -> None:
         """Drop old events only once they exceed 10% of the buffer, because dropping copies the remaining events."""
         observations = self.combine()
         if np.count_nonzero(observations.time < time) > len(observations) / 10:
@@ -124,7 +125,12 @@ class RecentEvents:
     """
 
     def __init__(
-        self, storage: Storage, max_events: int = MAX_EVENTS, max_lookback: int = NEVER, *, is_clustered: bool = False
+        self,
+        storage: Storage,
+        max_events: int = MAX_EVENTS,
+        max_lookback: Duration = NEVER,
+        *,
+        is_clustered: bool = False,
     ) -> None:
         self._storage = storage
         self._max_events = max_events
@@ -147,9 +153,9 @@ class RecentEvents:
         return list(self._buffers[detector].factors.tolist())
 
     def read(
-        self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: int
+        self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: Instant
     ) -> Mapping[Detector[Any], EventArrays]:
-        """Return the events that each rule needs for evaluations after `since` (µs).
+        """Return the events that each rule needs for evaluations after `since`.
 
         Raises the errors of `NewEvents`. An error of a single rule is kept for `raise_error`.
         """
@@ -179,7 +185,7 @@ class RecentEvents:
         self,
         manifests: Sequence[Manifest],
         detectors: Sequence[Detector[Any]],
-        since: int,
+        since: Instant,
         positions: Mapping[int, ReadPosition],
     ) -> dict[int, ReadPosition]:
         """Add the events after these positions, and return the new positions. An error changes nothing."""
@@ -221,7 +227,7 @@ class RecentEvents:
                 else:
                     yield detector, observed[cache_key]
 
-    def _enforce_limits(self, buffers: Mapping[Detector[Any], _RuleBuffer], now: int) -> None:
+    def _enforce_limits(self, buffers: Mapping[Detector[Any], _RuleBuffer], now: Instant) -> None:
         """Shrink the largest buffer, and repeat until all buffers are within the limits."""
         while True:
             detector, largest = max(buffers.items(), key=lambda item: len(item[1]))
@@ -246,7 +252,7 @@ class RecentEvents:
             return buffer.one_in > 1 and len(buffer) < allowed
         return bool(buffer.sizes()[buffer.factors > 1].min() < allowed / len(buffer.factors))
 
-    def _lookback(self, detector: Detector[Any]) -> int:
+    def _lookback(self, detector: Detector[Any]) -> Duration:
         return min(detector.lookback, self._max_lookback)
 
 

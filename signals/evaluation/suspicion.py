@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.wire.columns import Kind
 from signals.failures import Failures
@@ -60,7 +61,7 @@ class RequestSample:
         while self._pending_rows > _MAX_PENDING_ROWS:
             self._pending_rows -= len(self._pending.popleft())
 
-    def find_suspects(self, now: int, signals: Iterable[Signal]) -> list[SignalScope]:
+    def find_suspects(self, now: Instant, signals: Iterable[Signal]) -> list[SignalScope]:
         """Return the scopes that may be about to get a signal, ignoring harm that `signals` already report."""
         self._observe_pending()
         latest_signals = {signal.scope: signal for signal in sorted(signals, key=lambda signal: signal.time)}

@@ -13,7 +13,7 @@ Rules need only the events. A rule that fails, or a file of signals or histories
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from contracts.times import to_datetime
@@ -42,14 +42,14 @@ from sinks.committing.manifest import Manifest
 from sinks.responder_presence import leading_presence, read_presences
 from sinks.storage import Storage
 
-_GRACE_PERIOD: Final = 3_000_000
-"""How long windows wait for late events before they are evaluated, in µs."""
+_GRACE_PERIOD: Final[Duration] = 3_000_000
+"""How long windows wait for late events before they are evaluated."""
 
-_OUTAGE_PATIENCE: Final = 8_000_000
-"""How long a window with a suspected outage waits for slow partitions after it has ended, in µs."""
+_OUTAGE_PATIENCE: Final[Duration] = 8_000_000
+"""How long a window with a suspected outage waits for slow partitions after it has ended."""
 
-_INITIAL_LOOKBACK: Final = HOUR
-"""How far back the first evaluation goes, in µs, if the lake already has data but rules were never evaluated on it."""
+_INITIAL_LOOKBACK: Final[Duration] = HOUR
+"""How far back the first evaluation goes, if the lake already has data but rules were never evaluated on it."""
 
 _MAX_AGE: Final = DAY
 """Workers skip sliding windows that are older than this, in µs. `evidence backtest` can still evaluate them."""
@@ -78,13 +78,13 @@ class _CompleteLake(NamedTuple):
     """The newest manifests, and the end of the last sliding window whose events are all in them."""
 
     manifests: Sequence[Manifest]
-    until: int
-    lag: int
-    """How far the workers were behind the clock, in µs."""
+    until: Instant
+    lag: Duration
+    """How far the workers were behind the clock."""
 
 
-def last_window_end(read_through: int) -> int:
-    """Return the end of the last sliding window that can be evaluated once all events up to a time are read, in µs."""
+def last_window_end(read_through: Instant) -> Instant:
+    """Return the end of the last sliding window that can be evaluated once all events up to a time are read."""
     return (read_through - _GRACE_PERIOD) // STEP * STEP
 
 
@@ -97,12 +97,12 @@ class WindowEvaluator:
         signals: SignalStore,
         *,
         topics: Callable[[], Mapping[str, TopicOffsets]],
-        clock: Callable[[], int],
-        out_of_orderness: int,
+        clock: Callable[[], Instant],
+        out_of_orderness: Duration,
         is_backfill: bool = False,
         relay_backlog: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`topics` returns the offsets of the three event topics, and `clock` returns the wall-clock time in µs.
+        """`topics` returns the offsets of the three event topics, and `clock` returns the wall-clock time.
 
         A backfill does not evaluate the time after its last event, which would look like missing telemetry. That time
         is left to the next worker. `relay_backlog` returns how many records are overdue in the sources of the relay.
@@ -124,16 +124,16 @@ class WindowEvaluator:
         self._last_outage_check: tuple[int, Sequence[Detector[Any]]] | None = None
         """The last complete sliding window in which `watch_newest` has looked for outages, and with which rules."""
         self._lake: _CompleteLake | None = None
-        self._behind_since: int | None = None
-        self.read_through: int | None = None
-        """The event time up to which all partitions were read at the last evaluation, in µs."""
-        self.evaluated: dict[str, int] = {}
-        """By flag: the event time up to which all its rules were evaluated, except comparisons with control, in µs."""
+        self._behind_since: Instant | None = None
+        self.read_through: Instant | None = None
+        """The event time up to which all partitions were read at the last evaluation."""
+        self.evaluated: dict[str, Instant] = {}
+        """By flag: the event time up to which all its rules were evaluated, except comparisons with control."""
         self.problems: Mapping[str, str] = {}
         """By flag: the cause and the fix, if one of these rules has failed in the last evaluation."""
         self._failures = Failures()
-        self._resume_at: int | None = None
-        """Where this worker's next evaluation begins, in µs. The lake has that time too, unless it refuses it."""
+        self._resume_at: Instant | None = None
+        """Where this worker's next evaluation begins. The lake has that time too, unless it refuses it."""
         with self._failures.attempt(_SAVE_PROGRESS):
             if signals.evaluated_through() is None and not lineages(storage):
                 self._resume_at = 0  # a new lake is evaluated from its first event on
@@ -144,11 +144,11 @@ class WindowEvaluator:
         self._progress.record_offsets(self._clock(), self._topics())
 
     @property
-    def complete_through(self) -> int:
-        """The end of the last sliding window that `evaluate_windows` can evaluate, in µs; 0 if there is none yet."""
+    def complete_through(self) -> Instant:
+        """The end of the last sliding window that `evaluate_windows` can evaluate; 0 if there is none yet."""
         return self._lake.until if self._lake else 0
 
-    def evaluate(self, contracts: Sequence[Contract], awaited_window: int = 0) -> Iterator[Signal]:
+    def evaluate(self, contracts: Sequence[Contract], awaited_window: Duration = 0) -> Iterator[Signal]:
         """Run both parts of an evaluation, without waiting for a backlog; yield the signals that are raised or end.
 
         Raises KafkaUnavailable, StorageUnavailable, or FileNotFoundError if a close has deleted what it was reading;
@@ -158,10 +158,10 @@ class WindowEvaluator:
         yield from self.evaluate_windows(contracts, is_patient=False)
         yield from self._raise_outages(contracts, manifests, awaited_window)
 
-    def watch_newest(self, contracts: Sequence[Contract], awaited_window: int = 0) -> Iterator[Signal]:
+    def watch_newest(self, contracts: Sequence[Contract], awaited_window: Duration = 0) -> Iterator[Signal]:
         """Note how far the lake is complete, and yield the signals of outages that go on.
 
-        `awaited_window` is the end of a window with a suspected outage, in µs. It waits only briefly for partitions.
+        `awaited_window` is the end of a window with a suspected outage. It waits only briefly for partitions.
         """
         manifests = yield from self._check_progress(contracts)
         yield from self._raise_outages(contracts, manifests, awaited_window)
@@ -190,7 +190,7 @@ class WindowEvaluator:
             with self._failures.attempt(_SAVE_PROGRESS):
                 self._signals.mark_evaluated(self._resume_at)
 
-    def _note_progress(self, contracts: Sequence[Contract], detectors: Sequence[Detector[Any]], until: int) -> bool:
+    def _note_progress(self, contracts: Sequence[Contract], detectors: Sequence[Detector[Any]], until: Instant) -> bool:
         """Advance `evaluated` for each flag whose rules have all succeeded. Return whether any rule has failed."""
         flags = [contract.flag_key for contract in contracts]
         failures = {
@@ -227,7 +227,7 @@ class WindowEvaluator:
         self._lake = None if through is None else _CompleteLake(manifests, last_window_end(through), lag)
         return manifests
 
-    def _find_silent_candidates(self, contracts: Sequence[Contract], now: int) -> Iterator[Signal]:
+    def _find_silent_candidates(self, contracts: Sequence[Contract], now: Instant) -> Iterator[Signal]:
         """Yield the changes of signals that follow from a running responder's findings, for rules that roll back."""
         rules = [rule for rule in _detectors_of(contracts) if isinstance(rule, MissingTelemetryDetector)]
         if self._is_backfill or not any(detector.rule.roll_back for detector in rules):
@@ -246,7 +246,7 @@ class WindowEvaluator:
         return self._behind_since is not None and self._clock() - self._behind_since < _BACKLOG_PATIENCE
 
     def _raise_outages(
-        self, contracts: Sequence[Contract], manifests: Sequence[Manifest], awaited_window: int
+        self, contracts: Sequence[Contract], manifests: Sequence[Manifest], awaited_window: Duration
     ) -> Iterator[Signal]:
         """Look for outages in the newest window, where `evaluate_windows` would be late or sees only a sample.
 
@@ -276,7 +276,7 @@ class WindowEvaluator:
         self._last_outage_check = None if is_partial else (window, detectors)
 
     def _evaluate_rules(
-        self, detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest], since: int, until: int
+        self, detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest], since: Instant, until: Instant
     ) -> Iterator[Signal]:
         """Yield the signals that begin or end. An error in one rule does not stop the others."""
         if since >= until:
@@ -317,7 +317,7 @@ class WindowEvaluator:
             signal = detector.with_relay_backlog(signal, self._relay_backlog())
         return signal.with_evidence(offsets=find_offsets(self._storage, manifests, signal, detector.reads))
 
-    def _end_abandoned(self, detectors: Sequence[Detector[Any]], until: int) -> Iterator[Signal]:
+    def _end_abandoned(self, detectors: Sequence[Detector[Any]], until: Instant) -> Iterator[Signal]:
         """End the signals whose rule, variation or exclusion is no longer in a flag file."""
         scopes = {
             detector.scope(variation) for detector in detectors for variation in (None, *detector.contract.variations)

@@ -6,6 +6,7 @@ from typing import ClassVar, Self, TypeVar
 
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from contracts.flag_files.changes import is_shared_change
 from contracts.flag_files.fields import ComparisonRule, SegmentRule
 from contracts.flags import Contract, Metric, RatioMetric
@@ -28,8 +29,8 @@ class ControlComparisonDetector(Detector[_Rule]):
     bound_field = "worse_by"
     reads_tables = True
 
-    interval: ClassVar[int]
-    """The time between two looks, in µs."""
+    interval: ClassVar[Duration]
+    """The time between two looks."""
 
     @property
     def metric(self) -> Metric | RatioMetric:
@@ -72,7 +73,7 @@ class ControlComparisonDetector(Detector[_Rule]):
         """Return the segment of each event."""
         return 0
 
-    def sample(self, entries: TimelineEntries, rows: Integers, at: int) -> ComparisonSample:
+    def sample(self, entries: TimelineEntries, rows: Integers, at: Instant) -> ComparisonSample:
         """Return the selected entries of control and one candidate, with their values as of the time `at`."""
         exposures = entries.exposures
         is_candidate = exposures.variation[rows] != self.variation_number(self.contract.control)

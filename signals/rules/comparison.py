@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.flag_files.fields import ComparisonRule
 from contracts.text.formatting import amount, duration
 from signals.rules.against_control import ControlComparisonDetector
@@ -71,13 +71,13 @@ class WorseByDetector(ControlComparisonDetector[ComparisonRule]):
         return type(self)(self.contract, self.name, self.rule.model_copy(update={"worse_by": margin}))
 
     @property
-    def horizon(self) -> int:
-        """How long late values can still change a cohort's contribution to the test, in µs."""
+    def horizon(self) -> Duration:
+        """How long late values can still change a cohort's contribution to the test."""
         window = self.metric.window_us
         return window + DAY if may_need_whole_window(self.metric) else max(window + HOUR, DAY)
 
     @property
-    def lookback(self) -> int:
+    def lookback(self) -> Duration:
         return self.horizon + reentry_period(self.metric) + MAX_COHORT_LENGTH + self.reads_warehouse * _MAX_TABLE_DELAY
 
     @property
@@ -156,13 +156,13 @@ class _Look(NamedTuple):
 
     evidence: float
     """The logarithm of the e-value, which measures the evidence that the candidate is worse than the margin allows."""
-    onset: int
-    """When the harm began, if there is any, in µs."""
+    onset: Instant
+    """When the harm began, if there is any."""
     units: int = 0
     loss: float = math.nan
     """How much worse the latest units are, for a chart."""
-    recovered_since: int = 0
-    """The latest time, in µs, such that the units that entered after it are within the margin."""
+    recovered_since: Instant = 0
+    """The latest time, such that the units that entered after it are within the margin."""
 
 
 @dataclass(slots=True)
@@ -176,7 +176,7 @@ class _SequentialTest:
     time_range: TimeRange
     state: SavedState
 
-    def look(self, at: int) -> _Look:
+    def look(self, at: Instant) -> _Look:
         """Evaluate the sequential test at the time `at`.
 
         Cohorts older than the detector's `horizon` can no longer change, so their evidence moves into the saved state.
@@ -228,7 +228,7 @@ class _SequentialTest:
             is_over[np.searchsorted(looks, rollbacks)] = True
         return is_over
 
-    def last_pause(self, onsets: Integers, looks: Integers, number: int) -> int:
+    def last_pause(self, onsets: Integers, looks: Integers, number: int) -> Instant:
         """Return when the candidate was last rolled back, since the harm that the look with this index has found."""
         return last_pause(self.timeline.tested_exposures, self.candidate, int(onsets[number]), int(looks[number]))
 
@@ -236,7 +236,7 @@ class _SequentialTest:
     def _variations(self) -> tuple[int, int]:
         return self.detector.variation_number(self.detector.contract.control), self.candidate
 
-    def _sample(self, since: int, at: int) -> ComparisonSample:
+    def _sample(self, since: Instant, at: Instant) -> ComparisonSample:
         """Return the units that entered after `since` and have a value, or may still get a value."""
         metric = self.detector.metric
         rows = self.entries.between(since, at - self.timeline.settling_time, self._variations)
@@ -257,7 +257,7 @@ class _SequentialTest:
         is_due = is_old if coverage_z > _COVERAGE_Z else sample.time <= at - metric.window_us
         return sample.where(has_value | ~is_due)
 
-    def _lasting_error(self, at: int) -> float:
+    def _lasting_error(self, at: Instant) -> float:
         """Return the `persistent_error` of the units that entered in the last two re-entry periods.
 
         It changes slowly, so it is computed four times a day.

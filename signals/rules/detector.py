@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.flag_files.fields import RollbackRule, TelemetryRule
 from contracts.flags import Contract
 from contracts.wire.columns import Kind
@@ -55,27 +55,27 @@ _Result = TypeVar("_Result")
 class SavedState(NamedTuple):
     """The evidence that a comparison with control has accumulated from the units that entered before `through`."""
 
-    through: int
-    """An event time in µs."""
+    through: Instant
+    """An event time."""
     wealth: list[list[float]] | None = None
     """The evidence so far, as `e_detector.log_wealth` returns it; None if the test starts at `through`."""
 
 
 class TimeRange(NamedTuple):
-    """The sliding windows to evaluate: all that end after `since`, up to and including `until`. Times are in µs."""
+    """The sliding windows to evaluate: all that end after `since`, up to and including `until`."""
 
-    since: int
-    until: int
+    since: Instant
+    until: Instant
     restarts: Mapping[SignalScope, int] = MappingProxyType({})
     """When each scope started over, after a signal or a rollback. Earlier events count as harmless."""
     one_in: int | Sequence[int] = 1
     """The sampling factor of all variations, or of each: 4 means that a random quarter of the units was observed."""
     states: Mapping[SignalScope, SavedState] = MappingProxyType({})
-    known_until: int = NEVER
+    known_until: Instant = NEVER
     """Up to when the tables of the rule's metric are complete."""
     max_looks: int = MAX_LOOKS
     """The limit on the looks of a comparison with control. In a longer range, only every n-th look is taken."""
-    known_since: int = 0
+    known_since: Instant = 0
     """From when on the events were read, if these are only the newest minutes."""
     histories: Mapping[str, RouteHistory] = MappingProxyType({})
     """The stored past of each variation."""
@@ -89,7 +89,7 @@ class TimeRange(NamedTuple):
     """See `once`."""
 
     @classmethod
-    def before(cls, now: int, signals: Mapping[SignalScope, Signal]) -> Self:
+    def before(cls, now: Instant, signals: Mapping[SignalScope, Signal]) -> Self:
         """Return the first sliding window that ends after `now`, given each scope's last signal."""
         open_scopes = [scope for scope, signal in signals.items() if signal.ended is None]
         return cls(now, now + STEP, restarts_after(signals), open_scopes=open_scopes)
@@ -104,11 +104,11 @@ class TimeRange(NamedTuple):
         restart = self.restarts.get(scope, 0)
         return SavedState(restart) if restart > state.through else state
 
-    def window_ends(self, step: int = STEP) -> Integers:
+    def window_ends(self, step: Duration = STEP) -> Integers:
         """Return the ends of the sliding windows."""
         return np.arange(self.since // step + 1, self.until // step + 1) * step
 
-    def looks(self, interval: int) -> Integers:
+    def looks(self, interval: Duration) -> Integers:
         """Return the times at which to compare with control. The newest look is always taken."""
         times = TimeRange(*self.whole or (self.since, self.until)).window_ends(interval)
         stride = max(math.ceil(len(times) / self.max_looks), 1)
@@ -129,8 +129,8 @@ class TimeRange(NamedTuple):
             scaled |= {name: numbers[name] * factor for name in numbers.keys() & names}
         return scaled | {"one_in": self.factor(variation)} if self.factor(variation) > 1 else scaled
 
-    def earlier(self, length: int) -> Self:
-        """Return the range that ends `length` µs earlier."""
+    def earlier(self, length: Duration) -> Self:
+        """Return the range that ends `length` earlier."""
         return self._replace(since=self.since - length, until=self.until - length, results=None)
 
 
@@ -142,8 +142,8 @@ class ChartScale(NamedTuple):
     """`points`, `loss` and `relative` are differences from control: of shares, absolute, and relative to control."""
     limit: float
     """The threshold; `worse` says which side of it is harmful."""
-    window: int = 0
-    """The length of the rule's window, in µs."""
+    window: Duration = 0
+    """The length of the rule's window."""
     units: int = 0
     """The minimum units per variation for the rule to fire."""
     bounds: Sequence[float] = ()
@@ -275,7 +275,7 @@ class Detector(ABC, Generic[Rule]):
         with_events = {*np.unique(observations.variation).tolist()}
         return retired - {name for number, name in enumerate(sorted(self.contract.variations)) if number in with_events}
 
-    def shrink(self, observations: EventArrays, now: int) -> EventArrays:  # noqa: ARG002
+    def shrink(self, observations: EventArrays, now: Instant) -> EventArrays:  # noqa: ARG002
         """Drop the least important observations. Called when there are too many to keep in memory."""
         return observations
 
@@ -288,8 +288,8 @@ class Detector(ABC, Generic[Rule]):
 
     @property
     @abstractmethod
-    def lookback(self) -> int:
-        """How far before the end of a sliding window the rule needs events, in µs."""
+    def lookback(self) -> Duration:
+        """How far before the end of a sliding window the rule needs events."""
 
     @abstractmethod
     def observe(self, events: pa.Table) -> Observations:
@@ -320,9 +320,14 @@ class Detector(ABC, Generic[Rule]):
         return None
 
     def signal(
-        self, variation: str | None, since: int, until: int, numbers: Mapping[str, float], segment: str | None = None
+        self,
+        variation: str | None,
+        since: Instant,
+        until: Instant,
+        numbers: Mapping[str, float],
+        segment: str | None = None,
     ) -> Signal:
-        """Return the signal of the rule that fired at `until` on these numbers; times are µs."""
+        """Return the signal of the rule that fired at `until` on these numbers."""
         contract = self.contract
         scope = self.scope(variation, segment)
         signal = Signal(
@@ -383,7 +388,7 @@ class OutageDetector(Detector[Rule]):
     def observe_nothing(self) -> CallEvents:
         return CallEvents.empty(self.contract)
 
-    def requests(self, observations: CallEvents, since: int, *, needs_outcomes: bool = True) -> Requests:
+    def requests(self, observations: CallEvents, since: Instant, *, needs_outcomes: bool = True) -> Requests:
         return requests_under_way(observations, since, needs_outcomes=needs_outcomes)
 
     def units_sql(self, signal: Signal, value: str, rest: str = "", only: str = "") -> str:
@@ -396,7 +401,9 @@ class OutageDetector(Detector[Rule]):
         return f"{requests_sql(self.contract, events, self.call_event)}, units AS (\n  {units} {rest}\n)"
 
     @abstractmethod
-    def find_suspects(self, sample: Observations, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+    def find_suspects(
+        self, sample: Observations, now: Instant, signals: Mapping[SignalScope, Signal]
+    ) -> list[SignalScope]:
         """Return the scopes for which a sample of the units suggests a new signal. `signals` has each scope's last."""
 
 
@@ -415,13 +422,13 @@ def first_confirmed(is_suspect: Booleans, confirm: Callable[[int], object]) -> B
     return np.asarray(np.arange(len(is_suspect)) == first)
 
 
-def wait_of(signal: Signal) -> int:
-    """Return how long the rule waited after a unit's entry before counting the unit, in µs."""
+def wait_of(signal: Signal) -> Duration:
+    """Return how long the rule waited after a unit's entry before counting the unit."""
     return round(signal.evidence.numbers.get(WAITED_MINUTES, 0) * MINUTE)
 
 
-def wait_as_numbers(length: int) -> SignalNumbers:
-    """Return the `WAITED_MINUTES` item of a signal's measurements, for a wait of `length` µs; empty for no wait."""
+def wait_as_numbers(length: Duration) -> SignalNumbers:
+    """Return the `WAITED_MINUTES` item of a signal's measurements, for a wait of `length`; empty for no wait."""
     return {WAITED_MINUTES: length / MINUTE} if length else {}
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.flag_files.exclusions import AttributeValue, Exclusion
 from contracts.flag_files.fields import FailureRule, GrossHarmRule
 from contracts.flags import Contract
@@ -79,8 +79,8 @@ class ExcludedCustomersDetector(FailureRateDetector):
     def signal(
         self,
         variation: str | None,
-        since: int,
-        until: int,
+        since: Instant,
+        until: Instant,
         numbers: Mapping[str, float],
         segment: str | None = None,  # noqa: ARG002
     ) -> Signal:
@@ -122,7 +122,7 @@ def watchers_of_exclusions(detector: Detector[Any]) -> list[ExcludedCustomersDet
     return [ExcludedCustomersDetector(contract, detector.name, rule, exclusion=exclusion) for exclusion in exclusions]
 
 
-def _finished_at(contract: Contract) -> int:
+def _finished_at(contract: Contract) -> Instant:
     return next((since for state, since in contract.states[-1:] if state == "cleanup"), NEVER)
 
 

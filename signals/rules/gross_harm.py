@@ -7,7 +7,7 @@ from typing import Any, Final, Self
 
 import numpy as np
 
-from contracts.durations import HOUR, MINUTE, SECOND
+from contracts.durations import HOUR, MINUTE, SECOND, Duration, Instant
 from contracts.flag_files.fields import GrossHarmRule
 from contracts.text.formatting import amount, duration, in_unit
 from contracts.times import format_time
@@ -92,7 +92,9 @@ class GrossHarmDetector(OutageDetector[GrossHarmRule]):
             return self
         return replace(self.own_past(signal.unusual), chart_limit=signal.evidence.numbers["allowed"])
 
-    def find_suspects(self, sample: CallEvents, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+    def find_suspects(
+        self, sample: CallEvents, now: Instant, signals: Mapping[SignalScope, Signal]
+    ) -> list[SignalScope]:
         reported = {scope for scope, signal in signals.items() if signal.ended is None}
         watches = self._watches(sample, TimeRange.before(now, signals))
         return [watch.scope for watch in watches if watch.scope not in reported and watch.stands_out[-1]]
@@ -257,13 +259,13 @@ class _Watch:
         is_unused = self._requests.count(windows, np.array([HOUR])).total[0] == 0
         return np.asarray(is_over | (is_unused & (windows % SLOW_STEP == 0)))
 
-    def _last_pause(self, window: int) -> int:
+    def _last_pause(self, window: int) -> Instant:
         _, comparison = self._confirmed_harm(window)
         settled = int(self._windows[window]) - comparison.surge.wait
         return last_pause(self._traffic, self._variation, comparison.span.since, settled)
 
     @staticmethod
-    def _wait(requests: RequestLog, now: int, limit: float) -> int:
+    def _wait(requests: RequestLog, now: Instant, limit: float) -> Duration:
         """Return how long the harmed requests have lately taken. A variation that hangs looks unused for that long."""
         surge = Surge.find(requests.ended_in(TimeSpan(now - int(RECENT_SPANS[-1]), now)), limit)
         return surge.wait if surge else 0

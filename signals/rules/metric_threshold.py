@@ -6,7 +6,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.flag_files.fields import MetricRule
 from contracts.flags import Metric
 from contracts.text.formatting import percent
@@ -25,8 +25,8 @@ from signals.unit_values.sliding import LOOKBACK, SlidingUnits, select_recent
 from signals.unit_values.timeline import MetricTimeline, improves_with_events
 from sinks.formats.arrays import Integers
 
-MAX_OUTCOME_DELAY: Final = HOUR
-"""How long to wait for outcomes that are published late, in µs. After that, the flag is taken to be unused."""
+MAX_OUTCOME_DELAY: Final[Duration] = HOUR
+"""How long to wait for outcomes that are published late. After that, the flag is taken to be unused."""
 
 _MAX_SLOW_EVENT_SPAN: Final = 3 * DAY
 
@@ -65,7 +65,7 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return span_lengths(self.rule.window, min(max(3 * self.metric.window_us, LONGEST_SPAN), _MAX_SLOW_EVENT_SPAN))
 
     @property
-    def lookback(self) -> int:
+    def lookback(self) -> Duration:
         return super().lookback + self._lead_time
 
     @property
@@ -86,7 +86,7 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         return (watch.series() for watch in watch_variations(self, observations, time_range))
 
-    def units(self, observations: EventArrays, since: int) -> SlidingUnits:
+    def units(self, observations: EventArrays, since: Instant) -> SlidingUnits:
         """Return the units to test.
 
         A unit counts immediately, unless later events could bring it back within the threshold. In that case, it counts
@@ -109,8 +109,8 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         exposures = observations.at(observations.is_exposure)
         return replace(exposures, time=exposures.time + units.delay)
 
-    def lateness(self, observations: EventArrays, until: int) -> int:
-        """Return how far the outcomes lag behind `until`, in µs.
+    def lateness(self, observations: EventArrays, until: Instant) -> Duration:
+        """Return how far the outcomes lag behind `until`.
 
         Evaluating windows before their outcomes arrive could raise or end a signal wrongly.
         """
@@ -181,7 +181,7 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return improves_with_events(self.metric, "decrease" if self.is_upper else "increase")
 
     @property
-    def _lead_time(self) -> int:
-        """How far before a tested time span events must be read to compute its units' values, in µs."""
+    def _lead_time(self) -> Duration:
+        """How far before a tested time span events must be read to compute its units' values."""
         may_wait = self._is_bad_without_event or self._improves_with_events
         return LOOKBACK + may_wait * self.metric.window_us

@@ -9,7 +9,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flag_files.fields import State, TelemetryRule
 from contracts.text.formatting import duration
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
@@ -62,7 +62,7 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         return {"record_time"}
 
     @property
-    def lookback(self) -> int:
+    def lookback(self) -> Duration:
         return SPANS_NEEDED * (self.rule.for_ + STEP)
 
     def observe(self, events: pa.Table) -> EventArrays:
@@ -119,13 +119,13 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         by_kind = [StepCounts(by_variation.sum(axis=0), self._span).usual(steps) for by_variation in units]
         return np.asarray(np.max(by_kind, axis=0), float)
 
-    def stalled_pipeline_signal(self, waiting: Mapping[int, int], now: int) -> Signal:
+    def stalled_pipeline_signal(self, waiting: Mapping[int, int], now: Instant) -> Signal:
         """Return the signal for telemetry that no worker reads; `waiting` is the number of records by partition."""
         numbers = {"unread": sum(waiting.values()), "partitions": len(waiting)}
         return self.signal(None, now - self.rule.for_, now, numbers)
 
     def follow_responder(
-        self, variations: Iterable[WatchedVariation], last_signals: Iterable[Signal], now: int
+        self, variations: Iterable[WatchedVariation], last_signals: Iterable[Signal], now: Instant
     ) -> Iterator[Signal]:
         """Yield a signal for each candidate that the responder has proven silent for `for`, and the ends of these.
 
@@ -176,7 +176,7 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         return _QUERY.format(events=signal_events_sql(signal, "kind <> 'guardrail'", before=self.rule.for_))
 
     @property
-    def _span(self) -> int:
+    def _span(self) -> Duration:
         """The rule's `for`, in steps."""
         return math.ceil(self.rule.for_ / STEP)
 
@@ -203,7 +203,7 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
             for kind, closures in enumerate(known)
         )
 
-    def _due_at(self, closed: UsualClosure) -> int:
+    def _due_at(self, closed: UsualClosure) -> Instant:
         return max(closed.usual_end + TOLERANCE, closed.closure.since + self.rule.for_)
 
     def _with_overdue(self, series: RuleSeries, silence: SilenceSeries, usual: Sequence[UsualClosure]) -> RuleSeries:

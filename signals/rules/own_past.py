@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Instant
 from contracts.flag_files.fields import GrossHarmRule
 from contracts.flag_files.model_names import parse_model
 from contracts.text.formatting import amount, duration, in_unit, share
@@ -72,11 +72,21 @@ class OwnPastDetector(OutageDetector[GrossHarmRule]):
         for name in self.contract.variations:
             yield _Watch(self, traffic, name, RouteHistory(), time_range).series()
 
-    def find_suspects(self, sample: CallEvents, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:  # noqa: ARG002
+    def find_suspects(
+        self,
+        sample: CallEvents,  # noqa: ARG002
+        now: Instant,  # noqa: ARG002
+        signals: Mapping[SignalScope, Signal],  # noqa: ARG002
+    ) -> list[SignalScope]:
         return []  # harm must last for minutes, so an early checkpoint gains little
 
     def signal(
-        self, variation: str | None, since: int, until: int, numbers: Mapping[str, float], segment: str | None = None
+        self,
+        variation: str | None,
+        since: Instant,
+        until: Instant,
+        numbers: Mapping[str, float],
+        segment: str | None = None,
     ) -> Signal:
         signal = super().signal(variation, since, until, numbers, segment)
         if self.harm == "unusable":
@@ -144,8 +154,8 @@ def watch_own_pasts(
 class _Finding(NamedTuple):
     """Gross harm in the span from `since` to `until`."""
 
-    since: int
-    until: int
+    since: Instant
+    until: Instant
     usual: UsualRange
 
 

@@ -6,6 +6,7 @@ from typing import ClassVar, Final, TypeVar, cast
 
 import numpy as np
 
+from contracts.durations import Instant
 from contracts.flag_files.fields import FailureRule, FallbackRule
 from contracts.flags import Metric
 from contracts.text.formatting import percent
@@ -42,7 +43,7 @@ class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
     def value_sql(self) -> str:
         """Return the SQL aggregate that gives a unit's value from its requests."""
 
-    def units(self, observations: CallEvents, since: int) -> SlidingUnits:
+    def units(self, observations: CallEvents, since: Instant) -> SlidingUnits:
         requests = self.requests(observations, since, needs_outcomes=False)
         harm = self.is_harmed(requests).astype(float)
         readings = RequestReadings(requests.start, requests.unit, requests.variation, harm, end=requests.end)
@@ -57,7 +58,9 @@ class RequestThresholdDetector(ThresholdDetector[_Rule], OutageDetector[_Rule]):
     def watch(self, observations: CallEvents, time_range: TimeRange) -> Iterator[RuleSeries]:
         return (watch.series() for watch in watch_variations(self, observations, time_range))
 
-    def find_suspects(self, sample: CallEvents, now: int, signals: Mapping[SignalScope, Signal]) -> list[SignalScope]:
+    def find_suspects(
+        self, sample: CallEvents, now: Instant, signals: Mapping[SignalScope, Signal]
+    ) -> list[SignalScope]:
         watches = watch_variations(self, sample, TimeRange.before(now, signals))
         return [watch.scope for watch in watches if watch.is_suspect(signals.get(watch.scope))]
 
@@ -106,7 +109,7 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
     def value_sql(self) -> str:
         return "bool_or(fallback)::DOUBLE"
 
-    def count_causes(self, observations: CallEvents, variation: int, since: int, until: int) -> SignalNumbers:
+    def count_causes(self, observations: CallEvents, variation: int, since: Instant, until: Instant) -> SignalNumbers:
         _, attempts = observations.attempts()
         times = attempts.time[CallMark.OTHER_MODEL.is_in(attempts.marks) & (attempts.variation == variation)]
         if not len(times):

@@ -9,7 +9,7 @@ from typing import Final, get_args
 import numpy as np
 from msgspec.structs import replace
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Instant
 from signals.signal import HarmKind
 from signals.statistics.unusual import ValueLog
 from signals.statistics.usual import MIN_VISITS, Figures, HourSummary, RouteHistory
@@ -30,7 +30,7 @@ class RouteTraffic:
     """
 
     events: CallEvents
-    since: int
+    since: Instant
     _logs: dict[tuple[int, HarmKind], ValueLog] = field(default_factory=dict)
 
     def log(self, variation: int, kind: HarmKind) -> ValueLog:
@@ -47,12 +47,12 @@ class RouteTraffic:
             )
         return self._logs[variation, kind]
 
-    def between(self, variation: int, since: int, until: int) -> Requests:
+    def between(self, variation: int, since: Instant, until: Instant) -> Requests:
         """Return a variation's requests that ended in a span of time."""
         rows = np.arange(*np.searchsorted(self._ends, [since, until]))
         return self.requests.at(rows[self.requests.variation[rows] == variation])
 
-    def main_model(self, variation: int, since: int, until: int) -> str | None:
+    def main_model(self, variation: int, since: Instant, until: Instant) -> str | None:
         """Return the model that gave most answers. A failed request names no snapshot, so it is left out."""
         requests = self.between(variation, since, until)
         models = Counter[str](filter(None, self.events.model[requests.last_attempt[requests.is_answered]]))
@@ -63,7 +63,7 @@ class RouteTraffic:
         first, stop = np.searchsorted(self.exposure_times.get(variation, []), [since, until])
         return np.asarray(stop - first)
 
-    def extend(self, history: RouteHistory, variation: int, now: int) -> RouteHistory:
+    def extend(self, history: RouteHistory, variation: int, now: Instant) -> RouteHistory:
         """Return a variation's history with the hours that have ended since it was last extended."""
         through = summarised_through(now)
         if through <= history.through:
@@ -91,7 +91,7 @@ class RouteTraffic:
     def _ends(self) -> Integers:
         return _end_times(self.requests)
 
-    def _summarise(self, variation: int, since: int, until: int) -> Iterator[HourSummary]:
+    def _summarise(self, variation: int, since: Instant, until: Instant) -> Iterator[HourSummary]:
         times = self.log(variation, "unusable").between(since, until).time
         for start in np.unique(times // HOUR * HOUR).tolist():
             figures = {}
@@ -103,8 +103,8 @@ class RouteTraffic:
                 yield HourSummary(start, figures, self.main_model(variation, start, start + HOUR))
 
 
-def summarised_through(now: int) -> int:
-    """Return the end of the newest hour that can be summarised at a time, in µs."""
+def summarised_through(now: Instant) -> Instant:
+    """Return the end of the newest hour that can be summarised at a time."""
     return (now - _SETTLING_TIME) // HOUR * HOUR
 
 

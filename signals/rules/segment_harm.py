@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.flag_files.fields import SegmentRule
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import sequential_boundary, tuned_to, units_needed
@@ -50,12 +50,12 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
     interval = LOOK_INTERVAL
 
     @property
-    def lookback(self) -> int:
+    def lookback(self) -> Duration:
         return _HISTORY + self.wait
 
     @property
-    def wait(self) -> int:
-        """How long after its entry a unit is first compared, in µs.
+    def wait(self) -> Duration:
+        """How long after its entry a unit is first compared.
 
         A value such as a sum grows until the metric window ends. Before then, older and newer units are not comparable.
         """
@@ -81,7 +81,7 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
         labels[DictionaryColumn.encode(events["contract_version"]).where(self.other_tests.__contains__)] = UNTESTED
         return labels
 
-    def shrink(self, observations: EventArrays, now: int) -> EventArrays:
+    def shrink(self, observations: EventArrays, now: Instant) -> EventArrays:
         """Drop the units of other segments. If that removes at most half of the events, drop the older days too."""
         # Keep all recent events, because the exposure that names their unit's segment may not have arrived yet.
         relevant = observations.at(self._is_watched(observations) | (observations.time >= now - LOOK_INTERVAL))
@@ -107,7 +107,9 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
                 test = _Test(self, entries_since, segment, self.variation_number(name), time_range)
                 yield self._watch_segment(test, name, traffic, first_exposure=int(exposures.time.min()))
 
-    def _watch_segment(self, test: "_Test", variation: str, traffic: EventArrays, first_exposure: int) -> RuleSeries:
+    def _watch_segment(
+        self, test: "_Test", variation: str, traffic: EventArrays, first_exposure: Instant
+    ) -> RuleSeries:
         """Take the hourly looks of one test. It counts the units since the first exposure, or its last restart."""
         segment = f"{self.rule.attribute}={self.rule.segments[test.segment]}"
         begin = max(test.time_range.restarts.get(self.scope(variation, segment), 0), first_exposure)
@@ -158,7 +160,7 @@ class SegmentHarmDetector(ControlComparisonDetector[SegmentRule]):
 class _Look(NamedTuple):
     """The result of one evaluation of the units that entered a segment after `since`."""
 
-    since: int
+    since: Instant
     numbers: SignalNumbers
     loss: float
     """How much worse the variation is than control; NaN with too few units."""
@@ -171,12 +173,12 @@ class _Test:
     """The sequential test of one variation against control, in one segment."""
 
     detector: SegmentHarmDetector
-    entries_since: Callable[[int], TimelineEntries]
+    entries_since: Callable[[Instant], TimelineEntries]
     segment: int
     candidate: int
     time_range: TimeRange
 
-    def look(self, begin: int, at: int) -> _Look:
+    def look(self, begin: Instant, at: Instant) -> _Look:
         """Test all units since `begin`, and the recent units alone. Return the result that shows harm more clearly."""
         looks = []
         for since, tests in self._test_starts(begin, at).items():
@@ -198,7 +200,7 @@ class _Test:
                 break
         return is_over
 
-    def _has_recovered(self, signal: Signal, at: int) -> bool:
+    def _has_recovered(self, signal: Signal, at: Instant) -> bool:
         """Return whether the units since a signal are within the margin, and clearly better than before it."""
         numbers = signal.evidence.numbers
         allowed = self.detector.rule.worse_by
@@ -210,15 +212,15 @@ class _Test:
                 return True
         return False
 
-    def _test_starts(self, begin: int, at: int) -> dict[int, int]:
+    def _test_starts(self, begin: Instant, at: Instant) -> dict[int, int]:
         """Return the start time of each test, and the number by which its alpha is divided."""
         day_before = self._entered_until(at) // DAY * DAY - DAY
         return {begin: 1, day_before: _DAILY_TESTS} if day_before > begin else {begin: 1}
 
-    def _entered_until(self, at: int) -> int:
+    def _entered_until(self, at: Instant) -> Instant:
         return min(at, self.time_range.known_until) - self.detector.wait
 
-    def _measure(self, since: int, at: int) -> tuple[ComparisonSample, _Look]:
+    def _measure(self, since: Instant, at: Instant) -> tuple[ComparisonSample, _Look]:
         detector = self.detector
         entries = self.entries_since(since)
         until = self._entered_until(at)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from signals.rules.detector import (
     OutageDetector,
     RuleSeries,
@@ -97,7 +97,7 @@ class ThresholdWatch:
         surge = self._surge_in(window)
         return surge is None or not self._waits_for_target(self._end(window), surge)
 
-    def _waits_for_target(self, now: int, surge: Surge) -> bool:
+    def _waits_for_target(self, now: Instant, surge: Surge) -> bool:
         target = self._target_comparison(now)
         return target is not None and target.is_undecided(surge.spans_to_compare[0])
 
@@ -126,7 +126,7 @@ class ThresholdWatch:
         worse = max if self.windows.is_upper else min
         return worse(numbers[name] for name in ("target", "share", "mean") if name in numbers)
 
-    def _has_lasted(self, now: int, target_rate: float | None) -> bool:
+    def _has_lasted(self, now: Instant, target_rate: float | None) -> bool:
         """Return whether the harm beyond the target's rate is more than a blip."""
         surge = self._recent_surge(now, self._limit(target_rate))
         return surge is not None and surge.has_lasted
@@ -154,7 +154,7 @@ class ThresholdWatch:
             numbers |= self._describe_surge(now, surge.span if surge else self._counted_span(window))
         return windows.time_range.scale_up(numbers, self.variation, self._control or 0)
 
-    def _describe_surge(self, now: int, span: TimeSpan) -> SignalNumbers:
+    def _describe_surge(self, now: Instant, span: TimeSpan) -> SignalNumbers:
         """Return the harmed shares of the variation and of control while the harm lasted.
 
         A total outage of one minute is only 7% of a 15-minute window, but people need to read 100%.
@@ -172,12 +172,12 @@ class ThresholdWatch:
         return numbers
 
     def _compare_with_target(
-        self, now: int, spans: list[TimeSpan], *, is_repeated: bool, last_rate: float | None = None
+        self, now: Instant, spans: list[TimeSpan], *, is_repeated: bool, last_rate: float | None = None
     ) -> SignalNumbers:
         target = self._target_comparison(now)
         return target.describe(spans, is_repeated=is_repeated, last_rate=last_rate) if target else {}
 
-    def _target_comparison(self, now: int) -> TargetComparison | None:
+    def _target_comparison(self, now: Instant) -> TargetComparison | None:
         windows = self.windows
         if self._target is None:
             return None
@@ -212,13 +212,13 @@ class ThresholdWatch:
             is_over |= self._recent.has_recovered(ends, signal.time + wait, surge.limit, share)
         return is_over & (windows.ends > signal.time)
 
-    def _last_pause(self, window: int) -> int:
+    def _last_pause(self, window: int) -> Instant:
         now = self._end(window)
         surge = self._surge_until(now)
         traffic = self._detector.traffic(self.windows.observations, self.windows.units)
         return last_pause(traffic, self.variation, int(self._since[window]), now - (surge.wait if surge else 0))
 
-    def _recent_surge(self, now: int, limit: float | None = None) -> Surge | None:
+    def _recent_surge(self, now: Instant, limit: float | None = None) -> Surge | None:
         """Return the surge among the requests that have just ended."""
         requests = self._recent.ended_in(TimeSpan(now - _LONGEST_RECENT_SPAN, now))
         return Surge.find(requests, limit or self._detector.allowed_share)
@@ -227,7 +227,7 @@ class ThresholdWatch:
         """Return the surge in the span that a signal in this sliding window reports."""
         return Surge.find(self._log(self.variation, self._counted_span(window)), self._detector.allowed_share)
 
-    def _surge_until(self, time: int) -> Surge | None:
+    def _surge_until(self, time: Instant) -> Surge | None:
         """Return the surge among the requests that were under way shortly before `time`, however late they ended."""
         span = TimeSpan(time - max(self._detector.rule.window, _LONGEST_RECENT_SPAN), time)
         return Surge.find(self._log(self.variation, span), self._detector.allowed_share)
@@ -275,7 +275,7 @@ class ThresholdWatch:
     def _counted_span(self, window: int) -> TimeSpan:
         return TimeSpan(int(max(self._since[window], self.windows.restarts[self.variation])), self._end(window))
 
-    def _end(self, window: int) -> int:
+    def _end(self, window: int) -> Instant:
         return int(self.windows.ends[window])
 
     @property

@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 
+from contracts.durations import Duration, Instant
 from signals.rules.detector import OutageDetector, TimeRange
 from signals.rules.thresholds import ThresholdDetector
 from signals.statistics.rollbacks import ROLLBACK_LOOKBACK
@@ -76,7 +77,7 @@ class ThresholdWindows:
         """Whether units that have just entered look healthy until their events come."""
         return self.units.enter_at_exposure and not self.units.delay
 
-    def measure(self, now: int, span: TimeSpan) -> SpanShares | SpanMeans:
+    def measure(self, now: Instant, span: TimeSpan) -> SpanShares | SpanMeans:
         """Return the share or mean of each variation in one span of time, as it is known at `now`."""
         until = now if self.is_provisional else span.until
         return self._of_sums([self._sum_terms(np.array([until]), until - span.since, np.zeros_like(self.restarts))])
@@ -92,7 +93,7 @@ class ThresholdWindows:
     def _of_sums(self, sums_by_span: list[Floats]) -> SpanShares | SpanMeans:
         return (SpanMeans if self.is_mean else SpanShares).of_sums(np.stack(sums_by_span, axis=1))
 
-    def _sum_terms(self, windows: Integers, length: int, restarts: Integers) -> Floats:
+    def _sum_terms(self, windows: Integers, length: Duration, restarts: Integers) -> Floats:
         """Sum the units' terms for the statistical test, by term, variation and sliding window of this `length`.
 
         `restarts` has the time at which each variation started over. Earlier harm must not raise another signal. A mean
@@ -116,7 +117,7 @@ class ThresholdWindows:
         has_harm = np.bincount(unit, requests.value)[unit] > 0
         return self.units.at(has_harm), requests.at(~has_harm)
 
-    def _sum_terms_of(self, units: SlidingUnits, windows: Integers, length: int, restarts: Integers) -> Floats:
+    def _sum_terms_of(self, units: SlidingUnits, windows: Integers, length: Duration, restarts: Integers) -> Floats:
         ranges = units.constant_value_ranges(windows, length)
         unit = ranges.first_events.unit
         since = ranges.first_events.time

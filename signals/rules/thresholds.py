@@ -12,7 +12,7 @@ from typing import Literal, TypeVar
 
 import numpy as np
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.flag_files.fields import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
 from contracts.text.formatting import amount, duration, percent
@@ -43,8 +43,8 @@ class ThresholdDetector(Detector[_Rule]):
         """How the events of a unit become one number."""
 
     @abstractmethod
-    def units(self, observations: Observations, since: int) -> SlidingUnits:
-        """Return the units and readings that are needed to test time spans that begin at or after `since`, in µs."""
+    def units(self, observations: Observations, since: Instant) -> SlidingUnits:
+        """Return the units and readings that are needed to test time spans that begin at or after `since`."""
 
     @property
     def units_key(self) -> object:
@@ -79,7 +79,7 @@ class ThresholdDetector(Detector[_Rule]):
         return span_lengths(self.rule.window)
 
     @property
-    def lookback(self) -> int:
+    def lookback(self) -> Duration:
         return int(self.lengths[-1]) + STEP
 
     @property
@@ -119,7 +119,7 @@ class ThresholdDetector(Detector[_Rule]):
         """Return the events that show when a variation was paused."""
         return units.arrivals
 
-    def count_causes(self, observations: Observations, variation: int, since: int, until: int) -> SignalNumbers:  # noqa: ARG002
+    def count_causes(self, observations: Observations, variation: int, since: Instant, until: Instant) -> SignalNumbers:  # noqa: ARG002
         """Return extra counts that explain a signal between `since` and `until`. Subclasses may override this."""
         return {}
 

@@ -1,4 +1,4 @@
-"""Learns when a service is closed, so that the silence of its nights and weekends is usual. Pure; times are µs.
+"""Learns when a service is closed, so that the silence of its nights and weekends is usual. Pure.
 
 A *closure* is a time without one kind of event. It is usual if closures began at the same time on two days of the last
 week, or on this weekday in both of the last two weeks. It is then due to end when the earlier closures did.
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.durations import DAY, MINUTE
+from contracts.durations import DAY, MINUTE, Duration, Instant
 from signals.statistics.silence import StepCounts
 from signals.statistics.usual import LONGEST_PATTERN, PATTERNS
 from signals.statistics.windows import STEP
@@ -28,8 +28,8 @@ TOLERANCE: Final = 30 * MINUTE
 class Closure(NamedTuple):
     """A time in which a flag had almost no events of one kind."""
 
-    since: int
-    until: int
+    since: Instant
+    until: Instant
     """`NEVER` while it lasts."""
     usual_events: int
     """How many events came per span before it."""
@@ -51,7 +51,7 @@ class UsualClosure(NamedTuple):
     kind: int
     """An index of `Closures`."""
     closure: Closure
-    usual_end: int
+    usual_end: Instant
 
 
 def extend_closures(
@@ -85,10 +85,10 @@ def extend_closures(
             closures.append(Closure(since, until=NEVER, usual_events=int(usual[starts[0]])))
 
 
-def usual_closures(closures: Closures, span: int) -> Iterator[UsualClosure]:
+def usual_closures(closures: Closures, span: Duration) -> Iterator[UsualClosure]:
     """Yield the closures that follow a daily or weekly pattern.
 
-    Outcomes that stop while exposures go on are lost, and so never usual. `span` is in µs.
+    Outcomes that stop while exposures go on are lost, and so never usual.
     """
     for kind, of_kind in enumerate(closures):
         for closure in of_kind:
@@ -99,13 +99,13 @@ def usual_closures(closures: Closures, span: int) -> Iterator[UsualClosure]:
                 yield UsualClosure(kind, closure, end)
 
 
-def _usual_end(closure: Closure, others: Sequence[Closure]) -> int:
+def _usual_end(closure: Closure, others: Sequence[Closure]) -> Instant:
     """Return when a closure should end, by those that began at the same time of the day or week; 0 if they are too few.
 
     The second latest end counts. So one long outage teaches nothing, and neither does last Friday about a Tuesday.
     """
 
-    def end_of_repeat(age: int) -> int:
+    def end_of_repeat(age: Duration) -> Instant:
         repeats = (other for other in others if abs(other.since + age - closure.since) <= TOLERANCE)
         return max((other.until + age for other in repeats), default=0)
 

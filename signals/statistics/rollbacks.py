@@ -7,7 +7,7 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from signals.statistics.windows import STEP, count_units
 from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Booleans, Integers
@@ -20,8 +20,8 @@ _PAUSES: Final = [minutes * MINUTE for minutes in (1, 2, 3, 6, 12)]
 _BASELINE: Final = 10 * MINUTE
 """The time before a pause that shows the usual traffic."""
 
-ROLLBACK_LOOKBACK: Final = _PAUSES[-1] + _BASELINE + STEP
-"""How far before the end of a sliding window events are needed to recognise a rollback, in µs."""
+ROLLBACK_LOOKBACK: Final[Duration] = _PAUSES[-1] + _BASELINE + STEP
+"""How far before the end of a sliding window events are needed to recognise a rollback."""
 
 _SWITCH_OFF_PAUSE: Final = 3 * MINUTE
 """A pause of this length counts as a rollback even if no other variation has units."""
@@ -52,7 +52,7 @@ def is_abandoned(observations: EventArrays, variation: int, times: Integers) -> 
     variation_times = np.sort(observations.time[observations.variation == variation])
     flag_times = np.sort(observations.time)
 
-    def count(events: Integers, length: int) -> Integers:
+    def count(events: Integers, length: Duration) -> Integers:
         return np.searchsorted(events, times) - np.searchsorted(events, times - length)
 
     expected = count(variation_times, DAY) / np.maximum(count(flag_times, DAY), 1) * count(flag_times, HOUR)
@@ -60,7 +60,7 @@ def is_abandoned(observations: EventArrays, variation: int, times: Integers) -> 
     return is_missed | np.equal(count(variation_times, DAY), 0)
 
 
-def find_restarts(observations: EventArrays, variation: int, since: int, until: int) -> Integers:
+def find_restarts(observations: EventArrays, variation: int, since: Instant, until: Instant) -> Integers:
     """Return the ends of the windows after `since` in which the variation got units again after a pause, in µs."""
     windows = np.arange(since // STEP + 1, until // STEP + 1) * STEP
     if not len(windows):
@@ -73,7 +73,7 @@ def find_restarts(observations: EventArrays, variation: int, since: int, until: 
     return windows[np.diff(is_back, prepend=False) & is_back]
 
 
-def last_pause(observations: EventArrays, variation: int, since: int, until: int) -> int:
+def last_pause(observations: EventArrays, variation: int, since: Instant, until: Instant) -> Instant:
     """Return when the variation was last seen to be rolled back, if it has had units since; otherwise 0.
 
     Harm from before that time was dealt with, and must not roll a repaired variation back again.
@@ -107,7 +107,7 @@ def _is_switched_off(observations: EventArrays, variation: int, windows: Integer
     return has_stopped(expected, during)
 
 
-def _count_units(observations: EventArrays, variation: int, length: int, windows: Integers) -> Floats:
+def _count_units(observations: EventArrays, variation: int, length: Duration, windows: Integers) -> Floats:
     """Count the distinct units by variation and window. The result has a row for `variation` even without events."""
     variations = int(observations.variation.max(initial=variation)) + 1
     return count_units(observations, variations, length, windows)

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.durations import MINUTE, SECOND
+from contracts.durations import MINUTE, SECOND, Duration, Instant
 from signals.statistics.spans import SpanShares, binomial_surprise, divergence, find_onset
 from signals.statistics.windows import STEP
 from sinks.formats.arrays import Booleans, Integers, is_run_start
@@ -91,7 +91,7 @@ class RequestLog:
         burst = np.cumsum(is_run_start(unit, start // BLIP)) - 1
         return cls(start, end, unit, harm, 1 / np.bincount(burst)[burst]).at(np.argsort(end))
 
-    def without_harm_before(self, time: int) -> Self:
+    def without_harm_before(self, time: Instant) -> Self:
         """Count the requests that began before `time` as healthy."""
         return replace(self, harm=self.harm * (self.start >= time))
 
@@ -122,7 +122,7 @@ class RequestLog:
         harmed, requests = (np.bincount(unit, weights).astype(float) for weights in (self.harm, None))
         return np.array([term.sum() for term in SpanShares.terms(harmed, requests)])
 
-    def has_recovered(self, windows: Integers, since: int, limit: float, share: float) -> Booleans:
+    def has_recovered(self, windows: Integers, since: Instant, limit: float, share: float) -> Booleans:
         """Return in which sliding windows the newest requests show that a surge with this `share` is over.
 
         They must have ended after `since`, cover a minute, be within the limit, and be too many for chance.
@@ -188,7 +188,7 @@ class Surge:
         return self._by_end.fall_since_peak() < _HAS_STOPPED
 
     @property
-    def wait(self) -> int:
+    def wait(self) -> Duration:
         """How long the harmed requests take, in whole steps. What began more recently may still turn out harmed."""
         durations = self._harmed.end - self._harmed.start
         return int(np.quantile(durations, _ALMOST_ALL)) // STEP * STEP

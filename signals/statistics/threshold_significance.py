@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Duration
 from signals.signal import Signal
 from signals.statistics.spans import SpanMeans, SpanShares
 from signals.statistics.windows import SLOW_STEP
@@ -54,7 +54,7 @@ def is_outage(shares: SpanShares | SpanMeans, threshold: float) -> Booleans:
     return is_significant & (shares.observed > threshold + _OUTAGE_MARGIN)
 
 
-def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
+def span_lengths(window: Duration, longest: Duration = LONGEST_SPAN) -> Integers:
     """Return the lengths of time that a rule with this window tests, in µs, ascending."""
     lengths = [window // 3, window]
     while lengths[-1] * 4 <= longest:
@@ -62,7 +62,7 @@ def span_lengths(window: int, longest: int = LONGEST_SPAN) -> Integers:
     return np.array(lengths)
 
 
-def fewest_units(length: int, *, share: float | None = None, values_per_unit: float = 1) -> int:
+def fewest_units(length: Duration, *, share: float | None = None, values_per_unit: float = 1) -> int:
     """Return how many units a span of this length needs before the worst harm to all of them is significant.
 
     The rule allows a `share` of harmed units, or else limits a mean. In 15 minutes, a share of 5% takes 5 units, and a
@@ -150,8 +150,8 @@ class ThresholdTest:
             return numbers | {"mean": rates[span]}
         return numbers | {"affected": rates[span] * units, "share": rates[span], "allowed": self.threshold}
 
-    def has_recovered(self, variation: int, signal: Signal, shortest: int) -> Booleans:
-        """Return in which sliding windows a span of at least `shortest` µs is within the threshold, and clearly better.
+    def has_recovered(self, variation: int, signal: Signal, shortest: Duration) -> Booleans:
+        """Return in which sliding windows a span of at least `shortest` is within the threshold, and clearly better.
 
         A signal records only the rate at which it fired, and the harm may have grown since. So a clear drop compared
         with the next longer span also counts as better.

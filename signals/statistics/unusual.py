@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from signals.statistics.spans import binomial_surprise
 from signals.statistics.usual import QUANTILES, UsualRange
 from sinks.formats.arrays import Integers
@@ -33,7 +33,7 @@ class ValueLog:
     unit: Integers
     value: Floats
 
-    def between(self, since: int, until: int) -> Self:
+    def between(self, since: Instant, until: Instant) -> Self:
         rows = slice(*np.searchsorted(self.time, [since, until]))
         return type(self)(self.time[rows], self.unit[rows], self.value[rows])
 

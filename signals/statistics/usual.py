@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Self
 import msgspec
 import numpy as np
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Instant
 from signals.signal import HarmKind
 from unit_metrics.kernel.arrays import Floats
 
@@ -67,8 +67,7 @@ _NO_FIGURES: Final = Figures(0, 0, 0)
 class HourSummary(msgspec.Struct, frozen=True):
     """The requests of a variation that ended in one hour."""
 
-    start: int
-    """In µs."""
+    start: Instant
     figures: Mapping[HarmKind, Figures]
     """A kind is absent if too few requests report it."""
     model: str | None = None
@@ -113,11 +112,11 @@ class UsualRange(NamedTuple):
 
 
 class RouteHistory(msgspec.Struct, frozen=True):
-    """The past of one variation. Times are µs."""
+    """The past of one variation."""
 
     hours: Sequence[HourSummary] = ()
     """Oldest first."""
-    through: int = 0
+    through: Instant = 0
     """All hours that began before this time are summarised."""
     route: Mapping[str, str] = {}
     """The `parts` of the variation's route in the flag file."""
@@ -127,19 +126,19 @@ class RouteHistory(msgspec.Struct, frozen=True):
     def restart_times(self, kind: HarmKind) -> list[int]:
         return [time for time, restarted in self.restarts if restarted in {None, kind}]
 
-    def hours_at(self, time: int, kind: HarmKind) -> list[HourSummary]:
+    def hours_at(self, time: Instant, kind: HarmKind) -> list[HourSummary]:
         """Return the hours of the week before a time, since the last restart."""
         restart = max((restart for restart in self.restart_times(kind) if restart <= time), default=0)
         since = max(restart, time - RECENT - HISTORY + 1)
         return [hour for hour in self.hours if since <= hour.start <= time]
 
-    def usual_at(self, time: int, kind: HarmKind) -> UsualRange | None:
+    def usual_at(self, time: Instant, kind: HarmKind) -> UsualRange | None:
         """Return what counts as usual at a time; None without enough history."""
         counted_hours = [hour for hour in self.hours_at(time, kind) if hour.start <= time - RECENT]
         usual = UsualRange.of(counted_hours, kind)
         return usual and usual._replace(recurring=self._recurring_at(time, kind))
 
-    def _recurring_at(self, time: int, kind: HarmKind) -> Figures:
+    def _recurring_at(self, time: Instant, kind: HarmKind) -> Figures:
         """Return the figures that recur in the hour of `time` or the hour before, which a tested span may reach into.
 
         Only a new route erases a pattern. Otherwise, acknowledging each night's warning would make it come for ever.

@@ -7,6 +7,7 @@ from typing import Final
 
 import numpy as np
 
+from contracts.durations import Duration
 from signals.unit_values.observations import EventArrays
 from signals.unit_values.sliding import ConstantValueRanges, next_window
 from sinks.formats.arrays import Integers, is_run_start
@@ -29,7 +30,7 @@ def count_by_window(observations: EventArrays, until: Integers, variations: int,
     return sum_by_window(ConstantValueRanges(observations, begin, end), None, variations, len(windows))
 
 
-def count_units(observations: EventArrays, variations: int, length: int, windows: Integers) -> Floats:
+def count_units(observations: EventArrays, variations: int, length: Duration, windows: Integers) -> Floats:
     """Count the distinct units by variation and window. The events must be in order of variation, unit and time."""
     next_event = np.roll(
         np.where(is_run_start(observations.unit, observations.variation), NEVER, observations.time), -1

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from itertools import pairwise
 from typing import Literal, NamedTuple
 
+from contracts.durations import Instant
 from contracts.flags import Contract, Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.times import format_time
@@ -18,13 +19,13 @@ from unit_metrics.lake.metrics import group_by_source
 
 
 class UnitSelection(NamedTuple):
-    """Which units to show. Times are in µs."""
+    """Which units to show."""
 
     units: Literal["entries", "outcomes", "exposures", "ended windows"]
     """How units are selected: as in `MetricTimeline.first_entries`, or in the constructors of `SlidingUnits`."""
-    since: int
-    until: int
-    known_until: int
+    since: Instant
+    until: Instant
+    known_until: Instant
     """Later readings do not count."""
     segment: tuple[str, str] | None = None
     """An attribute, and its value at entry."""

@@ -8,6 +8,7 @@ from typing import Final, Self
 import numpy as np
 import numpy.typing as npt
 
+from contracts.durations import Duration, Instant
 from contracts.flags import Metric, RatioMetric
 from signals.unit_values.observations import UNREADABLE_VALUE, EventArrays
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
@@ -99,7 +100,7 @@ class MetricReadings:
         unreadable = cls(metric, rows.at(is_unreadable)) if is_unreadable.any() else None
         return cls(metric, rows.at(~is_unreadable), unreadable)
 
-    def find(self, unit: Integers, time: Integers | int) -> Integers:
+    def find(self, unit: Integers, time: Integers | Instant) -> Integers:
         """Return the row of each unit's first reading at or after `time`."""
         return np.searchsorted(self._sort_keys, unit_time_keys(unit, time))
 
@@ -120,7 +121,7 @@ class MetricReadings:
         latest[stop > start] = self.rows.time[stop[stop > start] - 1]
         return UnitValues(metric, value * size, size, latest, start, self._values)
 
-    def after_entry(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
+    def after_entry(self, unit: Integers, entered_at: Integers, until: Integers | Instant) -> UnitValues:
         """Return the value of each unit from the readings in its metric window that are before `until`."""
         end = np.minimum(entered_at + self.metric.window_us, until)
         return self.between(unit, entered_at + self.metric.min_event_age, end)
@@ -134,7 +135,7 @@ class MetricReadings:
         return as_counted(self.metric, self.rows.value) if self.metric.per_call else self.rows.value
 
 
-def deduplicate_readings(readings: EventArrays, within: int) -> EventArrays:
+def deduplicate_readings(readings: EventArrays, within: Duration) -> EventArrays:
     """Return the readings without duplicates, in order of unit, time and checksum.
 
     Among the copies of an event, the highest version counts. In a tie, the earliest copy counts, or the copy with the
@@ -153,8 +154,8 @@ def deduplicate_readings(readings: EventArrays, within: int) -> EventArrays:
     return _break_ties(readings.at(is_original).by_unit())
 
 
-def follows_within(events: EventArrays, length: int) -> Booleans:
-    """Return which events follow another event of their unit within `length` µs.
+def follows_within(events: EventArrays, length: Duration) -> Booleans:
+    """Return which events follow another event of their unit within `length`.
 
     The events must be in order of unit and time.
     """

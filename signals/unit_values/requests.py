@@ -6,7 +6,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import SECOND
+from contracts.durations import SECOND, Instant
 from contracts.flags import Contract
 from signals.unit_values.observations import EventArrays
 from sinks.formats.arrays import Integers
@@ -47,7 +47,7 @@ def as_traffic(requests: Requests) -> EventArrays:
     return EventArrays(requests.start, requests.unit, requests.variation, value=np.zeros(len(requests.start)))
 
 
-def requests_under_way(events: CallEvents, since: int, *, needs_outcomes: bool = True) -> Requests:
+def requests_under_way(events: CallEvents, since: Instant, *, needs_outcomes: bool = True) -> Requests:
     """Return the requests that ended at or after `since`, and all that began after the first of them."""
     first_start = events.time.min(initial=since, where=events.is_exposure & (events.arrival >= since))
     requests = events.requests(int(first_start), needs_outcomes=needs_outcomes)

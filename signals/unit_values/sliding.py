@@ -5,7 +5,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS, Metric
 from contracts.metrics.aggregates import aggregate_traits
 from signals.unit_values.observations import EXCLUDED, UNTESTED, EventArrays
@@ -15,8 +15,8 @@ from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import list_ranges
 from unit_metrics.kernel.event_rows import ANY_VARIATION, UNIT_HASH_COUNT
 
-LOOKBACK: Final = 3 * HOUR
-"""How far back to look for a unit's earlier events, in µs."""
+LOOKBACK: Final[Duration] = 3 * HOUR
+"""How far back to look for a unit's earlier events."""
 
 _FILTER_SIZE: Final = 2**19
 
@@ -38,8 +38,8 @@ class SlidingUnits:
     events: EventArrays
     """In order of variation, unit and time."""
     readings: MetricReadings
-    delay: int = 0
-    """How long after its event a unit starts to count in the sliding windows, in µs."""
+    delay: Duration = 0
+    """How long after its event a unit starts to count in the sliding windows."""
 
     @classmethod
     def of_readings(cls, metric: Metric, readings: EventArrays) -> Self:
@@ -105,7 +105,7 @@ class SlidingUnits:
         """The events with `delay` added to their times, which is when they start to count in sliding windows."""
         return replace(self.events, time=self.events.time + self.delay)
 
-    def constant_value_ranges(self, ends: Integers, length: int) -> ConstantValueRanges:
+    def constant_value_ranges(self, ends: Integers, length: Duration) -> ConstantValueRanges:
         """Return for each unit the ranges of consecutive sliding windows in which its value stays the same.
 
         `ends` has the exclusive end of each window, and must be evenly spaced. All windows have the same `length`.
@@ -141,7 +141,7 @@ class SlidingUnits:
         return self.readings.between(unit, since, until)
 
 
-def select_recent(metric: Metric, events: EventArrays, since: int) -> EventArrays:
+def select_recent(metric: Metric, events: EventArrays, since: Instant) -> EventArrays:
     """Keep only the events that are needed to evaluate time spans that begin at or after `since`.
 
     Sorting all events of the `LOOKBACK` would take five times as long.

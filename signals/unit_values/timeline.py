@@ -7,7 +7,7 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.flag_files.fields import Goal
 from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
@@ -27,7 +27,7 @@ _MAX_REPEAT_SHARE: Final = 0.01
 
 @dataclass(frozen=True)
 class MetricTimeline:
-    """One metric of a flag. Times are in µs."""
+    """One metric of a flag."""
 
     contract: Contract
     metric: Metric | RatioMetric
@@ -61,12 +61,12 @@ class MetricTimeline:
         valid = [rows.at(~self._is_mismatched(rows) & ~self._is_from_outage(rows)) for rows in self.distinct_readings]
         return [*map(MetricReadings.of, self.metric.parts, valid)]
 
-    def values(self, unit: Integers, entered_at: Integers, until: Integers | int) -> UnitValues:
+    def values(self, unit: Integers, entered_at: Integers, until: Integers | Instant) -> UnitValues:
         """Return the values of some entries from their readings before `until`."""
         values, *denominator = (readings.after_entry(unit, entered_at, until) for readings in self.readings)
         return values.divided_by(denominator[0], self.metric) if isinstance(self.metric, RatioMetric) else values
 
-    def first_entries(self, since: int) -> "TimelineEntries":
+    def first_entries(self, since: Instant) -> "TimelineEntries":
         """Return each unit at its first exposure in the test at or after `since`."""
         exposures = self.tested_exposures.at(self.tested_exposures.time >= since)
         firsts = _first_of_runs(exposures, exposures.unit)
@@ -93,7 +93,7 @@ class MetricTimeline:
         return TimelineEntries(self, entries, end)
 
     @cached_property
-    def settling_time(self) -> int:
+    def settling_time(self) -> Duration:
         """How long after its entry a unit's value can show harm. Until then, a later event may still improve it."""
         waits = [0]
         for number, (part, goal) in enumerate(_with_goals(self.metric)):
@@ -141,13 +141,13 @@ class TimelineEntries:
         self._timeline = timeline
         self._final = timeline.values(exposures.unit, exposures.time, end).at(by_time)
 
-    def between(self, since: int, until: int, variations: Sequence[int]) -> Integers:
+    def between(self, since: Instant, until: Instant, variations: Sequence[int]) -> Integers:
         """Return the rows of the units that entered these variations in a span of time."""
         first, stop = np.searchsorted(self.exposures.time, [since, until])
         is_wanted = [self.exposures.variation[first:stop] == variation for variation in variations]
         return np.flatnonzero(np.logical_or.reduce(is_wanted)) + int(first)
 
-    def values(self, rows: Integers, at: int) -> UnitValues:
+    def values(self, rows: Integers, at: Instant) -> UnitValues:
         """Return the values that some entries had at a time."""
         final = self._final.at(rows)
         pending = np.flatnonzero(final.latest >= at)
@@ -158,8 +158,8 @@ class TimelineEntries:
         return final.with_values(pending, self._timeline.values(entries.unit, entries.time, at))
 
 
-def reentry_period(metric: Metric | RatioMetric) -> int:
-    """Return the interval, in µs, at which rollback rules count a returning unit as a new entry.
+def reentry_period(metric: Metric | RatioMetric) -> Duration:
+    """Return the interval, at which rollback rules count a returning unit as a new entry.
 
     This is the metric window, but at least a day. A per-call metric normally uses a day, because its values are final
     before the window ends.

@@ -2,13 +2,16 @@
 
 import numpy as np
 
+from contracts.durations import Instant
 from contracts.flags import Metric, RatioMetric
 from signals.unit_values.observations import EventArrays, concatenate
 from signals.unit_values.observing import observe_table
 from unit_metrics.kernel.arrays import NEVER
 
 
-def add_table_rows(lake: str, metric: Metric | RatioMetric, events: EventArrays, now: int) -> tuple[EventArrays, int]:
+def add_table_rows(
+    lake: str, metric: Metric | RatioMetric, events: EventArrays, now: Instant
+) -> tuple[EventArrays, int]:
     """Add the table rows of the exposed units to the events; also return the time up to which all tables are complete.
 
     Raises UnreadableTable.

@@ -8,6 +8,7 @@ from pathlib import PurePosixPath
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.errors import ContractError, DamagedFile, LakeError
 from contracts.flags import Contract, load_contract
 from contracts.releases.planned_flags import PlannedFlag
@@ -27,8 +28,8 @@ class ContractRelease(msgspec.Struct, frozen=True, omit_defaults=True):
 
     flag_key: str
     version: str
-    changed_at: int
-    """When the file was changed, in µs."""
+    changed_at: Instant
+    """When the file was changed."""
     source: str
     """Host and path of the file."""
     plan: str | None = None
@@ -104,8 +105,8 @@ class ContractStore:
         """
         self._storage.create_once(f"{Folder.RELEASES}/{number:06d}.json", msgspec.json.encode(release))
 
-    def backdate(self, contract: Contract, changed_at: int, source: str) -> None:
-        """Store a contract and release it as of `changed_at` (µs). Use it to build a history while no worker runs."""
+    def backdate(self, contract: Contract, changed_at: Instant, source: str) -> None:
+        """Store a contract and release it as of `changed_at`. Use it to build a history while no worker runs."""
         self.save(contract)
         self.add_release(ContractRelease(contract.flag_key, contract.version, changed_at, source), len(self.releases()))
 

@@ -1,6 +1,6 @@
 """The manifest: the state of one partition after a checkpoint, as one small JSON file.
 
-Times are µs since the epoch. Ranges of offsets are half-open, `[first, next)`, unless a field says otherwise. The file
+Ranges of offsets are half-open, `[first, next)`, unless a field says otherwise. The file
 contains the SHA-256 of its canonical form, so a changed byte is noticed before anything in it is used.
 """
 
@@ -11,13 +11,14 @@ from typing import Any, Final, Literal, NamedTuple, Self
 
 from pydantic import BaseModel, Field, NonNegativeInt, ValidationError, model_validator
 
+from contracts.durations import Duration, Instant
 from contracts.errors import DamagedFile, LakeError
 from sinks.folders import Folder
 from sinks.formats import version_1
 from sinks.storage import DAMAGED_FILE_FIX, BlockedFile, StoredFile
 
-RETIRED_FILE_GRACE: Final = 600_000_000
-"""How long a file is kept after it has gone out of use, so that running queries can finish, in µs."""
+RETIRED_FILE_GRACE: Final[Duration] = 600_000_000
+"""How long a file is kept after it has gone out of use, so that running queries can finish."""
 
 SCHEMA_VERSION: Final = 8
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
@@ -113,17 +114,17 @@ class Gap(_Part):
     first_offset: int | None = None
     next_offset: int | None = None
     records: int | None = None
-    since: int | None = None
+    since: Instant | None = None
     """`since` and `until` estimate the range of event times that was lost."""
-    until: int | None = None
-    recorded_at: int
+    until: Instant | None = None
+    recorded_at: Instant
 
 
 class SegmentRef(BlockedFile):
     """A segment: an immutable file of events that were open when it was written."""
 
-    min_event_time: int
-    max_event_time: int
+    min_event_time: Instant
+    max_event_time: Instant
     flags: dict[str, int]
     """The latest event time of each flag key."""
     offsets: dict[str, Range]
@@ -155,12 +156,12 @@ class FileRef(StoredFile):
     """The number of columns in the file; 0 for files of lake format 1, which use `Manifest.columns` instead."""
     flag_tags: str | None = None
     """Hashes of the flag keys in the file; see `sinks.formats.file_index`. None for files from before format 3."""
-    min_event_time: int | None = None
+    min_event_time: Instant | None = None
     """The earliest event time in the file.
 
     It is recorded only for `unit_events`, whose directories are named by record time instead of event time.
     """
-    max_event_time: int | None = None
+    max_event_time: Instant | None = None
 
 
 class ArchiveRef(StoredFile):
@@ -177,12 +178,12 @@ class Close(_Part):
 
     seq: NonNegativeInt
     """The number of its checkpoint."""
-    closed_through: int
+    closed_through: Instant
     """The watermark up to which it closed windows."""
-    allowed_lateness: int
-    """The allowed lateness at the time of the close, in µs."""
-    allowed_earliness: int = 0
-    """How long before a window's start an event could still join it, in µs. It is 0 in lake format 1."""
+    allowed_lateness: Duration
+    """The allowed lateness at the time of the close."""
+    allowed_earliness: Duration = 0
+    """How long before a window's start an event could still join it. It is 0 in lake format 1."""
     everything: bool = False
     """Whether the close ignored the watermark and closed all windows, as with `--close-windows`."""
     next_offsets: dict[str, NonNegativeInt]
@@ -192,7 +193,7 @@ class Close(_Part):
 class Removal(_Part):
     """A deliberate deletion of rows: its time, rule and row counts. It never names a unit."""
 
-    at: int
+    at: Instant
     rule: str
     """Why the rows were deleted, such as `forget`."""
     rows: dict[str, NonNegativeInt]
@@ -203,10 +204,10 @@ class Retired(_Part):
     """A file that is no longer in use. It stays for a while, since a running query may use an older manifest."""
 
     name: str
-    at: int
+    at: Instant
     """When the file went out of use."""
 
-    def is_deletable(self, now: int) -> bool:
+    def is_deletable(self, now: Instant) -> bool:
         """Return whether the file has been out of use long enough for running queries to finish."""
         return self.at + RETIRED_FILE_GRACE <= now
 
@@ -222,13 +223,13 @@ class ContractUse(_Part):
 class Horizon(_Part):
     """The time limits of a flag's data: how far its events are decided, and how much retention has deleted."""
 
-    longest_window: int
-    """The longest fact window of all contract versions so far, in µs."""
-    decided_through: int = 0
+    longest_window: Duration
+    """The longest fact window of all contract versions so far."""
+    decided_through: Instant = 0
     """Every event up to this event time is decided, if a close has seen it; 0 before the first close."""
-    events_since: int = 0
+    events_since: Instant = 0
     """Retention has deleted the events of windows that began before this time; 0 if it has deleted none."""
-    facts_since: int = 0
+    facts_since: Instant = 0
     """Like `events_since`, but for facts."""
 
 
@@ -239,7 +240,7 @@ class Inheritance(_Part):
     """The number of its first manifest."""
     offsets: int
     """The number of offsets that the partition took over from earlier generations, whether decided or still open."""
-    closed_through: int | None
+    closed_through: Instant | None
     horizons: dict[str, Horizon]
     """How far each flag's events were decided when the generation began, by flag key."""
 
@@ -255,7 +256,7 @@ class Manifest(_Part):
     pipeline_version: str
     group: str
     writer: str
-    committed_at: int
+    committed_at: Instant
     topics: dict[str, TopicState]
     """The state of each topic, by kind of event. Empty for a partition that the generation does not use."""
     generation: int = 1
@@ -267,15 +268,15 @@ class Manifest(_Part):
     inherited: Inheritance | None = None
     """What this generation started with; None in the first."""
     gaps: tuple[Gap, ...] = ()
-    watermark: int | None = None
-    idle_from: int | None = None
+    watermark: Instant | None = None
+    idle_from: Instant | None = None
     """The wall-clock time from which the topics count as idle, unless they get a further record."""
-    last_copy_time: int | None = None
+    last_copy_time: Instant | None = None
     """The event time that the partition had reached when it last copied a misplaced record; None if it never has."""
-    closed_at: int | None = None
+    closed_at: Instant | None = None
     """The wall-clock time of the last close, or else of the first checkpoint. None before format 8."""
-    closed_through: int | None = None
-    strict_through: int = 0
+    closed_through: Instant | None = None
+    strict_through: Instant = 0
     """Windows that end by this time accept no events from before their start.
 
     Lake format 1 did not accept such events, and these windows may have been closed under that format.
@@ -302,7 +303,7 @@ class Manifest(_Part):
     """How many offsets have each fate since the first checkpoint."""
     deleted_names: tuple[tuple[str, str], ...] = ()
     """The kinds and names of the flagless events that have lost rows to retention."""
-    expired_before: int = 0
+    expired_before: Instant = 0
     """Retention has deleted the records of days before this time."""
     removals: tuple[Removal, ...] = ()
     """All removals of the partition, oldest first; older removals are archived."""
@@ -364,7 +365,7 @@ class Manifest(_Part):
         """Return the table files without their staging names, as the next manifest lists them."""
         return tuple(file.model_copy(update={"staged": None}) for file in self.files)
 
-    def successor(self, writer: str, now: int, retire: Iterable[str], **changes: object) -> Self:
+    def successor(self, writer: str, now: Instant, retire: Iterable[str], **changes: object) -> Self:
         """Return the next manifest, created at `now`, with `changes` applied.
 
         The files in `retire` go out of use, and are deleted after a grace period.

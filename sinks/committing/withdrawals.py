@@ -1,4 +1,4 @@
-"""Records in the lake which release plans no worker has any more. Times are µs.
+"""Records in the lake which release plans no worker has any more.
 
 The lake keeps a deleted flag file in use, so that its events are still read. But its plan must not go on. So a worker
 that lacks the file adds a marker, and a worker that has the file deletes all its markers. A marker that stays shows
@@ -8,6 +8,7 @@ that no worker has the file.
 from collections.abc import Collection
 from typing import Final
 
+from contracts.durations import Instant
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -21,7 +22,7 @@ class PlanWithdrawals:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
 
-    def report_missing(self, missing: Collection[str], now: int) -> None:
+    def report_missing(self, missing: Collection[str], now: Instant) -> None:
         """Mark the plans in use that this worker lacks, and delete all other markers."""
         markers = self._markers()
         if obsolete := [name for name, (version, _) in markers.items() if version not in missing]:
@@ -29,7 +30,7 @@ class PlanWithdrawals:
         for version in {*missing} - {version for version, _ in markers.values()}:
             self._storage.create_once(f"{Folder.WITHDRAWN}/{version}-{now}", b"")
 
-    def withdrawn(self, now: int) -> set[str]:
+    def withdrawn(self, now: Instant) -> set[str]:
         """Return the plans that no worker has."""
         return {version for version, marked_at in self._markers().values() if now - marked_at >= TIME_TO_OBJECT}
 

@@ -25,6 +25,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Instant
 from contracts.wire.columns import EVENT, TIMESTAMP
 from contracts.wire.partitioners import unit_hashes
 from sinks.committing.manifest import ResidueRef, SegmentRef
@@ -65,8 +66,8 @@ class SegmentReader:
 
     batches: Sequence[BatchReader]
     rows: int
-    since: int = 0
-    """No event is before this time, in µs."""
+    since: Instant = 0
+    """No event is before this time."""
     flags: Mapping[str, int] = field(default_factory=dict)
     """The latest time of each flag key, as in the manifest; empty if unknown."""
     index: "SegmentReader | None" = None
@@ -358,8 +359,8 @@ def _empty_array(kind: pa.DataType) -> pa.Array:
     return pa.array([], kind)
 
 
-def _latest_by_flag(rows: pa.Table, time: str) -> dict[str, int]:
-    """Return the latest time of each flag key, in µs."""
+def _latest_by_flag(rows: pa.Table, time: str) -> dict[str, Instant]:
+    """Return the latest time of each flag key."""
     latest = rows.group_by("flag_key", use_threads=False).aggregate([(time, "max")])
     flags = latest["flag_key"].to_pylist()
     times = latest[f"{time}_max"].cast(pa.int64()).to_pylist()

@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flags import ROUTE_DIMENSIONS
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef
@@ -223,8 +223,8 @@ def replacement_name(replaced: str, stem: str, edits: int) -> str:
     return f"{directory}/{stem}.e{edits}.parquet" if edits else f"{directory}/{stem}.parquet"
 
 
-def day_of(file: FileRef) -> int:
-    """Return when the day (UTC) of a table file begins, in µs."""
+def day_of(file: FileRef) -> Instant:
+    """Return when the day (UTC) of a table file begins."""
     return (date.fromisoformat(file.name.split("/")[2].removeprefix("dt=")) - _EPOCH).days * DAY
 
 

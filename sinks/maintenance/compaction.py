@@ -23,7 +23,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import version_1
@@ -51,15 +51,17 @@ MergeGroup = tuple[FileRef, ...]
 """Files of one table and day that are merged into one."""
 
 
-def decided_through(manifest: Manifest) -> int:
-    """Return the time up to which the events of all flags are decided, in µs: no window that began by then is open."""
+def decided_through(manifest: Manifest) -> Instant:
+    """Return the time up to which the events of all flags are decided: no window that began by then is open."""
     return min((horizon.decided_through for horizon in manifest.horizons.values()), default=0)
 
 
-def groups_to_merge(files: Iterable[FileRef], through: int, min_files: int = MIN_FILES_TO_MERGE) -> list[MergeGroup]:
+def groups_to_merge(
+    files: Iterable[FileRef], through: Instant, min_files: int = MIN_FILES_TO_MERGE
+) -> list[MergeGroup]:
     """Return the groups of files to merge, oldest first, at most one group per table, day and writing partition.
 
-    Only days that ended by `through` (µs) are merged. A group has at least `min_files` files and at most about
+    Only days that ended by `through` are merged. A group has at least `min_files` files and at most about
     `TARGET_BYTES`, smallest files first. A file is left out while it is much larger than all smaller files together. So
     a few late rows do not rewrite a whole day, and a row is rewritten O(log n) times for n files.
 
@@ -114,7 +116,7 @@ class TableCompactor:
         self,
         storage: Storage,
         *,
-        clock: Callable[[], int],
+        clock: Callable[[], Instant],
         new_id: Callable[[], str],
         memory_limit: str = "1GB",
         min_files: int = MIN_FILES_TO_MERGE,

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Instant
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.folders import Folder
 from sinks.formats.parquet import writer_checkpoint, writer_partition
@@ -24,11 +24,11 @@ MAX_EXPORT_PAUSE: Final = 3 * DAY
 class _Export(msgspec.Struct, frozen=True):
     """The newest checkpoint of each partition that a log had at a time in µs."""
 
-    at: int
+    at: Instant
     checkpoints: dict[int, int]
 
 
-def note_export(storage: Storage, table: str, manifests: Iterable[Manifest], now: int) -> None:
+def note_export(storage: Storage, table: str, manifests: Iterable[Manifest], now: Instant) -> None:
     """Note that a table's log has the files of these manifests."""
     exports = _read(storage, table)
     if exports and now < exports[-1].at + HOUR:
@@ -38,7 +38,7 @@ def note_export(storage: Storage, table: str, manifests: Iterable[Manifest], now
     storage.replace(_name(table), msgspec.json.encode([*streamed[-1:], *exports[len(streamed) :], new]))
 
 
-def without_awaited(storage: Storage, files: Sequence[FileRef], now: int) -> list[FileRef]:
+def without_awaited(storage: Storage, files: Sequence[FileRef], now: Instant) -> list[FileRef]:
     """Return the files that no stream needs any more: all files of a table without a log."""
     limits: dict[str, dict[int, int]] = {}
     for table in sorted({file.table for file in files}):
@@ -53,7 +53,7 @@ def without_awaited(storage: Storage, files: Sequence[FileRef], now: int) -> lis
     return [file for file in files if file.table not in limits or is_streamed(file)]
 
 
-def _streamed(exports: Sequence[_Export], now: int) -> list[_Export]:
+def _streamed(exports: Sequence[_Export], now: Instant) -> list[_Export]:
     return [export for export in exports if export.at <= now - MAX_STREAM_LAG]
 
 

@@ -14,6 +14,7 @@ from deltalake import DeltaTable, Schema
 from deltalake.exceptions import DeltaError
 from deltalake.transaction import AddAction, RemoveAction
 
+from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
 from sinks.committing.archives import table_files
 from sinks.committing.lineage import newest_manifests, read_lake_id
@@ -43,10 +44,10 @@ class LogChange(NamedTuple):
     removed: int
 
 
-def update_logs(lake: str, now: int) -> list[LogChange]:
+def update_logs(lake: str, now: Instant) -> list[LogChange]:
     """Update each table's Delta log to list exactly the files of the newest manifests, and return the changes.
 
-    `now` is in µs. The update is idempotent. After a compaction, a Delta log lists deleted files until its next update.
+    The update is idempotent. After a compaction, a Delta log lists deleted files until its next update.
     Queries then get an error, never wrong rows.
     """
     storage = open_storage(lake)
@@ -59,7 +60,7 @@ def update_logs(lake: str, now: int) -> list[LogChange]:
         ) from error
 
 
-def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]:
+def _update_tables(lake: str, storage: Storage, now: Instant) -> Iterator[LogChange]:
     locations = {table: f"{lake}/tables/{table}" for table in TABLES}
     # Read the Delta logs before the manifests. Otherwise outdated manifests could undo another process's newer update.
     logs = {
@@ -86,7 +87,7 @@ def _update_tables(lake: str, storage: Storage, now: int) -> Iterator[LogChange]
             note_export(storage, table, manifests, now)
 
 
-def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: int) -> LogChange:
+def _update(table: str, log: DeltaTable, files: Mapping[str, FileRef], now: Instant) -> LogChange:
     """Update a table's Delta log, so that it lists exactly these files."""
     if log.metadata().configuration.get(_RETENTION) == _RETENTION_OF_0_10:
         log.alter.set_table_properties({_RETENTION: _TABLE_PROPERTIES[_RETENTION]})

@@ -23,6 +23,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from contracts.durations import Instant
 from contracts.errors import Fenced, LakeError, StorageUnavailable
 from contracts.wire.columns import plain_schema
 from sinks.committing.archives import table_files
@@ -98,7 +99,7 @@ class UnitRemover:
     storage: Storage
     units: Collection[str]
     _: KW_ONLY
-    clock: Callable[[], int]
+    clock: Callable[[], Instant]
     new_id: Callable[[], str]
     rename: Callable[[str], str] | None = None
     """Returns a unit's pseudonym. If it is set, table rows are kept under the pseudonym instead of being deleted."""

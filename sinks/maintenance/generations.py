@@ -22,6 +22,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from contracts.errors import Fenced
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.wire.partitioners import partition_of_hashes
@@ -91,10 +92,10 @@ class GenerationChange:
     """One attempt to end a generation and start the next: call `seal`, then `start`."""
 
     storage: Storage
-    clock: Callable[[], int]
+    clock: Callable[[], Instant]
     writer: str
     """A hexadecimal name that no other attempt has."""
-    allowed_lateness: int
+    allowed_lateness: Duration
     on_step: Callable[[str], None] = lambda _: None
     """Called with the name of each step as it begins."""
 
@@ -289,7 +290,7 @@ class GenerationChange:
             )
         return merged
 
-    def _decided_through(self, manifest: Manifest, flag: str, window: int) -> int:
+    def _decided_through(self, manifest: Manifest, flag: str, window: Duration) -> Instant:
         if flag in manifest.horizons:
             return manifest.horizons[flag].decided_through
         return max((manifest.closed_through or 0) - self.allowed_lateness - window - ALLOWED_EARLINESS, 0)

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile
 from contracts.wire.partitioners import partition_of_hashes
 from sinks.committing.archives import FATES_WITHOUT_ROWS, add_ranges, ranges_by_log, read_ranges, table_files
@@ -35,7 +36,7 @@ def unreadable_files(storage: Storage, manifest: Manifest) -> list[SegmentRef | 
     return unreadable
 
 
-def skip_expired(storage: Storage, base: Manifest, gaps: Sequence[Gap], writer: str, now: int) -> None:
+def skip_expired(storage: Storage, base: Manifest, gaps: Sequence[Gap], writer: str, now: Instant) -> None:
     """Commit a manifest that skips records which expired in Kafka before they were read.
 
     Raises Fenced. Each gap must begin at its topic's next offset in `base`.
@@ -49,7 +50,7 @@ def skip_expired(storage: Storage, base: Manifest, gaps: Sequence[Gap], writer: 
     ManifestCommitter(storage).commit(_add_losses(storage, manifest, gaps, lost))
 
 
-def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: int) -> list[Gap]:
+def drop_unreadable(storage: Storage, base: Manifest, writer: str, now: Instant) -> list[Gap]:
     """Commit a manifest without the unreadable segments and residue, and return the new gaps. Raises Fenced."""
     unreadable = unreadable_files(storage, base)
     if not unreadable:

@@ -12,7 +12,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, Horizon, Manifest, ResidueRef, SegmentRef
 from sinks.formats.arrays import to_microseconds
@@ -44,7 +44,7 @@ class RetentionPolicy:
     def deletes_rows(self) -> bool:
         return self.events is not None or self.facts is not None
 
-    def cutoffs(self, now: int) -> dict[str, int]:
+    def cutoffs(self, now: Instant) -> dict[str, int]:
         """Return each table's cutoff: the start of the first day (UTC) that is kept."""
         spans = {table: self.facts if table == "facts" else self.events for table in TABLES}
         return {table: ((now - span) // DAY + 1) * DAY for table, span in spans.items() if span is not None}
@@ -84,7 +84,7 @@ class RetentionEnforcer:
         storage: Storage,
         policy: RetentionPolicy,
         *,
-        clock: Callable[[], int],
+        clock: Callable[[], Instant],
         new_id: Callable[[], str],
         on_step: Callable[[str], None] = lambda _: None,
     ) -> None:
@@ -154,7 +154,7 @@ class RetentionEnforcer:
         )
 
     def _trim_segments(
-        self, base: Manifest, origin: FileOrigin, cutoff: int, removed: RemovedRows
+        self, base: Manifest, origin: FileOrigin, cutoff: Instant, removed: RemovedRows
     ) -> tuple[SegmentRef, ...]:
         """Drop the events that `removed` lists. Also drop open events before the cutoff, and add them to `removed`.
 
@@ -174,7 +174,7 @@ class RetentionEnforcer:
 
         return rewrite_state_files(self._storage, base.segments, origin, may_have_expired_events, drop_expired_events)
 
-    def _trim_residue(self, base: Manifest, origin: FileOrigin, cutoff: int) -> tuple[ResidueRef, ...]:
+    def _trim_residue(self, base: Manifest, origin: FileOrigin, cutoff: Instant) -> tuple[ResidueRef, ...]:
         def drop_expired_windows(windows: pa.Table) -> pa.Table:
             return windows.filter(pa.array(to_microseconds(windows["window_start"]) >= cutoff))
 

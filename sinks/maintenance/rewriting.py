@@ -18,6 +18,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from sinks.committing.archives import add_ranges, archive_long_lists, table_files
 from sinks.committing.commit import ManifestCommitter, delete_orphan_files, detect_fencing, stage_marker
 from sinks.committing.manifest import (
@@ -87,7 +88,7 @@ class PartitionRewriter:
         self,
         storage: Storage,
         name: str,
-        clock: Callable[[], int],
+        clock: Callable[[], Instant],
         new_id: Callable[[], str],
         on_step: Callable[[str], None],
     ) -> None:

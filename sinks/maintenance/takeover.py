@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile, Fenced
 from sinks.committing.commit import recover_partition
 from sinks.committing.first_windows import read_first_windows
@@ -30,7 +31,7 @@ def take_over(  # noqa: PLR0913 - what the worker provides, one argument each
     partition: int,
     *,
     version: str,
-    clock: Callable[[], int],
+    clock: Callable[[], Instant],
     new_id: Callable[[], str],
     on_step: Callable[[str], None] = lambda _: None,
 ) -> Manifest | None:

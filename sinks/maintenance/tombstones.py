@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile
 from sinks.folders import Folder
 from sinks.storage import Storage
@@ -21,7 +22,7 @@ class TombstoneCutoff(NamedTuple):
     A record is forgotten if its record time or its event time is at or before the corresponding cutoff.
     """
 
-    event_time: int = -1
+    event_time: Instant = -1
     record_time: int = -1
 
     def union(self, other: "TombstoneCutoff") -> "TombstoneCutoff":

@@ -1,4 +1,4 @@
-"""The clients in real servers: a selection of `python -m benchmarks.speed.client_hosts check`, and corners of gevent."""
+"""The clients in real servers: a selection of `benchmarks.speed.client_hosts check`, and corners of gevent."""
 
 import subprocess
 import sys

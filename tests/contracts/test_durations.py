@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import TypeAdapter, ValidationError
 
-from contracts.durations import Duration, parse_duration
+from contracts.durations import DurationText, parse_duration
 
 _SECOND = 1_000_000
 
@@ -70,7 +70,7 @@ def test_any_text_is_a_duration_or_a_value_error(text: str) -> None:
 
 
 def test_a_duration_field_accepts_only_text() -> None:
-    adapter = TypeAdapter(Duration)
+    adapter = TypeAdapter(DurationText)
     assert adapter.validate_python("10m") == 600 * _SECOND
     with pytest.raises(ValidationError, match="is not a duration; write it as 90s"):
         adapter.validate_python(600)

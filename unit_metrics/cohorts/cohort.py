@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import numpy as np
 
-from contracts.durations import SECOND
+from contracts.durations import SECOND, Duration
 from contracts.metrics.intervals import ControlAndCandidate
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.cohorts.horizon import DataHorizon
@@ -120,8 +120,8 @@ class Cohort:
         return float(moments.squares / moments.calls) if moments.calls else 1.0
 
     @cached_property
-    def active_duration(self) -> int:
-        """The time after entry by which 99% of units have made their last call, in µs."""
+    def active_duration(self) -> Duration:
+        """The time after entry by which 99% of units have made their last call."""
         durations = self.summarise_both(_count_active_durations)
         rank = durations.total - durations.total // 100
         return int(durations.starts[np.searchsorted(durations.counts.cumsum(), rank)]) if durations.total else 0

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flags import Metric
 from sinks.formats.arrays import Integers
 from unit_metrics.history.history import ExperimentHistory
@@ -31,7 +31,7 @@ _WEEKEND: Final = {2, 3}  # Saturday and Sunday, as days since 1970, modulo 7
 class _TableRows(NamedTuple):
     """When the rows of a metric's warehouse table are from."""
 
-    newest: int
+    newest: Instant
     by_day: Mapping[int, int]
     """The number of rows on each day since 1970."""
     error: str | None
@@ -40,21 +40,21 @@ class _TableRows(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class DataHorizon:
-    """The time range in which the data of a flag's metrics is complete. Times are in µs."""
+    """The time range in which the data of a flag's metrics is complete."""
 
     by_partition: Integers
     """For each partition, the time up to which all its events are in the lake.
 
     An extra last element applies to partitions that no longer exist.
     """
-    watermark: int
+    watermark: Instant
     """The watermark of the slowest partition. Windows that were closed early do not advance it."""
     by_table: Mapping[str, int]
     """The time of the newest row of each metric's table, which may be from last night."""
     table_errors: Mapping[str, str]
     """Why the tables of some metrics cannot be read."""
-    events_since: int
-    facts_since: int
+    events_since: Instant
+    facts_since: Instant
     """Older events and facts were deleted because of their age."""
     flagless_events: Collection[EventName]
     """The events that have come without a flag."""
@@ -95,11 +95,11 @@ class DataHorizon:
         """Return up to when all events are in the lake for units in these partitions."""
         return self.by_partition.take(partitions, mode="clip")
 
-    def complete_until(self, metric: Metric) -> int:
+    def complete_until(self, metric: Metric) -> Instant:
         """Return up to when a metric's rows are complete for all units."""
         return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
 
-    def known_since(self, metric: Metric, history: ExperimentHistory) -> int:
+    def known_since(self, metric: Metric, history: ExperimentHistory) -> Instant:
         """Return the earliest entry time for which retention has kept a metric's events, or facts with its value."""
         if metric.table:
             return self.events_since if metric.table.traces_of else 0

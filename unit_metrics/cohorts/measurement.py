@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
@@ -47,7 +47,7 @@ class CohortMeasurement:
     uncovered_units: int
     pending_units: int
     """Units whose window has not ended yet."""
-    stopped_since: ControlAndCandidate[int | None]
+    stopped_since: ControlAndCandidate[Instant | None]
     """For each variation, the entry time since which it has had no rows while the other variation has had rows."""
     interrupted: Sequence[TimeSpan]
     """The entry times of units whose window was cut short; their values are left out."""
@@ -132,8 +132,8 @@ def is_conversion_rate(metric: Metric) -> bool:
     return metric.kind == "proportion" and metric.goal == "increase" and aggregate_traits(metric.aggregate).grows
 
 
-def time_until_due(metric: Metric, *, so_far: bool) -> int:
-    """Return how long after its entry a unit's value can be compared, in µs. See `measure` for `so_far`."""
+def time_until_due(metric: Metric, *, so_far: bool) -> Duration:
+    """Return how long after its entry a unit's value can be compared. See `measure` for `so_far`."""
     if not so_far:
         return metric.window.minimum
     return min(metric.window.minimum, metric.after_us + (DAY if is_conversion_rate(metric) else HOUR))
@@ -192,7 +192,7 @@ def _find_uncovered(
     with_rows = units - [side.without_rows.at(minutes) for side in due]
     silences = find_silences(units.sum(axis=0), with_rows.sum(axis=0))
 
-    stopped_since: list[int | None] = [None, None]
+    stopped_since: list[Instant | None] = [None, None]
     for side in np.flatnonzero(silence_counts_as_gap(metric, has_cleared=has_zeros)).tolist():
         own_silences = find_one_sided_silences(units[side], with_rows[side], units[1 - side], with_rows[1 - side])
         if metric.missing is not None:  # otherwise, units without rows have no value anyway

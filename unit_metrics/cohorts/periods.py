@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from sinks.formats.arrays import Integers
 from unit_metrics.history.silences import find_silences
 from unit_metrics.tasks.summaries import TimeCounts, align_counts
@@ -34,9 +34,9 @@ This applies only if its share was over ten times as large in another period.
 class Period:
     """A time span with a constant split of units between control and a candidate."""
 
-    since: int
-    until: int
-    """From the start of the first unit's minute to the end of the last unit's minute, in µs."""
+    since: Instant
+    until: Instant
+    """From the start of the first unit's minute to the end of the last unit's minute."""
     control: int
     candidate: int
     """How many units entered each variation."""

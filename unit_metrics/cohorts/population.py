@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flag_files.fields import State
 from contracts.metrics.intervals import ControlAndCandidate
 from sinks.formats.arrays import Booleans
@@ -71,7 +71,7 @@ class ExperimentPopulation:
         return {name: self.history.comparison_start(name) for name in self.history.candidates()}
 
     @cached_property
-    def grows_until(self) -> int:
+    def grows_until(self) -> Instant:
         """The time until which a unit's later visits count, for metrics with a `minimumWindow`.
 
         Counting stops at the decision date, because the final analysis tests the data only once. It also stops when the
@@ -104,7 +104,7 @@ class ExperimentPopulation:
         since = {self.control: min(self.candidates.values(), default=0), **self.candidates}
         return {name: self.entries(time, unit, only).units(name, PHASE_SCOPE) for name, time in since.items()}
 
-    def entries(self, since: int, unit: str | None = None, only: str | None = None) -> EntrySet:
+    def entries(self, since: Instant, unit: str | None = None, only: str | None = None) -> EntrySet:
         """Return the entries of the comparisons that began at `since`. `only` limits them to one unit ID."""
         if (since, unit, only) not in self._entries:
             query = EntryQuery(
@@ -131,7 +131,7 @@ class ExperimentPopulation:
         is_compared = is_during(self.history.spans_of_states([self.phase], self.candidates[candidate]), traffic.last)
         return is_compared & traffic.is_variation(candidate) & ~traffic.is_evaluation
 
-    def explain_no_entry(self, time: int) -> str:
+    def explain_no_entry(self, time: Instant) -> str:
         """Explain why an exposure at this time did not become an entry."""
         history = self.history
         state = history.contract.state_at(time) if history.contract.states else "ab"
@@ -148,7 +148,7 @@ class ExperimentPopulation:
             return "while a replaced route or assignment unit still runs (deploy the one in the flag file)"
         return "in an excluded segment, for another assignment unit, or to a variation outside the test"
 
-    def _scopes(self, since: int) -> dict[str, list[TimeSpan]]:
+    def _scopes(self, since: Instant) -> dict[str, list[TimeSpan]]:
         history = self.history
         scopes = {PHASE_SCOPE: history.spans_of_states([self.phase], since)}
         if self.is_phase_only:
@@ -166,7 +166,7 @@ class ExperimentPopulation:
         scopes[LATEST_SCOPE] = history.spans_of_states(_PUBLIC_STATES, max(since, candidates_until - DAY))
         return scopes
 
-    def _ran_until(self, variations: Collection[str]) -> int:
+    def _ran_until(self, variations: Collection[str]) -> Instant:
         """Return when these variations last had a call.
 
         Recent traffic ends then, so harm stays visible after a rollback.

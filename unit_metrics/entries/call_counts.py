@@ -7,7 +7,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from contracts.durations import DAY, SECOND
+from contracts.durations import DAY, SECOND, Instant
 from contracts.flags import Contract
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.spellings import call_field
@@ -72,7 +72,7 @@ def describe_calls(
     roles: CallRoles,
     windows: Sequence[MetricWindow],
     routes: Iterable[tuple[int, MetricWindow]],
-    grows_until: int,
+    grows_until: Instant,
 ) -> dict[str, Any]:
     """Return the entries' columns about their calls and requests.
 
@@ -170,7 +170,7 @@ def _count_all_answers(entering: FirstExposures, roles: CallRoles) -> npt.NDArra
     return _as_bytes(counts[entering.unit])
 
 
-def _count_return_days(entering: FirstExposures, until: int) -> npt.NDArray[np.uint8]:
+def _count_return_days(entering: FirstExposures, until: Instant) -> npt.NDArray[np.uint8]:
     """Count the later days on which each entry's unit had a call, in the first of `EntryQuery.scopes`.
 
     A unit's days begin with its first call, so that a visit around midnight is no return.

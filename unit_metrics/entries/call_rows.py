@@ -11,6 +11,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Instant
 from contracts.flags import Contract
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_lookup, to_microseconds
 from unit_metrics.entries.entry_query import EntryQuery
@@ -58,7 +59,7 @@ class CallConverter:
     classifier: CallClassifier
     named_settings: Sequence[str]
     offline: Sequence[TimeSpan]
-    events_since: int
+    events_since: Instant
     """Earlier events were deleted because of their age; their facts stand in for them."""
     has_old_events: bool
     """Whether any exposure was stored in the lake formats 1 and 2."""

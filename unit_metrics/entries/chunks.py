@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Duration
 from sinks.formats.arrays import Booleans
 from sinks.formats.parquet import BUFFER_BYTES
 from unit_metrics.entries.unit_slice import UnitSlice
@@ -94,7 +95,7 @@ def estimate_bytes(schema: pa.Schema, row_count: int) -> int:
     return row_count * row_bits // 8
 
 
-def mark_duplicates(rows: pa.Table, order: Sequence[str], within: int) -> Booleans:
+def mark_duplicates(rows: pa.Table, order: Sequence[str], within: Duration) -> Booleans:
     """Return which rows are duplicates. Among rows with the same `copy`, the first row by the `order` columns is kept.
 
     Rows with `is_dropped` are duplicates already, and have no effect on the other rows.

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
+from contracts.durations import Instant
 from sinks.formats.arrays import Integers
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.lake.metrics import EventName
@@ -40,7 +41,7 @@ class EntryQuery:
     """Whether entries have all `attributes` and `segments` of their exposure, as `profiles` encodes them."""
     only: str | None = None
     """If set, only the unit with this ID is read."""
-    grows_until: int = ALL_TIME.until
+    grows_until: Instant = ALL_TIME.until
     """From this time on, only events within a metric's `minimumWindow` count."""
     is_recount: bool = False
     """Whether doubted IDs are overruled; see `unit_metrics.entries.recount`."""

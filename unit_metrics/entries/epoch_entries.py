@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Duration
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers
@@ -38,8 +39,8 @@ class EpochTask:
     readings: ReadingConverter
     epochs: Integers
     """The epoch of each version."""
-    fact_window: int
-    longest_window: int
+    fact_window: Duration
+    longest_window: Duration
 
     def __call__(self, records: LakeRecords) -> pa.Table:
         schemas = self.calls.schema, self.readings.schema

@@ -9,6 +9,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from contracts.durations import Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.traits import may_ignore_zeros
 from contracts.metrics.windows import MetricWindow
@@ -58,9 +59,9 @@ def measure(  # noqa: PLR0913 - options of the query
     entering: FirstExposures,
     readings: UnitEvents,
     sources: Sequence[MetricGroup],
-    longest_window: int,
+    longest_window: Duration,
     *,
-    grows_until: int,
+    grows_until: Instant,
     with_calls: bool,
 ) -> dict[str, Any]:
     """Return the entries' columns that are computed from readings. The readings must have no duplicates.
@@ -117,7 +118,7 @@ def _first_exposure_to_named(calls: UnitEvents, readings: UnitEvents) -> Integer
     return exposed_at
 
 
-def _without_mismatched(windows: EntryWindows, exposed_at: Integers, longest_window: int) -> EntryWindows:
+def _without_mismatched(windows: EntryWindows, exposed_at: Integers, longest_window: Duration) -> EntryWindows:
     """Leave out the readings of a variation that their unit was not exposed to by the end of the entry's window.
 
     A reading may match a later entry of its unit, but not an earlier one. So an affected entry gets a unit number of

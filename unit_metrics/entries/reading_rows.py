@@ -8,6 +8,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.wire.markers import VERSION_MARKER
@@ -40,7 +41,7 @@ class ReadingConverter:
     variations: Sequence[str]
     """The column `named` holds indexes into this list; its length for any other variation."""
     offline: Sequence[TimeSpan]
-    events_since: int
+    events_since: Instant
     """Earlier events were deleted because of their age; their facts stand in for them."""
     is_recount: bool
 

@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers
@@ -44,11 +45,11 @@ class CheckedEvents:
     """Which duplicates are events of their own."""
 
     @classmethod
-    def of_calls(cls, calls: pa.Table, within: int) -> Self:
+    def of_calls(cls, calls: pa.Table, within: Duration) -> Self:
         return cls._of(calls, mark_duplicates(calls, CALL_ORDER, within), _CALL_CONTENT)
 
     @classmethod
-    def of_readings(cls, readings: pa.Table, within: int) -> Self:
+    def of_readings(cls, readings: pa.Table, within: Duration) -> Self:
         values = [field.name for field in readings.schema if field.type == pa.float64()]
         is_duplicate = mark_duplicates(readings, ["arrival", "checksum"], within)
         checked = cls._of(readings, is_duplicate, [*_READING_CONTENT, *values])
@@ -138,7 +139,11 @@ def mark_doubted_units(entering: FirstExposures, *checks: CheckedEvents | Checke
 
 
 def count_doubted_ids(
-    entering: FirstExposures, requests: CheckedRequests, readings: UnitEvents, window: MetricWindow, grows_until: int
+    entering: FirstExposures,
+    requests: CheckedRequests,
+    readings: UnitEvents,
+    window: MetricWindow,
+    grows_until: Instant,
 ) -> dict[str, Any]:
     """Return two columns of a recount's entries for each ID field: the doubts in the window, and an ID among them."""
 

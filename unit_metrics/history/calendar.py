@@ -6,7 +6,7 @@ from functools import cached_property
 from itertools import takewhile
 from typing import Final
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract
 from contracts.times import MIN_TIME
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -23,7 +23,7 @@ class ExperimentCalendar:
 
     versions: Sequence[Contract]
     """All versions of the flag file, oldest first."""
-    changed_at: Mapping[str, int]
+    changed_at: Mapping[str, Instant]
     """When each version was written; unknown for the versions of early lake formats."""
 
     @cached_property
@@ -75,7 +75,7 @@ class ExperimentCalendar:
         return experiments
 
 
-def look_back(contract: Contract) -> int:
+def look_back(contract: Contract) -> Duration:
     """Return how long before an outcome its exposure is searched for: 28 days, or the longest metric window."""
     return max(contract.window.maximum, _MIN_LOOK_BACK)
 

@@ -13,6 +13,7 @@ from typing import Final, Literal, NamedTuple, Self
 import duckdb
 import numpy as np
 
+from contracts.durations import Instant
 from contracts.errors import UnknownExperiment
 from contracts.flag_files.changes import is_shared_change
 from contracts.flag_files.fields import State
@@ -62,7 +63,7 @@ class ExperimentHistory:
     calendar: ExperimentCalendar
     covered: TimeSpan
     """The survey has all calls of this span, and the flag's latest calls. See `selection.py`."""
-    reassigned_at: int = 0
+    reassigned_at: Instant = 0
     """The end of the last pause after which the flag service has assigned units anew."""
 
     @classmethod
@@ -151,7 +152,7 @@ class ExperimentHistory:
         has_stopped = any(stop.until == ALL_TIME.until for stop in self.stops_of(variation, burst))
         return is_allocated and not has_stopped
 
-    def comparison_start(self, candidate: str) -> int:
+    def comparison_start(self, candidate: str) -> Instant:
         """Return when a candidate's comparison began: after a replaced route, assignment unit or assignment."""
         traffic = self.traffic
         is_compared = traffic.variation.where(lambda name: name in {candidate, self.contract.control})
@@ -163,7 +164,7 @@ class ExperimentHistory:
         return max(before.until if before else self.span.since, self.reassigned_at, self.returned_at)
 
     @property
-    def returned_at(self) -> int:
+    def returned_at(self) -> Instant:
         """When a canary began that follows a decision and still runs, as on a winner's way back; 0 if there is none."""
         was_decided = any(state == "decision" for state, _ in self.contract.states)
         if not was_decided:
@@ -213,7 +214,7 @@ class ExperimentHistory:
             if has_changed and not is_shared_change(self.contract, declared, name):
                 yield name
 
-    def had_current_route(self, variation: str, time: int) -> bool:
+    def had_current_route(self, variation: str, time: Instant) -> bool:
         """Return whether a variation has run its current route ever since a time, as far as the survey shows."""
         traffic = self.traffic
         before = traffic.extent(self._ran_replaced_route & traffic.is_variation(variation))
@@ -246,13 +247,13 @@ class ExperimentHistory:
         """Return whether any call in a span was read under one of these versions."""
         return bool((_read_under(self.traffic, contracts) & span.contains(self.traffic.first)).any())
 
-    def phase_at(self, now: int) -> Phase:
+    def phase_at(self, now: Instant) -> Phase:
         """Return the phase whose units a readout compares at a time."""
         states = [(_PHASES[state], since) for state, since in self.contract.states if state in _PHASES]
         begun = [phase for phase, since in states if since <= now]
         return begun[-1] if begun else "ab"
 
-    def spans_of_states(self, states: Collection[State], since: int = 0) -> list[TimeSpan]:
+    def spans_of_states(self, states: Collection[State], since: Instant = 0) -> list[TimeSpan]:
         """Return the spans of these states from a time on. A flag without states is always in `ab`."""
         ladder = [*(self.contract.states or [("ab", ALL_TIME.since)]), ("offline", ALL_TIME.until)]
         limits = TimeSpan(since, ALL_TIME.until).intersection(self.span)
@@ -320,7 +321,7 @@ class ExperimentHistory:
                 contracts.append(replace(today, variations=routes))
         return [*contracts, today]
 
-    def _switched_at(self, before: Contract, after: Contract) -> int | None:
+    def _switched_at(self, before: Contract, after: Contract) -> Instant | None:
         """Return the time that best separates calls on the old routes from calls on the new routes."""
         traffic = self.traffic
         answers = traffic.calls * (~traffic.is_incident & self.span.contains(traffic.last))
@@ -333,7 +334,7 @@ class ExperimentHistory:
     def _position(self, contract: Contract) -> int:
         return max(number for number, version in enumerate(self.versions) if version.contract == contract)
 
-    def _start_of(self, contract: Contract) -> int:
+    def _start_of(self, contract: Contract) -> Instant:
         """Return when an experiment replaced the previous experiment; 0 for a flag's first experiment."""
         earlier = [version.contract for version in self.versions[: self._position(contract)]]
         others = [previous for previous in earlier if _is_other_experiment(previous, contract)]

@@ -6,7 +6,7 @@ from typing import Final
 
 import numpy as np
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract
 from sinks.formats.arrays import Integers
 from sinks.sql_text import literal
@@ -45,7 +45,7 @@ _RETURNS: Final = """
 
 def find_reassignment(
     reader: SnapshotReader, contract: Contract, traffic: TrafficCounts, stretches: Sequence[TimeSpan]
-) -> int:
+) -> Instant:
     """Return the end of the last pause after which the flag service has assigned units anew; 0 if there is none.
 
     `stretches` are the times between the pauses. Units must have moved in both directions: a service that is slow to
@@ -96,7 +96,7 @@ class PausedWindows:
     Time is measured in the flag's calls, so that a working day counts for more than a night.
     """
 
-    window: int
+    window: Duration
     pauses: Sequence[TimeSpan]
     traffic: tuple[Integers, Integers]
     """Ascending times, and the number of calls up to each time."""
@@ -115,5 +115,5 @@ class PausedWindows:
         weights = requests / np.maximum(1 - shares, 0.5) if self.grows else np.ones(len(entries))
         return float(shares @ weights), float(weights.sum())
 
-    def _count_calls(self, since: Integers | int, until: Integers) -> Floats:
+    def _count_calls(self, since: Integers | Instant, until: Integers) -> Floats:
         return np.asarray(np.interp(until, *self.traffic) - np.interp(since, *self.traffic))

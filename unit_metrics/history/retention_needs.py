@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import pairwise, takewhile
 from typing import Final, Literal
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric
 from contracts.releases.planned_flags import PlannedFlag
@@ -37,8 +37,8 @@ class RetentionShortfall:
 
     flag_key: str
     rows: Rows
-    period: int
-    """The present retention period, in µs."""
+    period: Duration
+    """The present retention period."""
     advised_days: int
 
     @property
@@ -57,7 +57,11 @@ class RetentionShortfall:
 
 
 def find_shortfalls(
-    policy: RetentionPolicy, files: Iterable[Contract], store: ContractStore, manifests: Sequence[Manifest], now: int
+    policy: RetentionPolicy,
+    files: Iterable[Contract],
+    store: ContractStore,
+    manifests: Sequence[Manifest],
+    now: Instant,
 ) -> list[RetentionShortfall]:
     """Return each period that is too short for a running or planned test, with the longest advice first.
 
@@ -79,7 +83,7 @@ class _TestedFlag:
     contract: Contract
     """The flag file, with states in place of a release plan."""
     planned: PlannedFlag | None
-    first_fact: int | None
+    first_fact: Instant | None
     """When the first fact began that may belong to the experiment; None if no such fact is known."""
     needs_events: bool
     """Whether facts cannot stand in for the events of every metric."""
@@ -104,7 +108,7 @@ class _TestedFlag:
         )
         return cls(contract, planned, min(starts, default=None), needs_events)
 
-    def shortfalls(self, policy: RetentionPolicy, now: int) -> Iterator[RetentionShortfall]:
+    def shortfalls(self, policy: RetentionPolicy, now: Instant) -> Iterator[RetentionShortfall]:
         ages = [*self._ages_when_complete(now)]
         if not ages:
             return
@@ -116,7 +120,7 @@ class _TestedFlag:
             if period is not None and period < max(ages) + NOTICE:
                 yield RetentionShortfall(self.contract.flag_key, rows, period, advised_days)
 
-    def _ages_when_complete(self, now: int) -> Iterator[int]:
+    def _ages_when_complete(self, now: Instant) -> Iterator[int]:
         """Yield for each undecided phase the age of its first day when its last metric window ends, or now if later."""
         contract = self.contract
         window = contract.window.minimum
@@ -135,7 +139,7 @@ class _TestedFlag:
                 first_day = phase.since // DAY * DAY  # retention deletes a day as soon as its start expires
                 yield max(complete_at, now) - first_day
 
-    def _phases(self, now: int) -> Iterator[TimeSpan]:
+    def _phases(self, now: Instant) -> Iterator[TimeSpan]:
         """Yield the entry times of the phase that readouts compare now, and of later phases.
 
         A phase that no state follows lasts until now, and an A/B test at least until its decision date.

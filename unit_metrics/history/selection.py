@@ -14,7 +14,7 @@ from typing import Final, Self
 
 import pyarrow as pa
 
-from contracts.durations import DAY, HOUR
+from contracts.durations import DAY, HOUR, Duration, Instant
 from contracts.flags import Contract
 from sinks.committing.contract_store import releases_of
 from sinks.snapshot import LakeSnapshot
@@ -61,7 +61,7 @@ def open_experiment(
 
 @contextmanager
 def open_present(
-    flag: LakePart, traffic: pa.Table, covered: TimeSpan, since: int
+    flag: LakePart, traffic: pa.Table, covered: TimeSpan, since: Instant
 ) -> Iterator[tuple[SnapshotReader, ExperimentHistory]]:
     """Yield a reader of the newest experiment's records from a time on, and a history whose survey has only traffic.
 
@@ -91,7 +91,7 @@ def covering(reader: SnapshotReader, span: TimeSpan) -> AbstractContextManager[S
     return reader.reopen(TimeSelection([span]))
 
 
-def had_current_route(reader: SnapshotReader, history: ExperimentHistory, variation: str, time: int) -> bool:
+def had_current_route(reader: SnapshotReader, history: ExperimentHistory, variation: str, time: Instant) -> bool:
     """Return whether a variation has run its current route ever since a time, which may be in a skipped day.
 
     The flag files cannot tell, since a deployment may come before or after the edit. The days around that time usually
@@ -115,7 +115,7 @@ class _ExperimentDays:
     calendar: ExperimentCalendar
     contract: Contract
     snapshot: LakeSnapshot
-    margin: int
+    margin: Duration
     with_later_versions: bool = False
 
     @property
@@ -166,7 +166,7 @@ class _ExperimentDays:
         return self.calendar.span_of(self.contract.experiment_key)
 
     @property
-    def _finished_at(self) -> int | None:
+    def _finished_at(self) -> Instant | None:
         """When the state `cleanup` began, unless the next experiment followed within a week."""
         for state, since in self.contract.states[-1:]:
             if state == "cleanup" and since + RECENT < self._declared.until:
@@ -174,7 +174,7 @@ class _ExperimentDays:
         return None
 
     @property
-    def _window(self) -> int:
+    def _window(self) -> Duration:
         """How long the last units are followed. Beyond a `minimumWindow`, visits count only during the test."""
         return max((metric.window.minimum for metric in self.contract.plain_metrics), default=self.contract.window_us)
 

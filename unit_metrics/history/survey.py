@@ -9,7 +9,7 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flags import Contract
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, to_microseconds
@@ -47,8 +47,8 @@ class EventCounts(NamedTuple):
 class ClosedWindows(NamedTuple):
     """The latest times in a batch of facts."""
 
-    last_end: int
-    last_call: int
+    last_end: Instant
+    last_call: Instant
 
 
 class _PartSurvey(NamedTuple):

@@ -4,6 +4,7 @@ from typing import NamedTuple, Self
 
 import numpy as np
 
+from contracts.durations import Duration
 from sinks.formats.arrays import DictionaryColumn, Integers, number_distinct
 from unit_metrics.kernel.arrays import min_by_group
 
@@ -20,7 +21,7 @@ class StepCounts(NamedTuple):
     """The times of the first and the last row."""
 
     @classmethod
-    def of(cls, column: DictionaryColumn, time: Integers, step_length: int) -> Self:
+    def of(cls, column: DictionaryColumn, time: Integers, step_length: Duration) -> Self:
         """Count rows, given their values and their times in µs."""
         value_count = len(column.values)
         groups, group_of_row = number_distinct(time // step_length * value_count + column.codes)

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Instant
 from contracts.flags import ROUTE_COLUMNS
 from contracts.wire.route_settings import HELPER_MODELS, STEP_MODELS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
@@ -65,13 +65,13 @@ class TrafficCounts:
     """Whether the calls used a fallback, failed or were cancelled, so that they do not show the variation's route."""
     has_segments: bool
     """Whether any exposure names segments."""
-    events_since: int
+    events_since: Instant
     """Earlier events were deleted because of their age; their facts stand in for them."""
     rows: pa.Table
     """All of this as a table, which `TrafficQuery.update` can continue."""
 
     @classmethod
-    def of(cls, rows: pa.Table, settings: Sequence[str], events_since: int) -> Self:
+    def of(cls, rows: pa.Table, settings: Sequence[str], events_since: Instant) -> Self:
         """Convert the merged rows of a `TrafficQuery`."""
         model, *others = (DictionaryColumn.encode(rows[dimension]) for dimension in ROUTE_COLUMNS)
         route = model.zip_with(*others)
@@ -140,7 +140,7 @@ class TrafficQuery:
 
     flag_key: str
     settings: Sequence[str]
-    events_since: int
+    events_since: Instant
 
     @classmethod
     def of(cls, connection: duckdb.DuckDBPyConnection, flag_key: str, named_settings: Iterable[str]) -> Self:
@@ -179,7 +179,7 @@ class TrafficQuery:
         rows = _add_up(parts).sort_by([(name, "ascending") for name in _CALL_KINDS])
         return TrafficCounts.of(rows, self.settings, self.events_since)
 
-    def update(self, earlier: pa.Table, reader: SnapshotReader, since: int) -> TrafficCounts:
+    def update(self, earlier: pa.Table, reader: SnapshotReader, since: Instant) -> TrafficCounts:
         """Return earlier counts, with the slots that begin from a time on counted again by a reader of that time."""
         is_recent = pc.field("slot") * SLOT >= since
         recent = pa.concat_tables(reader.map(self._count_part))

@@ -7,6 +7,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Instant
 from contracts.wire.partitioners import unit_hashes
 from sinks.formats.arrays import Booleans, Integers, as_array, expand_ranges, to_mask
 
@@ -73,7 +74,7 @@ def order_by_unit(unit: Integers, time: Integers) -> Integers:
     return by_time.take(ranked & (1 << bits) - 1)
 
 
-def unit_time_keys(unit: Integers, time: Integers | int) -> npt.NDArray[np.complex128]:
+def unit_time_keys(unit: Integers, time: Integers | Instant) -> npt.NDArray[np.complex128]:
     """Return keys that sort by unit and time.
 
     Complex numbers sort by their real part first, and represent times in µs exactly.

@@ -12,6 +12,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Instant
 from contracts.flags import ALLOWED_EARLINESS, Contract, Route
 from contracts.wire.columns import EVENT
 from contracts.wire.markers import VERSION_MARKER
@@ -96,7 +97,7 @@ class CallEvents(Attempts, CallOutcomes):
         """Which rows are exposures or call outcomes, of a variation in the flag file."""
         return (self.is_exposure | (self.preference > 0)) & np.not_equal(self.variation, ANY_VARIATION)
 
-    def attempts(self, since: int = 0) -> tuple[Integers, Attempts]:
+    def attempts(self, since: Instant = 0) -> tuple[Integers, Attempts]:
         """Return the attempts from a time on, and their rows. Earlier exposures still show what a variation runs."""
         rows = np.flatnonzero(self.is_exposure & self.is_needed)
         time = self.time[rows]
@@ -119,7 +120,7 @@ class CallEvents(Attempts, CallOutcomes):
             attempts.marks = mark_other_models(attempts.marks, attempts.time, planned_since[attempts.variation])
         return rows, attempts
 
-    def requests(self, since: int = 0, *, needs_outcomes: bool = True) -> Requests:
+    def requests(self, since: Instant = 0, *, needs_outcomes: bool = True) -> Requests:
         """Return the requests whose last attempt began at or after `since`.
 
         Without `needs_outcomes`, they may lack their faults, latency and cost, which saves most of the work.
@@ -135,7 +136,7 @@ class CallEvents(Attempts, CallOutcomes):
         requests = Requests.of(attempts, CallOutcomes.select(self, rows))
         return replace(requests, last_attempt=attempt_rows[requests.last_attempt]).at(requests.start >= since)
 
-    def _first_step_time(self, since: int) -> int:
+    def _first_step_time(self, since: Instant) -> Instant:
         """Return when the first request began that is known by its ID to have an attempt at or after `since`."""
         continued = self.request_key[self.is_part_of_request & (self.time >= since)]
         if not len(continued):

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import numpy.typing as npt
 
+from contracts.durations import Duration
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
 
 
@@ -12,7 +13,7 @@ def find_duplicates(
     key: npt.NDArray[np.integer],
     time: Integers,
     order: Callable[[Integers], Sequence[npt.NDArray[np.integer]]],
-    within: int | Integers,
+    within: Duration | Integers,
 ) -> Booleans:
     """Return which rows are duplicates: every row but the first among rows with the same hash in `key`.
 

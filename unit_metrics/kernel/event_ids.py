@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from contracts.durations import Duration
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import NEVER, hash_rows
 from unit_metrics.kernel.grouping import MAX_PAUSE
@@ -29,7 +30,7 @@ class EventCopies(NamedTuple):
         """
         return self._find_new(self.checksum, NEVER) & self._find_new(self.content, MAX_PAUSE)
 
-    def _find_new(self, trait: Integers, within: int) -> Booleans:
+    def _find_new(self, trait: Integers, within: Duration) -> Booleans:
         """Return the first row of each group without a kept row. A group has one key and trait, and no longer gap."""
         keys = hash_rows(self.key, trait)
         order = np.lexsort([self.checksum, self.time, keys])

@@ -14,6 +14,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from contracts.durations import Duration, Instant
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
 from unit_metrics.kernel.arrays import NEVER, is_set, min_by_group, unit_time_keys
@@ -126,12 +127,12 @@ class EntryWindows:
     events: UnitEvents
     unit: Integers
     entered_at: Integers
-    grows_until: int
+    grows_until: Instant
     """From this time on, only events within a window's minimum length count."""
     _ends: dict[MetricWindow, Integers] = field(default_factory=dict)
 
-    def ranges(self, window: MetricWindow, min_age: int = 0) -> EventRanges:
-        """Return each entry's events from `min_age` µs after the entry until the end of its window."""
+    def ranges(self, window: MetricWindow, min_age: Duration = 0) -> EventRanges:
+        """Return each entry's events from `min_age` after the entry until the end of its window."""
         start = self._end_of(MetricWindow.fixed(min_age))
         return EventRanges(start, np.maximum(self._end_of(window), start))
 

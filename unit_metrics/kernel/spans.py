@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from contracts.durations import Duration, Instant
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.kernel.arrays import NEVER
 
@@ -12,8 +13,8 @@ from unit_metrics.kernel.arrays import NEVER
 class TimeSpan(NamedTuple):
     """A time span in µs. It includes `since` and excludes `until`."""
 
-    since: int
-    until: int
+    since: Instant
+    until: Instant
 
     def contains(self, times: Integers) -> Booleans:
         return (times >= self.since) & (times < self.until)
@@ -23,7 +24,7 @@ class TimeSpan(NamedTuple):
         return TimeSpan(max(self.since, other.since), min(self.until, other.until))
 
     @property
-    def length(self) -> int:
+    def length(self) -> Duration:
         return max(self.until - self.since, 0)
 
     @property

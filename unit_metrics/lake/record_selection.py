@@ -7,6 +7,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.wire.columns import KINDS, Kind
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask, to_microseconds
 from sinks.sql_text import literal, quote_identifier, string_list
@@ -27,8 +28,8 @@ class RecordSelection:
     flag_key: str
     kinds: Collection[Kind]
     columns: Collection[str]
-    since: int = 0
-    """The earliest `dated_at`, in µs."""
+    since: Instant = 0
+    """The earliest `dated_at`."""
 
     def stored_columns(self, dated_at: str) -> set[str]:
         """Return the columns that `select` needs. `dated_at` is the stored column by which retention deletes rows."""

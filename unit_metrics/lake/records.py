@@ -12,6 +12,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
 from sinks.formats.positions import POSITION_COLUMNS
@@ -169,7 +170,7 @@ class LakeRecords(LakeSource):
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
             yield filter_batch(rows, ~_is_duplicate(rows)), "event_time"
 
-    def _read_table(self, table: str, by_kind: ColumnsByKind, since: int = 0) -> Iterator[pa.RecordBatch]:
+    def _read_table(self, table: str, by_kind: ColumnsByKind, since: Instant = 0) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a table. They may include other flags, other kinds of event, and events before `since`."""
         files = [file for file in self.snapshot.files if file.table == table]
         if since:

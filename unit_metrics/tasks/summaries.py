@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from contracts.durations import Duration
 from sinks.formats.arrays import Integers, is_run_start
 
 _Summary = TypeVar("_Summary")
@@ -64,7 +65,7 @@ class TimeCounts:
     counts: Integers
 
     @staticmethod
-    def of(times: Integers, step: int) -> "TimeCounts":
+    def of(times: Integers, step: Duration) -> "TimeCounts":
         """Count ascending times in steps of `step` µs."""
         steps = times // step
         first_rows = np.flatnonzero(is_run_start(steps))

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 import duckdb
 
+from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from sinks.committing.lineage import read_lake_id
 from sinks.snapshot import (
@@ -49,8 +50,8 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     *,
     flag: str | None = None,
     flag_views: bool = True,
-    longest_window: int = 0,
-    since: int = 0,
+    longest_window: Duration = 0,
+    since: Instant = 0,
     add_views: AddViews | None = None,
     progress: Progress = no_progress,
 ) -> duckdb.DuckDBPyConnection:
@@ -60,7 +61,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
 
     With `flag`, the views have only that flag's rows, and only its files are read. `unit_events` and `refused` also
     have the records without a flag, from a day before the flag's first metric window to a day after its last. Pass
-    `longest_window` (µs) for a longer window than the lake's contracts have, and `since` (µs) to leave out the flag's
+    `longest_window` for a longer window than the lake's contracts have, and `since` to leave out the flag's
     earlier days. There is no view `account` then; use `count_unaccounted`.
 
     Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views. Slow views report to `progress`.
@@ -178,7 +179,7 @@ def _open_lake(lake: str | Path) -> tuple[str, Storage]:
     return location, storage
 
 
-def _take_snapshot(storage: Storage, flag: str | None, longest_window: int, since: int = 0) -> LakeSnapshot:
+def _take_snapshot(storage: Storage, flag: str | None, longest_window: Duration, since: Instant = 0) -> LakeSnapshot:
     snapshot = take_snapshot(storage, flag, longest_window, since)
     if flag is not None and snapshot.missing:  # without a flag, only queries that need a missing file fail
         raise missing_error(storage, snapshot.missing)

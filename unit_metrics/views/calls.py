@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flags import Contract, Route
 from contracts.wire.markers import MARKER_PREFIX
 from sinks.formats.arrays import DictionaryColumn
@@ -206,7 +206,7 @@ class CallFiles:
             rows.write_parquet(str(file), compression="zstd")
 
 
-def _read_part_in_turn(contract: Contract, since: int, units: _Pass, records: LakeRecords) -> PartCalls:
+def _read_part_in_turn(contract: Contract, since: Instant, units: _Pass, records: LakeRecords) -> PartCalls:
     """Read one part at a time in each process, with all cores. Memory then does not grow with the number of cores."""
     with _ONE_PART:
         records.connection.execute("RESET threads")
@@ -214,7 +214,7 @@ def _read_part_in_turn(contract: Contract, since: int, units: _Pass, records: La
         return _read_part(contract, since, units, records)
 
 
-def _read_part(contract: Contract, since: int, units: _Pass, records: LakeRecords) -> PartCalls:
+def _read_part(contract: Contract, since: Instant, units: _Pass, records: LakeRecords) -> PartCalls:
     """Return a row for each call of the flag from a time on. Creates temporary tables in the connection."""
     connection = records.connection
     events = sorted({metric.event for metric in contract.outcome_metrics if metric.unit is None})

@@ -13,7 +13,7 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract, Metric
 from contracts.wire.columns import TIMESTAMP
 from sinks.formats.arrays import DictionaryColumn
@@ -113,7 +113,7 @@ class _UnitView:
         return any(metric.unit or (metric.table and metric.table.traces_of) for metric in self._metrics.values())
 
     @property
-    def _longest_window(self) -> int:
+    def _longest_window(self) -> Duration:
         """The longest window of the metrics that read events; 0 without such a metric."""
         return max((metric.window_us for metric in self._metrics.values() if not metric.table), default=0)
 
@@ -197,7 +197,7 @@ def _read_table_ends(lake: LakePart, sources: Sequence[MetricGroup]) -> dict[str
         return {table: connection.sql(_TABLE_END.format(table)).fetchall()[0][0] for table in tables}
 
 
-def _due_values(entries: pa.Table, column: MetricColumn, known_until: pa.Array | int, task: EpochTask) -> pa.Array:
+def _due_values(entries: pa.Table, column: MetricColumn, known_until: pa.Array | Instant, task: EpochTask) -> pa.Array:
     """Return a metric, with null until its (minimum) window has ended, because early outcomes are a biased sample."""
     metric = column.metric
     entered_at = entries["time"].to_numpy()

@@ -1,4 +1,7 @@
-"""The service as a Celery worker, whose queue is a directory: `python -m benchmarks.speed.client_hosts.tasks DIRECTORY`."""
+"""The service as a Celery worker, whose queue is a directory.
+
+Usage: `python -m benchmarks.speed.client_hosts.tasks DIRECTORY`.
+"""
 
 import socket
 import sys

@@ -1,4 +1,4 @@
-"""Reads the progress of the relays, and limits watermarks to that progress. Times are in µs.
+"""Reads the progress of the relays, and limits watermarks to that progress.
 
 Relays commit a `RelayMark` as the metadata of each offset in their consumer group. While records wait in a source
 topic, events after its mark may still come, so no window closes beyond it. That holds for a stopped relay too.
@@ -14,7 +14,7 @@ import msgspec
 from confluent_kafka.admin import AdminClient
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.errors import KafkaError, NotPermitted
 from contracts.records import TopicOffsets
 from pipeline.runtime.end_marks import EndMarks
@@ -34,7 +34,7 @@ MAX_RELAY_LAG: Final = 2 * MINUTE
 class RelayMark(msgspec.Struct, frozen=True):
     """A relay's progress in one source partition, which it commits as the metadata of its offset."""
 
-    through: int = 0
+    through: Instant = 0
     """The event time up to which the partition is relayed; 0 if that is not known yet."""
     trouble: str = ""
     """Why the partition cannot be read; empty if it can."""
@@ -47,11 +47,11 @@ class SourceProgress:
     topic: str
     waiting: int
     """Records that are not relayed yet."""
-    through: int
+    through: Instant
     """The event time up to which the topic is relayed; 0 if that is not known yet."""
     trouble: str = ""
 
-    def is_behind(self, now: int) -> bool:
+    def is_behind(self, now: Instant) -> bool:
         return now - self.through > MAX_RELAY_LAG
 
 
@@ -67,7 +67,7 @@ class RelayProgress:
     """
 
     @property
-    def through(self) -> int:
+    def through(self) -> Instant:
         return min(source.through for source in self.sources)
 
     @property
@@ -76,7 +76,7 @@ class RelayProgress:
         source = min(self.sources, key=lambda source: source.through)
         return RelayReport(source.topic, source.through, source.trouble)
 
-    def backlog(self, now: int) -> int:
+    def backlog(self, now: Instant) -> int:
         """Return the number of unrelayed records in the source topics where the relay is lagging."""
         return sum(source.waiting for source in self.sources if source.is_behind(now))
 
@@ -102,7 +102,7 @@ class SettledOffsets(NamedTuple):
 class RelayLimit:
     """Limits the watermark of one partition to the event time up to which it has read all relayed events. Pure."""
 
-    def __init__(self, partition: int, out_of_orderness: int) -> None:
+    def __init__(self, partition: int, out_of_orderness: Duration) -> None:
         self._partition = partition
         self._out_of_orderness = out_of_orderness
         self._marks: EndMarks | None = None
@@ -117,7 +117,7 @@ class RelayLimit:
         ends = {name: topic.end.get(self._partition, 0) for name, topic in progress.topics.items()}
         self._marks.add(progress.through - self._out_of_orderness, ends)
 
-    def apply(self, watermark: int | None, saved: int | None, next_offsets: Mapping[str, int]) -> int | None:
+    def apply(self, watermark: Instant | None, saved: int | None, next_offsets: Mapping[str, int]) -> int | None:
         """Return the limited watermark, which is never before `saved`, the watermark of the last checkpoint."""
         if self._marks is None or watermark is None:
             return watermark
@@ -127,7 +127,7 @@ class RelayLimit:
 class RelayWatch:
     """A worker's view of the relays."""
 
-    def __init__(self, settings: Settings, clock: Callable[[], int]) -> None:
+    def __init__(self, settings: Settings, clock: Callable[[], Instant]) -> None:
         """Read the progress once. Raises KafkaUnavailable if no broker answers."""
         self._settings = settings
         self._clock = clock
@@ -177,7 +177,7 @@ def relay_dead_letter_topic(settings: Settings) -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "_", relay_group(settings)) + DLQ_SUFFIX
 
 
-def read_relay_progress(client: AdminClient, settings: Settings, now: int) -> RelayProgress | None:
+def read_relay_progress(client: AdminClient, settings: Settings, now: Instant) -> RelayProgress | None:
     """Return the progress; None if no relay has run. Raises NotPermitted, or another KafkaError."""
     if not topic_exists(client, relay_dead_letter_topic(settings)):  # every relay creates this topic when it starts
         return None

@@ -24,6 +24,7 @@ from confluent_kafka.admin import (
 )
 
 from contracts.dead_letters import DLQ_SUFFIX
+from contracts.durations import Instant
 from contracts.errors import KafkaError, KafkaUnavailable, NotPermitted, SettingsError, TlsFailure, TopicsUnfit
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
@@ -328,8 +329,8 @@ def topic_exists(client: AdminClient, name: str) -> bool:
     return bool(_retry_until_ready(lambda: _describe_partitions(client, [name])))
 
 
-def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> dict[tuple[str, int], int]:
-    """Return the offset of the first record since a time (µs), by topic and partition.
+def offsets_since(settings: Settings, names: Collection[str], since_us: Instant) -> dict[tuple[str, int], int]:
+    """Return the offset of the first record since a time, by topic and partition.
 
     Omits missing topics, and partitions without such a record. Raises KafkaUnavailable if no broker answers.
     """
@@ -344,8 +345,8 @@ def offsets_since(settings: Settings, names: Collection[str], since_us: int) -> 
     }
 
 
-def held_before(client: AdminClient, topics: Mapping[str, TopicOffsets], time_us: int) -> dict[str, list[int]]:
-    """Return by topic the partitions that a transaction from before a time (µs) still holds. Raises KafkaError."""
+def held_before(client: AdminClient, topics: Mapping[str, TopicOffsets], time_us: Instant) -> dict[str, list[int]]:
+    """Return by topic the partitions that a transaction from before a time still holds. Raises KafkaError."""
     held = {name: [number for number in topic.end if topic.held(number)] for name, topic in topics.items()}
     names = [name for name, numbers in held.items() if numbers]
     if not names:

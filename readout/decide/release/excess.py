@@ -1,4 +1,4 @@
-"""Finds out from the latest exposures whether a variation has far more users than a split allows. Pure; times are µs.
+"""Finds out from the latest exposures whether a variation has far more users than a split allows. Pure.
 
 A responder tests this every few seconds for weeks, so only a gross excess counts. `traffic` finds smaller deviations.
 """
@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Instant
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.releases.steps import Split
 from readout.decide.release.traffic import evidence_against_plan
@@ -29,7 +29,7 @@ _DECISIVE_LOG_RATIO: Final = math.log(1_000_000)
 class UnitExposure(NamedTuple):
     """The last exposure of a unit."""
 
-    began_at: int
+    began_at: Instant
     variation: str
     attributes: Collection[tuple[str, str]]
     is_excluded: bool
@@ -39,7 +39,7 @@ class UnitExposure(NamedTuple):
     """The model that answered, if it is not the variation's model, and that model has stopped answering."""
 
 
-def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, now: int) -> list[GroupTraffic]:
+def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, now: Instant) -> list[GroupTraffic]:
     """Return the groups of users in which a variation's share is far above the allowed share."""
     excess: dict[AttributeValue | None, GroupTraffic] = {}
     for group in groups_above_plan(units, variation, allowed, now):
@@ -49,7 +49,7 @@ def find_excess(units: Iterable[UnitExposure], variation: str, allowed: Split, n
 
 
 def groups_above_plan(
-    units: Iterable[UnitExposure], variation: str, allowed: Split, now: int
+    units: Iterable[UnitExposure], variation: str, allowed: Split, now: Instant
 ) -> Iterator[GroupTraffic]:
     """Yield each group whose share is above the allowed share: in the last hour, the last ten minutes or the last."""
     segments = [*allowed.excluded, *allowed.included]

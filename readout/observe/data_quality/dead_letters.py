@@ -8,7 +8,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Duration, Instant
 from contracts.times import to_datetime
 from contracts.wire.positions import BLOCK_SIZE, PositionSet, format_position
 from readout.dead_letter_result import DeadLetterCount, DeadLetterStep, OpenDeadLetters
@@ -79,8 +79,8 @@ class DeadLetterCounter:
         self._ledger_files: Sequence[str] = ()
         self._in_ledger = PositionSet()
 
-    def count(self, now: int) -> OpenDeadLetters:
-        """Return the open letters of all flags at `now` (µs). Raises the errors of `query_tables`."""
+    def count(self, now: Instant) -> OpenDeadLetters:
+        """Return the open letters of all flags at `now`. Raises the errors of `query_tables`."""
         ledger_files = self._storage.list(Folder.REPLAYS)
         if ledger_files != self._ledger_files:
             self._in_ledger = replayed_or_dismissed(self._storage)
@@ -94,7 +94,7 @@ class DeadLetterCounter:
         settled.add_blocks(self._in_ledger.blocks())
         return self._count_except(settled, now)
 
-    def _count_except(self, settled: PositionSet, now: int) -> OpenDeadLetters:
+    def _count_except(self, settled: PositionSet, now: Instant) -> OpenDeadLetters:
         def read(connection: duckdb.DuckDBPyConnection) -> OpenDeadLetters:
             create_letter_view(connection, listed=settled)
             connection.execute(_OPEN_LETTERS)
@@ -136,8 +136,8 @@ def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:
     return sorted(merged, key=attrgetter("timestamp"), reverse=True)
 
 
-def _over_time(minutes: Sequence[tuple[int, str, int]], now: int) -> tuple[int, list[DeadLetterStep]]:
-    """Return the length of a step in µs, and the steps. `minutes` has the start, fault and count of each minute."""
+def _over_time(minutes: Sequence[tuple[int, str, int]], now: Instant) -> tuple[Duration, list[DeadLetterStep]]:
+    """Return the length of a step, and the steps. `minutes` has the start, fault and count of each minute."""
     if not minutes:
         return MINUTE, []
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.dead_letter_result import OrphanCount
@@ -78,8 +78,8 @@ def letters_with_exposure(lake: str, *, with_orphans: bool = False) -> PositionS
     return positions
 
 
-def count_orphans(lake: str, since: int) -> list[OrphanCount]:
-    """Count the orphans since an event time (µs) that are no dead letters and not settled, by flag and event."""
+def count_orphans(lake: str, since: Instant) -> list[OrphanCount]:
+    """Count the orphans since an event time that are no dead letters and not settled, by flag and event."""
     unmatched = f"{_UNMATCHED} AND NOT is_dead_letter"
     select = f"SELECT flag_key, event, {POSITION_BLOCKS} FROM outcomes WHERE NOT has_exposure GROUP BY ALL"  # noqa: S608
     orphans = defaultdict[tuple[str, str], PositionSet](PositionSet)
@@ -94,7 +94,7 @@ def count_orphans(lake: str, since: int) -> list[OrphanCount]:
     return [OrphanCount(*group, len(orphans[group])) for group in sorted(orphans) if orphans[group]]
 
 
-def _query_flags(lake: str, unmatched: str, select: str, since: int) -> Iterator[Any]:
+def _query_flags(lake: str, unmatched: str, select: str, since: Instant) -> Iterator[Any]:
     """Yield the rows of a query of `outcomes`, for each flag that has `unmatched` events."""
     first_times = f"SELECT flag_key, epoch_us(min(event_time)) {unmatched} GROUP BY ALL ORDER BY ALL"
     selection = TableSelection(["unjoined"], since=since)
@@ -105,7 +105,7 @@ def _query_flags(lake: str, unmatched: str, select: str, since: int) -> Iterator
         yield from retry_on_compaction(partial(_query_flag, lake, flag_key, query, first_time))
 
 
-def _query_flag(lake: str, flag_key: str, query: str, since: int) -> list[Any]:
+def _query_flag(lake: str, flag_key: str, query: str, since: Instant) -> list[Any]:
     storage = open_storage(lake)
     contract = stored_contracts(storage, newest_manifests(storage), flag_key)[-1]
     sources = {(metric.reads, metric.event) for metric in contract.plain_metrics}

@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.text.formatting import count_of
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
@@ -134,7 +134,7 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
         yield f"Dead letters of this flag: {counts}. See evidence dlq ls."
 
 
-def describe_deleted(population: ExperimentPopulation, first_entry: int) -> Iterator[str]:
+def describe_deleted(population: ExperimentPopulation, first_entry: Instant) -> Iterator[str]:
     """Say which units or metric values a readout lacks because retention has deleted their rows."""
     horizon = population.horizon
     history = population.history

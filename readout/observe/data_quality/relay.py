@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.flags import Contract, Metric
 from contracts.wire.markers import UNREADABLE_PREFIX, VERSION_MARKER
 from readout.observed import RecordLosses
@@ -77,8 +77,8 @@ def may_affect_flag(event: LostEvent, contract: Contract) -> bool:
     return event.kind in {None, "exposure"} or any(_may_read(metric, event) for metric in _metrics_of_events(contract))
 
 
-def _events_lost_in_test(letter: RelayLetter, contract: Contract, since: int, until: int) -> list[LostEvent]:
-    """Return the events of a relay's dead letter that a flag may have used between two times in µs.
+def _events_lost_in_test(letter: RelayLetter, contract: Contract, since: Instant, until: Instant) -> list[LostEvent]:
+    """Return the events of a relay's dead letter that a flag may have used between two times.
 
     An event that was published with an unreadable value is left out, since `_count_unreadable` counts it.
     """

@@ -6,7 +6,7 @@ from typing import Final
 import numpy as np
 import pyarrow.compute as pc
 
-from contracts.durations import HOUR, MINUTE
+from contracts.durations import HOUR, MINUTE, Instant
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from readout.format import finite_or_none, to_second
@@ -32,7 +32,7 @@ _MAX_AGE_FOR_SHORT_STEPS: Final = 5 * MINUTE
 class ActivityReader:
     """Keeps the last hour in memory, so that each further call reads only the new files."""
 
-    def __init__(self, storage: Storage, contract: Contract, until: int = ALL_TIME.until) -> None:
+    def __init__(self, storage: Storage, contract: Contract, until: Instant = ALL_TIME.until) -> None:
         """`until` saves reading the later files, for an hour in the past."""
         self._until = until
         self._storage = storage
@@ -42,8 +42,8 @@ class ActivityReader:
         self._is_excluded = np.zeros(0, bool)
         """For each of these events, whether the flag file leaves its exposure out of the test."""
 
-    def read(self, now: int) -> RecentActivity:
-        """Read the events that are new since the last call, and return the activity of the hour before `now` (µs)."""
+    def read(self, now: Instant) -> RecentActivity:
+        """Read the events that are new since the last call, and return the activity of the hour before `now`."""
         since = (now - HOUR) // MINUTE * MINUTE + MINUTE  # the first whole minute
         flag_key = self._contract.flag_key
         columns = {*CALL_COLUMNS, "segments", *exclusion_columns(self._contract)}
@@ -70,14 +70,14 @@ class ActivityReader:
         return _summarise_hour(self._contract, requests, self._events.unit[self._is_excluded], now)
 
 
-def _may_have_closed(manifest: Manifest, since: int) -> bool:
+def _may_have_closed(manifest: Manifest, since: Instant) -> bool:
     """Return whether the tables may have events from a time on. By default, all events of the last hour are open."""
     if not manifest.closes:  # they may be archived, or of an earlier generation
         return True
     return any(close.everything or close.closed_through - close.allowed_lateness > since for close in manifest.closes)
 
 
-def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Integers, now: int) -> RecentActivity:
+def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Integers, now: Instant) -> RecentActivity:
     """Summarise the requests by variation: in each time step, in the whole hour, and since the last change.
 
     A step is a minute, or ten seconds if the traffic is less than five minutes old. Excluded units, such as
@@ -118,7 +118,7 @@ def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Inte
     )
 
 
-def _present_split_since(contract: Contract, requests: Requests) -> int:
+def _present_split_since(contract: Contract, requests: Requests) -> Instant:
     """Return when the split last changed: with a state of the flag file, or later as the requests show; else 0."""
     first, last = requests.start.min(), requests.start.max()
     declared = max((since for _, since in contract.states if first < since <= last), default=0)

@@ -1,4 +1,4 @@
-"""Finds since when a flag's recent requests have been as they are now. Pure; times are µs.
+"""Finds since when a flag's recent requests have been as they are now. Pure.
 
 A total over a change misleads. A minute of total outage is 2% of an hour. And if the candidate's share grows while the
 provider gets slower, the faster candidate looks slower (Simpson's paradox). Changes are found in the requests, because
@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.durations import SECOND
+from contracts.durations import SECOND, Instant
 from contracts.times import to_datetime
 from readout.live_result import Outage
 from sinks.formats.arrays import Booleans, Integers
@@ -33,7 +33,7 @@ _OUTAGE_ENDINGS: Final = (Ending.FAILED, Ending.REFUSED, Ending.FILTERED, Ending
 class LastChange(NamedTuple):
     """When a share last changed, and the share since then. The time is 0 if it has not changed."""
 
-    time: int
+    time: Instant
     share: float
 
 
@@ -43,7 +43,7 @@ def end_times(requests: Requests) -> Integers:
     return requests.start + np.minimum(duration, MAX_DURATION).astype(np.int64)
 
 
-def split_since(requests: Requests) -> int:
+def split_since(requests: Requests) -> Instant:
     """Return since when the variations have had their present shares of the units; 0 if they have not changed."""
     by_time = np.argsort(requests.start)
     variations = np.unique(requests.variation)
@@ -57,7 +57,7 @@ def split_since(requests: Requests) -> int:
     return max(last_change(entries.start, entries.variation == variation).time for variation in variations)
 
 
-def harm_since(requests: Requests) -> int:
+def harm_since(requests: Requests) -> Instant:
     """Return since when the most widespread of the harms that have changed has been as it is now; 0 without any."""
     changes = []
     for variation in np.unique(requests.variation):

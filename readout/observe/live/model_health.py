@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
+from contracts.durations import Instant
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from readout.live_result import ModelHealth, RecentActivity, UsualFigure
@@ -27,10 +28,10 @@ def read_model_health(  # noqa: PLR0913, PLR0917 - one argument for each source
     contract: Contract,
     activity: RecentActivity,
     reviews: Mapping[str, IssueReview],
-    now: int,
+    now: Instant,
     planned: str | None,
 ) -> ModelHealth | None:
-    """Return the health at `now` (µs); None if no variation has nearly all users.
+    """Return the health at `now`; None if no variation has nearly all users.
 
     `planned` is the variation to which a release plan gives all users. It counts if the traffic shows none.
     """

@@ -7,7 +7,7 @@ from typing import Final, get_args
 
 import numpy as np
 
-from contracts.durations import DAY, MINUTE, SECOND
+from contracts.durations import DAY, MINUTE, SECOND, Instant
 from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
@@ -123,7 +123,7 @@ def _find_thin(contract: Contract, activity: RecentActivity) -> dict[str, float]
     return seconds
 
 
-def _find_thin_since_state(contract: Contract, traffic: TrafficCounts, now: int) -> dict[str, float]:
+def _find_thin_since_state(contract: Contract, traffic: TrafficCounts, now: Instant) -> dict[str, float]:
     """Like `_find_thin`, from the traffic of the present state. The last hour may have no request of a thin canary."""
     since = max([now - _THIN_TRAFFIC_TIME, *(start for _, start in contract.states if start <= now)])
     seconds = {}

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from contracts.durations import Instant
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime
@@ -118,12 +119,12 @@ def _to_moment(time: float) -> datetime:
     return to_second(to_datetime(int(time)))
 
 
-def _values_since(group: UnitGroup, metric: Metric, since: int) -> GroupValues:
+def _values_since(group: UnitGroup, metric: Metric, since: Instant) -> GroupValues:
     return values_of(group, metric, is_due=group.entered_at >= since)
 
 
 def _sum_provisional(
-    group: UnitGroup, read_values: ReadValues, quantile: float | None, last_due_entry: int
+    group: UnitGroup, read_values: ReadValues, quantile: float | None, last_due_entry: Instant
 ) -> _ProvisionalSums:
     """Sum a block's values, unweighted. The value of a unit that entered after `last_due_entry` is still pending."""
     values = read_values(group)

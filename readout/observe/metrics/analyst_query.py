@@ -1,5 +1,6 @@
 """Writes the SQL with which analysts get the figures of a readout."""
 
+from contracts.durations import Instant
 from contracts.flags import Metric, RatioMetric
 from contracts.times import format_time
 from readout.observed import metrics_by_role
@@ -9,10 +10,10 @@ from unit_metrics.lake.flag_views import view_name
 from unit_metrics.views.comparison import CALLS, comparison_columns
 
 
-def analyst_query(history: ExperimentHistory, final_at: int | None) -> str:
+def analyst_query(history: ExperimentHistory, final_at: Instant | None) -> str:
     """Return a query that gives the units and the metrics of control and of each candidate.
 
-    `final_at` is the planned end of the test in µs, if its final analysis is due.
+    `final_at` is the planned end of the test, if its final analysis is due.
     """
     contract = history.contract
     columns = comparison_columns(history.contracts)

@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Instant
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.flag_files.fields import SegmentRule
 from contracts.releases.history import last_stage_step
@@ -205,7 +205,7 @@ def _read_traffic(
 
 
 def _judge_units(
-    reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: int, *, only_new: bool
+    reader: SnapshotReader, flag: PlannedFlag, step: Step, last_call: Instant, *, only_new: bool
 ) -> SplitTraffic:
     """Judge a step by each unit's last exposure since the step. `only_new` skips the units from before the step.
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from contracts.durations import DAY
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract, Metric, RatioMetric
 from readout.observed import metrics_by_role
 from sinks.committing.contract_store import ContractRelease
@@ -10,8 +10,10 @@ from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.lake.metrics import has_same_definition
 
 
-def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRelease], first_entry: int) -> int | None:
-    """Return the end of the test in µs, if it was fixed before the first unit entered and has not been moved since.
+def find_planned_end(
+    history: ExperimentHistory, releases: Sequence[ContractRelease], first_entry: Instant
+) -> Instant | None:
+    """Return the end of the test, if it was fixed before the first unit entered and has not been moved since.
 
     Anyone who moves the decision date or ends the test early may have seen the results, which would bias the analysis.
     A date that has moved by exactly the length of the pauses leaves the test its planned length.
@@ -31,7 +33,7 @@ def find_planned_end(history: ExperimentHistory, releases: Sequence[ContractRele
     return min(planned_end, actual_end) if planned_end > first_entry else None
 
 
-def find_chosen_later(history: ExperimentHistory, first_entry: int) -> list[str]:
+def find_chosen_later(history: ExperimentHistory, first_entry: Instant) -> list[str]:
     """Return the metrics that were added or redefined after the first unit entered."""
     versions_in_test = (
         version.contract for version in history.experiment_versions if version.used and version.used.until > first_entry
@@ -48,7 +50,7 @@ def find_chosen_later(history: ExperimentHistory, first_entry: int) -> list[str]
     return [metric.name for metric in metrics_by_role(history.contract) if is_changed(metric)]
 
 
-def _contracts_since(history: ExperimentHistory, releases: Sequence[ContractRelease], time: int) -> list[Contract]:
+def _contracts_since(history: ExperimentHistory, releases: Sequence[ContractRelease], time: Instant) -> list[Contract]:
     """Return the version of the experiment that was in force at a time, and all later versions.
 
     The list is empty if the experiment's first version was stored after that time.
@@ -69,13 +71,13 @@ def _is_same_metric(metric: Metric, other: Metric) -> bool:
     return is_compared_alike and has_same_definition(metric, other)
 
 
-def _length_of_test(contract: Contract, first_entry: int) -> int | None:
+def _length_of_test(contract: Contract, first_entry: Instant) -> Duration | None:
     """Return the time from the first entry to the decision date, without the pauses that begin before that date."""
     end = contract.decision_time
     return end and end - first_entry - contract.offline_time(first_entry, end)
 
 
-def _end_of_test(contract: Contract, decision_time: int, first_entry: int) -> int:
+def _end_of_test(contract: Contract, decision_time: Instant, first_entry: Instant) -> Instant:
     """Return the start of the decision date, or of the state `decision` or `cleanup` if that is earlier."""
     ends = [since for state, since in contract.states if state in {"decision", "cleanup"} and since > first_entry]
     return min([decision_time, *ends])

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
+from contracts.durations import Instant
 from contracts.flag_files.fields import (
     ComparisonRule,
     FailureRule,
@@ -32,7 +33,7 @@ def observe_signals(
     history: ExperimentHistory,
     signals: Sequence[Signal],
     reviews: Mapping[str, IssueReview],
-    now: int,
+    now: Instant,
 ) -> Iterator[ObservedSignal]:
     """Yield the flag's signals as they were at a time, the newest first. `signals` has the oldest first.
 
@@ -67,7 +68,7 @@ def observe_signals(
 
 
 def _holds_release(
-    signal: Signal, review: IssueReview | None, reader: SnapshotReader, history: ExperimentHistory, now: int
+    signal: Signal, review: IssueReview | None, reader: SnapshotReader, history: ExperimentHistory, now: Instant
 ) -> bool:
     """Return whether a signal blocks the next step of its release.
 

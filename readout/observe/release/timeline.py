@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 from pydantic import BaseModel
 
-from contracts.durations import DAY, HOUR, MINUTE
+from contracts.durations import DAY, HOUR, MINUTE, Instant
 from contracts.flag_files.model_names import parse_model
 from contracts.flags import Contract
 from contracts.releases.steps import Step
@@ -43,11 +43,11 @@ class _FirstUse(NamedTuple):
 
     family: str
     """The model without its date; empty if the route has only one model."""
-    time: int
+    time: Instant
     model: str
 
 
-def read_timeline(population: ExperimentPopulation, metadata: FlagMetadata, now: int) -> ReleaseTimeline:
+def read_timeline(population: ExperimentPopulation, metadata: FlagMetadata, now: Instant) -> ReleaseTimeline:
     """Return the timeline from the experiment's first call to its last, or to its finish if that was long ago."""
     history = population.history
     used = _span_of_calls(history)
@@ -144,7 +144,7 @@ def _steps(history: ExperimentHistory, steps: Sequence[Step], used: TimeSpan) ->
             yield TimelineMilestone(to_second(to_datetime(step.since_us)), "step", describe_outcome(step))
 
 
-def _edits(history: ExperimentHistory, plans: Mapping[str, str], now: int) -> Iterator[TimelineMilestone]:
+def _edits(history: ExperimentHistory, plans: Mapping[str, str], now: Instant) -> Iterator[TimelineMilestone]:
     """Yield the edits of the flag file, each at the time of the last call before it.
 
     An edit that no call has followed yet is shown at `now`. Edits before the first call are left out. `plans` has the
@@ -186,7 +186,7 @@ def _changed_fields(before: BaseModel | None, after: BaseModel | None) -> Iterat
             yield str(field.alias)
 
 
-def _changes_the_past(before: Contract, after: Contract, time: int) -> bool:
+def _changes_the_past(before: Contract, after: Contract, time: Instant) -> bool:
     """Return whether an edit changes a state from over an hour earlier."""
     state_starts = {since for contract in (before, after) for _, since in contract.states}
     past_starts = [since for since in state_starts if since < time - HOUR]

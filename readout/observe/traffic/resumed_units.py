@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.flag_files.exclusions import AttributeValue
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import NOBODY, Step
@@ -48,7 +48,7 @@ _LATEST_UNITS: Final = """
 
 class _Unit(NamedTuple):
     last: UnitExposure
-    assigned_at: int
+    assigned_at: Instant
     """Since when it has had the variation without a break; `NEVER` if it has another variation."""
 
 
@@ -94,12 +94,12 @@ def segment_number_sql(segments: Sequence[AttributeValue]) -> str:
 
 @dataclass(frozen=True)
 class _RecentUsers:
-    """The flag's latest units from `since` to `until`, and which of them have one variation. Times are µs."""
+    """The flag's latest units from `since` to `until`, and which of them have one variation."""
 
     flag: PlannedFlag
     variation: str
-    since: int
-    until: int
+    since: Instant
+    until: Instant
 
     def are_resumed(self, reader: SnapshotReader, step: Step) -> bool:
         """Return whether the variation has too many users, but not without those who had it before a step."""
@@ -119,7 +119,7 @@ class _RecentUsers:
                 return True
         return False
 
-    def _read(self, reader: SnapshotReader, read_since: int) -> list[_Unit]:
+    def _read(self, reader: SnapshotReader, read_since: Instant) -> list[_Unit]:
         allowed = self.flag.allowed.get(self.variation, NOBODY)
         segments = [*allowed.excluded, *allowed.included]
         query = _LATEST_UNITS.format(

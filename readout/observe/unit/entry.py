@@ -9,6 +9,7 @@ from typing import NamedTuple, Self
 
 import numpy as np
 
+from contracts.durations import Instant
 from contracts.flags import Metric
 from contracts.times import to_datetime, to_microseconds
 from readout.unit_result import LeftOut
@@ -120,7 +121,7 @@ class UnitEntry:
         span = entry_span(entries.units(name, RELEASE_SCOPE) for name in entries.layout.variations)
         return to_datetime(span.since) if span else None
 
-    def _entries_since(self, since: int) -> EntrySet:
+    def _entries_since(self, since: Instant) -> EntrySet:
         """Return this unit's entries in the comparisons that began at `since`."""
         return self.population.entries(since, self.attribute, self.unit_id)
 
@@ -130,14 +131,14 @@ class UnitEntry:
         candidates = [name for name in population.candidates if self.variation in {population.control, name}]
         return [population.cohort(name, PHASE_SCOPE, unit) for name in candidates]
 
-    def _values_by_entry_time(self, metric: Metric) -> dict[int, float]:
+    def _values_by_entry_time(self, metric: Metric) -> dict[Instant, float]:
         """Return the unit's own value, or for a metric per customer the values of customers that entered with it."""
         if metric.unit == self.attribute:
             return _read_values(self._group, metric, assigned_id=None)
         customers = self.population.units_by_variation(metric.unit)[self.variation or ""]
         return customers.summarise(_read_values, metric, self.unit_id)
 
-    def _why_left_out(self, cohort: Cohort, metric: Metric, entered_at: int) -> LeftOut | None:
+    def _why_left_out(self, cohort: Cohort, metric: Metric, entered_at: Instant) -> LeftOut | None:
         """Return why a cohort leaves out the values of units with this entry time; None if it counts them."""
         measured = measure(cohort, metric, so_far=self.population.is_provisional)
         if _is_during(entered_at, measured.interrupted):
@@ -168,5 +169,5 @@ def _read_values(group: UnitGroup, metric: Metric, assigned_id: str | None) -> d
     return dict(zip(group.entered_at[rows].tolist(), values[rows].tolist(), strict=True))
 
 
-def _is_during(time: int, spans: Iterable[TimeSpan]) -> bool:
+def _is_during(time: Instant, spans: Iterable[TimeSpan]) -> bool:
     return any(span.contains(np.array(time)) for span in spans)

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from contracts.durations import Duration
 from contracts.flags import Metric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.times import to_datetime, to_microseconds
@@ -199,5 +200,5 @@ def _deciding_records(metric: Metric, rows: Sequence[Row]) -> Sequence[Row]:
             return rows
 
 
-def _duration(microseconds: int) -> timedelta:
+def _duration(microseconds: Duration) -> timedelta:
     return timedelta(microseconds=microseconds)

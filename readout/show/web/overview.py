@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from datetime import date, datetime
 from typing import Final, Literal
 
+from contracts.durations import Instant
 from readout.dead_letter_result import DeadLetterCount
 from readout.decide.explain import explanation
 from readout.decide.explain.rollbacks import leading_rollback
@@ -129,7 +130,7 @@ def with_dead_letters(row: FlagRow, groups: Iterable[DeadLetterCount]) -> FlagRo
     return replace(row, dead_letters=dict(by_reason))
 
 
-def by_urgency(rows: Iterable[FlagRow], statuses: Iterable[IncidentStatus], now: int) -> list[FlagRow]:
+def by_urgency(rows: Iterable[FlagRow], statuses: Iterable[IncidentStatus], now: Instant) -> list[FlagRow]:
     """Add each flag's incidents and signals to its row, and sort the rows with the most urgent first.
 
     The incidents are passed separately, because they may be newer than the readouts behind the rows.
