@@ -11,7 +11,7 @@ from cli.console import JsonOption, output_width, parse_duration_option, print_r
 from cli.progress import delayed_progress
 from contracts.durations import HOUR, Duration
 from contracts.errors import SettingsError
-from contracts.times import MAX_TIME, to_datetime, to_microseconds
+from contracts.times import to_datetime, to_microseconds
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 
@@ -86,7 +86,9 @@ def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> "Observe
     settings = load()
     local = local_flag_file(settings.flags, settings.lake, flag)
     now = to_datetime(Clock().now())
-    stored = None if local.newer else find_comparison(settings.lake, flag, now, experiment=experiment, max_age=MAX_TIME)
+    stored = None
+    if not local.newer:
+        stored = find_comparison(settings.lake, flag, now, experiment=experiment, may_be_expired=True)
     age = to_microseconds(now) - to_microseconds(stored.release.as_of) if stored else 0
 
     if stored and max_age and age <= max_age:

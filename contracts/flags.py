@@ -192,7 +192,7 @@ class Metric:
     """Whether readouts compare single events (`aggregate: each`). Facts hold the mean of a unit's events."""
     where: tuple[Condition, ...] = ()
     """The conditions that an event must meet to count."""
-    after_us: Instant = 0
+    after_us: Duration = 0
     """The delay from the start of the metric window until events count.
 
     If it is 0, events up to `ALLOWED_EARLINESS` before the start count too.

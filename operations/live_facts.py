@@ -149,7 +149,8 @@ def _join_open_events(
 
     def keep_facts(table: str, rows: pa.Table) -> None:
         if table == "facts":
-            batches.extend(rows.append_column("final_at", pc.add(rows["window_end"], delay)).cast(_SCHEMA).to_batches())
+            facts = rows.append_column("final_at", pc.add(rows["window_end"], delay))
+            batches.extend(facts.cast(_SCHEMA).to_batches())
 
     close(inputs, keep_facts, settings.memory_limit)
     return batches if flag is None else [rows.filter(pc.equal(rows["flag_key"], flag)) for rows in batches]

@@ -60,7 +60,7 @@ class UnitShortage:
     """None if the rule counts the units of the whole flag."""
     needed: int
     most: int
-    sustained: Duration
+    sustained: int
     """The most units without bursts."""
     span: Duration
     """The longest time in which the rule counts units."""
@@ -112,7 +112,7 @@ class _Counts(NamedTuple):
     """How many units a rule counts with one length of its window."""
 
     most: int
-    sustained: Duration
+    sustained: int
     """The count in the busiest quarter of the hours with traffic, which one burst does not reach."""
     at_events: Floats
     """The count in each minute with events and a whole window of traffic before it. Harm only happens to traffic."""

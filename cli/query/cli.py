@@ -18,6 +18,7 @@ from contracts.flags import load_contract
 from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from operations.live_facts import create_live_facts
+from pipeline.runtime.allocator import retain_freed_memory
 from pipeline.runtime.settings import Settings, load
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.read_only import check_read_only, lock_settings
@@ -41,6 +42,7 @@ def query(
         enable_lossless_output()
     width = get_terminal_size().columns if sys.stdout.isatty() else None
     form: OutputFormat = "json" if as_json else "csv" if as_csv else "text"
+    retain_freed_memory()
     with delayed_progress(hint=_HINT) as progress:  # the line is erased before the first row is printed
         pieces = run_query(load(), decode_argument(sql), form, width, progress)
         first = [*islice(pieces, 1)]

@@ -20,6 +20,7 @@ from contracts.text.one_line import safe_text
 from operations.dead_letters.reading import parse_time_or_age
 from pipeline.flags.directory import read_flag_files
 from pipeline.flags.in_use import with_steps
+from pipeline.runtime.allocator import retain_freed_memory
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
 from signals.backtest import backtest as backtested
@@ -142,6 +143,7 @@ def backtest(
     if not detectors:
         raise EvidenceError(f"{flag} has no rollback rules; add experiment.rollbackWhen to {contract.file}")
     start = parse_time_or_age(since, now) or 0
+    retain_freed_memory()
     with delayed_progress() as progress:
         history = read_history(settings.lake, detectors, latest.version, start, now, progress=progress)
         if not history.event_count:

@@ -7,7 +7,7 @@ import signal
 import threading
 from collections.abc import Iterable, Iterator
 
-from contracts.durations import Instant
+from contracts.durations import Duration
 from contracts.flags import Contract
 from contracts.wire.columns import KINDS
 from operations.demo.traffic import HarmName, LiveTraffic, PlantedHarm
@@ -22,10 +22,10 @@ def run_traffic(  # noqa: PLR0913  # the options of one command
     contracts: Iterable[Contract],
     *,
     rate: float,
-    since_us: Instant = 0,
+    since_us: Duration = 0,
     seconds: float = math.inf,
     harm: HarmName | None = None,
-    after_us: Instant = 0,
+    after_us: Duration = 0,
 ) -> int:
     """Publish `rate` events per second of event time, and return their number. Call it from the main thread.
 

@@ -20,11 +20,11 @@ _T = TypeVar("_T")
 
 
 class ComputedReadout(NamedTuple):
-    """A readout, and its CPU time in µs."""
+    """A readout, and its CPU time."""
 
     readout: BaseReadout | None
     """None if the computation failed."""
-    cpu: int
+    cpu: Duration
     observed: bytes = b""
     """For a new comparison: the content of a `StoredComparison`."""
 

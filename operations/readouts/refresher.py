@@ -32,7 +32,7 @@ class ReadoutRefresher:
     def step(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
         """Refresh the readouts whose inputs have changed, if a round is due."""
         stamps = self._schedule.stamps.copy()
-        usable = [key for key, stamp in stamps.items() if key in demands and now - stamp.inputs.at <= stamp.max_age]
+        usable = [key for key, stamp in stamps.items() if key in demands and not stamp.has_expired(now)]
         if not usable or now < self._next_at:
             return
 
@@ -44,7 +44,7 @@ class ReadoutRefresher:
         finally:
             self._next_at = now + (self._interval or max(MINUTE, round(cpu / MAX_CPU_SHARE)))
 
-    def _update(self, demand: ReadoutDemand, inputs: ReadoutInputs, stamp: ComparisonStamp) -> int:
+    def _update(self, demand: ReadoutDemand, inputs: ReadoutInputs, stamp: ComparisonStamp) -> Duration:
         """Refresh a readout if it is outdated, or if another responder has a later comparison. Return the CPU time."""
         flag_key = demand.contract.flag_key
         newest = self._schedule.newest.get(flag_key)

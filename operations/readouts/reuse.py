@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 
-from contracts.durations import Duration
 from contracts.flags import Contract, load_contract
 from contracts.times import to_microseconds
 from operations.readouts.inputs import ComparisonBasis
@@ -30,12 +29,12 @@ def find_comparison(  # noqa: PLR0913 - options
     now: datetime,
     *,
     experiment: str | None = None,
-    max_age: Duration | None = None,
+    may_be_expired: bool = False,
     may_be_outdated: bool = False,
 ) -> ObservedComparison | None:
     """Return the stored comparison of the flag's newest experiment; None if the caller must compute a readout.
 
-    `max_age` replaces `ComparisonStamp.max_age`. With `may_be_outdated`, a comparison with another basis is
+    With `may_be_expired`, it has any age. With `may_be_outdated`, a comparison with another basis is
     returned while a responder can replace it. It is marked, so it proposes no step.
     """
     storage = open_storage(lake)
@@ -44,7 +43,7 @@ def find_comparison(  # noqa: PLR0913 - options
         return None
 
     now_us = to_microseconds(now)
-    if now_us - stored.stamp.inputs.at > (stored.stamp.max_age if max_age is None else max_age):
+    if stored.stamp.has_expired(now_us) and not may_be_expired:
         return None
 
     manifests = newest_manifests(storage)

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from contracts.durations import SECOND, Duration
+from contracts.durations import SECOND, Duration, Instant
 from contracts.errors import StorageUnavailable
 from operations.readouts.inputs import MAX_AGE, ReadoutInputs, last_deletion
 from sinks.committing.lineage import newest_manifests
@@ -34,7 +34,7 @@ class ComparisonStamp:
     """What a comparison was computed from, and what that took."""
 
     inputs: ReadoutInputs
-    cost: int
+    cost: Duration
     """Its CPU time; on a Dask cluster, its duration."""
     duration: Duration
 
@@ -43,13 +43,13 @@ class ComparisonStamp:
         has_paused = inputs.at - self.inputs.at >= self._pause
         return inputs.basis != self.inputs.basis or (has_paused and inputs.has_new_data(self.inputs))
 
-    @property
-    def max_age(self) -> Duration:
-        """The age at which the next comparison is an hour overdue, so that readers stop relying on the responder.
+    def has_expired(self, now: Instant) -> bool:
+        """Return whether the next comparison is an hour overdue, so that readers stop relying on the responder.
 
         For example, a comparison of 2 minutes is repeated hourly, and is used for up to 2 hours and 2 minutes.
         """
-        return max(MAX_AGE, self._pause) + self.duration + MAX_AGE
+        expected_at = self.inputs.at + max(MAX_AGE, self._pause) + self.duration
+        return now > expected_at + MAX_AGE
 
     @property
     def _pause(self) -> Duration:

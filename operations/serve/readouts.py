@@ -79,9 +79,13 @@ class CachedReadout(CachedResult[RenderedReadout]):
         if self.is_overtaken(inputs):
             return True
         lacks_result = self.error is not None or self.value is None
-        stamp = self.value.stamp if self.value else None
-        may_have_changed = inputs is None or inputs.outdate(self.inputs) or bool(stamp and stamp.is_due(inputs))
+        may_have_changed = inputs is None or inputs.outdate(self.inputs) or self._awaits_responder(inputs)
         return (lacks_result or may_have_changed) and self.is_stale(fresh_s)
+
+    def _awaits_responder(self, inputs: ReadoutInputs) -> bool:
+        """Return whether the value has a stored comparison that the responder is about to replace."""
+        stamp = self.value.stamp if self.value else None
+        return stamp is not None and stamp.is_due(inputs)
 
     def _render_if_changed(self) -> RenderedReadout:
         """Return the cached readout if nothing that it reads has changed. Otherwise compute and time it."""

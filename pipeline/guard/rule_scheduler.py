@@ -229,6 +229,6 @@ class RuleScheduler:
         self._record_progress()
 
 
-def _pause_since(thread_time_ns: int, share: float) -> Instant:
-    """Return the pause in µs that limits this thread's CPU usage since `thread_time_ns` to `share` of a core."""
+def _pause_since(thread_time_ns: int, share: float) -> Duration:
+    """Return the pause that limits this thread's CPU usage since `thread_time_ns` to `share` of a core."""
     return round((time.thread_time_ns() - thread_time_ns) / 1_000 / share)

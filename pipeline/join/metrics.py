@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import Duration, Instant
+from contracts.durations import Duration
 from contracts.flags import Contract, Metric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.conditions import Condition
@@ -68,7 +68,7 @@ class _Reader(NamedTuple):
     position: int
     """The metric's index among the metrics of its contract."""
     window_us: Duration
-    after_us: Instant = 0
+    after_us: Duration = 0
     where: tuple[Condition, ...] = ()
 
 

@@ -65,7 +65,7 @@ class TopicFetches:
     """When the last fetch arrived."""
     record_time: Instant | None = None
     """Time of the newest record read."""
-    first_end: Instant | None = None
+    first_end: int | None = None
     """The offset after the last record at the first fetch."""
     held: int = 0
     """If reading has reached an open transaction: how many records wait in or behind it."""

@@ -1,4 +1,4 @@
-"""Memory allocation in a worker's process."""
+"""Memory allocation in processes that read many events."""
 
 import ctypes
 from collections.abc import Iterator

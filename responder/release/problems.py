@@ -190,9 +190,9 @@ def _stalled_stage(situation: ReleaseSituation) -> ReleaseProblem | None:
     flag = situation.flag
     progress = situation.progress
     deadline = flag.stage_deadline
-    if deadline is None or situation.timestamp < deadline or progress is None or progress.ready or progress.pending:
+    if deadline is None or not situation.is_past_deadline:
         return None
-    if progress.is_outdated:
+    if progress is None or progress.ready or progress.pending or progress.is_outdated:
         return None
     if progress.stage == "ab" and situation.recommendation == "continue":  # it only waits for its last values
         return None

@@ -152,7 +152,7 @@ def _within(span: TimeSpan, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.Ta
 
 def _store_table_rows(
     lake: str, detector: ControlComparisonDetector[Any], store: ObservationStore, now: Instant
-) -> int:
+) -> Instant:
     """Add the warehouse's rows of the exposed units; return the time up to which its tables are complete."""
     parts = []
     for events in store.read(detector.key):

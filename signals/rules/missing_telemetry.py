@@ -176,7 +176,7 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         return _QUERY.format(events=signal_events_sql(signal, "kind <> 'guardrail'", before=self.rule.for_))
 
     @property
-    def _span(self) -> Duration:
+    def _span(self) -> int:
         """The rule's `for`, in steps."""
         return math.ceil(self.rule.for_ / STEP)
 

@@ -22,7 +22,6 @@ from queue import LifoQueue
 from tempfile import mkdtemp
 from typing import Final, TypeVar
 
-from contracts.durations import Duration
 from contracts.errors import EvidenceError, ReadoutAborted
 from operations.readouts.isolation.child import MODULE, Reply
 from operations.readouts.isolation.usage import memory_of, temporary_files_of
@@ -232,7 +231,7 @@ class _Child:
         shutil.rmtree(self.directory, ignore_errors=True)
         return self._cpu_s_at_exit
 
-    def _wait(self) -> Duration:
+    def _wait(self) -> int:
         """Wait for the end of the process, note its CPU time, and return its exit status."""
         if self._process.returncode is None:
             _, status, usage = os.wait4(self.id, 0)

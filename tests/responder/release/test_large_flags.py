@@ -231,7 +231,7 @@ def test_it_is_used_until_the_next_comparison_is_an_hour_overdue(release):
     release.now += 2 * HOUR
     assert release.has_stored()
     release.now += 1
-    assert (release.has_stored(), release.has_stored(max_age=3 * HOUR)) == (False, True)
+    assert (release.has_stored(), release.has_stored(may_be_expired=True)) == (False, True)
 
 
 def test_a_file_that_is_damaged_or_from_other_code_is_ignored_and_replaced(release):
