@@ -11,7 +11,7 @@ import numpy as np
 from contracts.durations import HOUR, Duration
 from signals.backtest.events import BacktestEvents
 from signals.backtest.store import count_by_hour
-from signals.evaluation.recent import MAX_EVENTS, sample_units
+from signals.evaluation.recent import MAX_EVENTS
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.comparison import WorseByDetector
 from signals.rules.detector import Detector, TimeRange
@@ -108,8 +108,7 @@ class RuleChunks:
         return Chunk(concatenate([*pieces]), time_range)
 
     def _read(self, span: TimeSpan) -> Iterator[Observations]:
-        for piece in self.events.observations.read(self._detector.key, span):
-            sample = sample_units(piece, self._one_in) if self._one_in > 1 else piece
+        for sample in self.events.observations.read(self._detector.key, span, self._one_in):
             yield sample if self._members is None else sample.at(self._are_members(sample.unit, self._members))
 
     @staticmethod

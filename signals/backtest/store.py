@@ -10,25 +10,26 @@ from tempfile import SpooledTemporaryFile
 from typing import Final, NamedTuple
 
 import numpy as np
-import pyarrow as pa
 
 from contracts.durations import HOUR, Instant
+from signals.evaluation.recent import is_sampled
 from signals.unit_values.observations import Observations, concatenate
+from sinks.formats.arrays import rows_of
 from sinks.storage.temporary import translate_temporary_file_errors
+from unit_metrics.entries.packed_columns import pack_array, unpack
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 
-_BLOCK_ROWS: Final = 8_192
+_BLOCK_ROWS: Final = 16_384
 _MAX_BYTES_IN_MEMORY: Final = 16 * 2**20
 
 
 class _Block(NamedTuple):
-    """A compressed pickle of some observations, with the times of the first and the last."""
+    """Where some observations are in the file, with the times of the first and the last."""
 
     first: Instant
     last: Instant
+    row_count: int
     position: int
-    stored_size: int
-    size: int
 
 
 class ObservationStore:
@@ -58,13 +59,12 @@ class ObservationStore:
             self._blocks[key] += blocks
             self.counts[key].update(counts)
 
-    def read(self, key: str, span: TimeSpan = ALL_TIME) -> Iterator[Observations]:
-        """Yield a detector's observations in a span of time, in small pieces. The first piece is empty."""
+    def read(self, key: str, span: TimeSpan = ALL_TIME, one_in: int = 1) -> Iterator[Observations]:
+        """Yield a detector's observations of one unit in `one_in`, in small pieces. The first piece is empty."""
         yield self._empty[key]
         for block in self._blocks[key]:
             if block.first < span.until and block.last >= span.since:
-                observations = self._read(block)
-                yield observations.at((observations.time >= span.since) & (observations.time < span.until))
+                yield self._read(block, span, one_in)
 
     def read_newest_first(self, key: str) -> Iterator[Observations]:
         """Yield all observations of a detector, in small pieces whose times may overlap."""
@@ -75,16 +75,23 @@ class ObservationStore:
         return concatenate([*self.read(key)])
 
     def _write(self, observations: Observations) -> _Block:
-        pickled = pickle.dumps(observations, pickle.HIGHEST_PROTOCOL)
+        columns = {name: pack_array(column) for name, column in vars(observations).items()}
         with translate_temporary_file_errors():
             position = self._file.seek(0, SEEK_END)
-            stored_size = self._file.write(pa.compress(pickled))
+            pickle.dump((type(observations), columns), self._file, pickle.HIGHEST_PROTOCOL)
             self._file.flush()
-        return _Block(int(observations.time.min()), int(observations.time.max()), position, stored_size, len(pickled))
+        return _Block(int(observations.time.min()), int(observations.time.max()), len(observations), position)
 
-    def _read(self, block: _Block) -> Observations:
+    def _read(self, block: _Block, span: TimeSpan = ALL_TIME, one_in: int = 1) -> Observations:
         self._file.seek(block.position)
-        return pickle.loads(pa.decompress(self._file.read(block.stored_size), block.size))  # noqa: S301 - our own
+        table_type, columns = pickle.load(self._file)  # noqa: S301 - our own
+
+        all_rows = slice(0, block.row_count)
+        is_wanted = span.contains(unpack(columns["time"], all_rows))
+        if one_in > 1:
+            is_wanted &= is_sampled(unpack(columns["unit"], all_rows), one_in, partitions=1)
+        rows = rows_of(is_wanted)
+        return table_type(**{name: unpack(column, rows) for name, column in columns.items()})
 
 
 def count_by_hour(observations: Observations) -> dict[int, int]:

@@ -59,7 +59,7 @@ class _RuleBuffer:
         if self.one_in == 1:
             return observations
         factors = np.append(self.factors, self.factors.min())[observations.variation]
-        return observations.at(_is_sampled(observations.unit, factors, self.partitions))
+        return observations.at(is_sampled(observations.unit, factors, self.partitions))
 
     def drop_before(self, time: Instant) -> None:
         """Drop old events only once they exceed 10% of the buffer, because dropping copies the remaining events."""
@@ -110,7 +110,7 @@ class _SharedSample:
         groups = DictionaryColumn.encode(events["flag_key"]).zip_with(DictionaryColumn.encode(events["variation"]))
         factors = groups.map_to_integers(lambda *key: self._factors.get(key, 1))
         units = truncate_unit_hashes(events["unit_hash"].to_numpy().view(np.int64))
-        return _is_sampled(units, factors, self._partitions)
+        return is_sampled(units, factors, self._partitions)
 
 
 class RecentEvents:
@@ -256,12 +256,7 @@ class RecentEvents:
         return min(detector.lookback, self._max_lookback)
 
 
-def sample_units(observations: EventArrays, one_in: int) -> EventArrays:
-    """Return the events of one unit in `one_in`, chosen by the unit's hash."""
-    return observations.at(_is_sampled(observations.unit, one_in, partitions=1))
-
-
-def _is_sampled(units: Integers, one_in: Integers | int, partitions: int) -> Booleans:
+def is_sampled(units: Integers, one_in: Integers | int, partitions: int) -> Booleans:
     """Return which unit hashes are in a sample that fills the first of `partitions` partitions before the next.
 
     Each partition has `one_in` slots, and the sample takes the first `partitions` slots of all. Only the hash decides,

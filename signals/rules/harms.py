@@ -90,9 +90,9 @@ class Harm(NamedTuple):
         factor = getattr(rule, RULE_FIELDS[self.kind])
         is_counted = answers.is_usable & ~answers.is_cached & (values > 0)
 
-        is_normal = is_counted & (answers.variation == control)
+        of_control = np.flatnonzero(is_counted & (answers.variation == control))
         normal = time_range.once(
-            self, lambda: normal_values(answers.start, answers.start[is_normal], values[is_normal], self.quantile)
+            self, lambda: normal_values(answers.start, answers.start[of_control], values[of_control], self.quantile)
         )
         size = np.where(is_counted, np.minimum(values / normal, _MAX_OVER_LIMIT * factor), np.nan)
         return HarmSizes(size, Tolerance.of_quantile(self.quantile, factor, rule.worse_by), factor * normal)

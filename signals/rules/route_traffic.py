@@ -42,9 +42,8 @@ class RouteTraffic:
             is_counted = requests.variation == variation
             if kind != "unusable":
                 is_counted &= requests.is_usable & ~requests.is_cached & (values > 0)
-            self._logs[variation, kind] = ValueLog(
-                self._ends[is_counted], requests.unit[is_counted], values[is_counted]
-            )
+            rows = np.flatnonzero(is_counted)
+            self._logs[variation, kind] = ValueLog(self._ends[rows], requests.unit[rows], values[rows])
         return self._logs[variation, kind]
 
     def between(self, variation: int, since: Instant, until: Instant) -> Requests:

@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import Final, NamedTuple, Self
 
 import numpy as np
+import pyarrow as pa
 
 from contracts.durations import MINUTE
 from signals.statistics.spans import SpanShares
@@ -211,12 +212,12 @@ def normal_values(times: Integers, control_times: Integers, control_values: Floa
     rows = np.argsort(control_times)
     values = control_values[rows]
 
-    steps, step_of_time = np.unique(times // SLOW_STEP, return_inverse=True)
-    ends = (steps + 1) * SLOW_STEP
+    steps = pa.array(times // SLOW_STEP).dictionary_encode()  # needs no sort, unlike np.unique
+    ends = (steps.dictionary.to_numpy() + 1) * SLOW_STEP
     firsts, stops = np.searchsorted(control_times[rows], [ends - BASELINE, ends])
     firsts = np.clip(stops - _MIN_BASELINE_ANSWERS, 0, firsts)
     by_step = [_quantile(values[first:stop], quantile) for first, stop in zip(firsts, stops, strict=True)]
-    return np.array(by_step, float)[step_of_time]
+    return np.array(by_step, float).take(steps.indices.to_numpy())
 
 
 def _quantile(values: Floats, quantile: float) -> float:

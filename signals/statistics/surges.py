@@ -265,7 +265,9 @@ class _Curve:
 
 
 def _running_total(values: Floats) -> Floats:
-    return np.append(0.0, np.cumsum(values))
+    totals = np.zeros(len(values) + 1)
+    np.cumsum(values, out=totals[1:])
+    return totals
 
 
 def _clip(limit: Floats | float) -> Floats:

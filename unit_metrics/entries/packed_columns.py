@@ -36,11 +36,16 @@ def pack(column: pa.ChunkedArray, order: Integers) -> PackedColumn:
         return _pack_lists(column, order)
     if not pa.types.is_primitive(column.type):
         return column.combine_chunks().take(order)
+    return pack_array(column.to_numpy(), order)
 
-    numbers = column.to_numpy()
+
+def pack_array(numbers: npt.NDArray[Any], *order: Rows) -> PackedColumn:
+    """Like `pack`, for a NumPy array. Python objects stay as they are."""
+    if numbers.dtype == object:
+        return _Narrowed(take_rows(numbers, *order), numbers.dtype)
     if len(numbers) and numbers.min() == numbers.max():
         return _Constant(numbers[0])
-    return _Narrowed(_narrow(numbers).take(order), numbers.dtype)
+    return _Narrowed(take_rows(_narrow(numbers), *order), numbers.dtype)
 
 
 def unpack(column: PackedColumn, rows: Rows) -> Any:  # noqa: ANN401 - the type depends on the column
