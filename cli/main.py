@@ -12,7 +12,8 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli import deprecated
 from cli.console import enable_encoding_fallback, exit_on_error, print_result
-from cli.startup import collect_rarely, import_command, keep_heap_small, trim_libraries
+from cli.startup import collect_rarely, import_command, keep_heap_small
+from operations.libraries import trim_libraries
 
 
 class CommandEntry(NamedTuple):

@@ -11,12 +11,6 @@ from types import ModuleType
 from operations.memory import gc_disabled
 
 
-def trim_libraries() -> None:
-    """Stop NumPy from starting threads, and Arrow from loading pandas. Call it before they are imported."""
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing multiplies matrices; NumPy's threads take 0.2 s
-    sys.meta_path.insert(0, _WithoutPandas())
-
-
 def keep_heap_small() -> None:
     """Make Arrow and NumPy return freed memory to one heap, in small pages. Call it before they are imported.
 
@@ -48,11 +42,3 @@ def _shorten_exit(*, is_duckdb_frozen: bool) -> None:
         gc.unfreeze()
     elif "duckdb" not in sys.modules:
         gc.freeze()
-
-
-class _WithoutPandas:
-    """Hides pandas. Arrow would import it if it is installed, which costs 0.25 s and 35 MB."""
-
-    def find_spec(self, name: str, *_: object) -> None:
-        if name == "pandas":
-            raise ModuleNotFoundError("No module named 'pandas'", name=name)

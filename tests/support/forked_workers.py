@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from cli.main import command, load_command
-from cli.startup import trim_libraries
+from operations.libraries import trim_libraries
 from tests.support import ROOT
 
 _idle_parents: list[subprocess.Popen[str]] = []

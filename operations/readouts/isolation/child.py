@@ -12,6 +12,7 @@ from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple
 
 from contracts.errors import EvidenceError, ReadoutAborted, as_disk_full_error
+from operations.libraries import trim_libraries
 
 MODULE: Final = __spec__.name
 
@@ -65,4 +66,5 @@ def _exit_with_parent(parent_id: int) -> None:
 if __name__ == "__main__":
     descriptor, parent_id = map(int, sys.argv[1:])
     threading.Thread(target=_exit_with_parent, args=(parent_id,), daemon=True).start()
+    trim_libraries()
     answer_calls(Connection(descriptor))
