@@ -95,6 +95,8 @@ class MissingData:
 
     def max_favourable_bias(self, goal: str) -> float:
         """Return by how much the missing data may make the candidate look better than it is."""
+        if self.kind == "ids":
+            return math.inf
         return self.bounds.down if self._higher_favours_candidate(goal) else self.bounds.up
 
     def max_adverse_bias(self, goal: str) -> float:
@@ -157,7 +159,11 @@ class _CompletenessCheck:
             yield self._report("exposures", exposed, self._bound_missing_units(unexplained_gap / exposed.expected))
 
     def _check_ids(self) -> Iterator[MissingData]:
-        """Look for assigned units that do not name the metric's unit, such as their customer."""
+        """Look for assigned units that do not name the metric's unit, such as their customer.
+
+        The variations then compare different kinds of people, so no gain is large enough for a good verdict. For
+        example, a candidate that deters all but the keenest visitors from signing up has more revenue per account.
+        """
         with_id, units = self.sample.identified
         reference_with_id, reference_units = self.reference.identified
         shares = DataShares(with_id / max(units, 1), reference_with_id / max(reference_units, 1))

@@ -247,9 +247,10 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     ),
     "lacks_ids": CauseWording(
         "unfit",
-        "{has:share} of {variation}'s units have the attribute {unit} at entry, and {other_has:share} of {other}'s. "
-        "The remaining units do not count for {metrics}.",
-        "Publish the attribute in every variation.",
+        "{has:share} of {variation}'s units have the attribute {unit}, and {other_has:share} of {other}'s. "
+        "So the figures for {metrics} are of different kinds of people.",
+        "Compare {metrics} per {assigned} instead: remove unit: {unit}, set missing: 0, and give its events or rows "
+        "the {assigned}'s ID. If a service has left out the attribute, publish it in every variation.",
     ),
     "lacks_outcomes": CauseWording(
         "unfit",

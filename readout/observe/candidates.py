@@ -11,6 +11,7 @@ from contracts.durations import DAY, Instant
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.times import to_datetime, to_microseconds
+from readout.observe.data_quality.identified_units import count_identified
 from readout.observe.data_quality.recount import needs_recount, read_doubted_ids
 from readout.observe.data_quality.sources import coverage_of
 from readout.observe.live.values import provisional_values
@@ -102,9 +103,7 @@ class CandidateReader:
 
     def _prepare_sampler(self, metric: Metric | RatioMetric) -> tuple[MetricSampler, float]:
         """Return the sampler of a metric in the compared phase, and the contrast between the routes that ran."""
-        sampler = MetricSampler(self._cohort(unit=metric.unit), self._measure(metric).values, metric.quantile)
-        if metric.unit:
-            sampler = replace(sampler, identified=self._cohort().summarise(_count_identified, metric.unit))
+        sampler = self._sampler(metric, self._measure(metric).values)
         dilution = measure_dilution(sampler, metric)
         paused = measure_paused_share(sampler, metric)
         return replace(sampler, undiluted=dilution.undiluted_quantiles), dilution.contrast * (1 - paused)
@@ -205,10 +204,14 @@ class CandidateReader:
     def _sample_without_incidents(self, metric: Metric | RatioMetric) -> SamplePair:
         """Return the samples of the units that had no incident, such as a fallback or a failure."""
         values = partial(_values_without_incidents, read_values=self._measure(metric).values)
-        sampler = MetricSampler(self._cohort(unit=metric.unit), values, metric.quantile)
+        sampler = self._sampler(metric, values)
         if metric.quantile:
             sampler = replace(sampler, undiluted=measure_dilution(sampler, metric).undiluted_quantiles)
         return sampler.pair()
+
+    def _sampler(self, metric: Metric | RatioMetric, values: ReadValues) -> MetricSampler:
+        sampler = MetricSampler(self._cohort(unit=metric.unit), values, metric.quantile)
+        return replace(sampler, identified=count_identified(self._cohort(), metric.unit)) if metric.unit else sampler
 
     def _cohort(self, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
         return self.population.cohort(self.candidate, scope, unit)
@@ -273,11 +276,6 @@ def _read_trend(sampler: MetricSampler, overall: SamplePair) -> list[CumulativeS
     times = [span.since + span.length * number // _TREND_POINTS for number in range(1, _TREND_POINTS)]
     pairs = [*sampler.cumulative_pairs(times), overall]
     return [*map(CumulativeSamples, map(to_datetime, [*times, span.until]), pairs)]
-
-
-def _count_identified(group: UnitGroup, attribute: str) -> tuple[int, int]:
-    """Return the number of units that have an ID attribute, such as `customer_id`, and the number of all units."""
-    return int(np.count_nonzero(group.id_hashes(attribute))), len(group)
 
 
 def _values_without_incidents(group: UnitGroup, read_values: ReadValues) -> GroupValues:

@@ -153,7 +153,7 @@ def test_customers_must_be_named_in_both_variations(tmp_path, named):
         play.call(day, unit, variation, rate, ran={"attributes": {"org": f"of {unit}"} if is_named else {}})
         if play.rng.random() < 0.2:
             play.send("outcomes", day + MINUTE, f"of {unit}", None, event="refund")
-    assert_paused(play.read(), "refunded", "have the attribute org at entry, and 100% of control's")
+    assert_paused(play.read(), "refunded", "have the attribute org, and 100% of control's")
 
 
 def test_failures_in_control_do_not_hide_outcomes_that_the_candidate_loses(tmp_path):

@@ -119,6 +119,11 @@ class UnitGroup:
         hashes: npt.NDArray[np.uint64] = self[f"id_{self._query.ids.index(name)}"]
         return hashes
 
+    def ever_has_id(self, name: str) -> Booleans:
+        """Return which units have an ID attribute in any exposure, for example after they have signed up."""
+        has_id: Booleans = self[f"has_id_{self._query.ids.index(name)}"]
+        return has_id
+
     def is_in(self, segment: str) -> Booleans:
         """Return which units were in a segment at entry."""
         is_member: Booleans = self["segment_bits"] & (1 << self._query.segments.index(segment)) > 0

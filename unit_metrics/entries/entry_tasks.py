@@ -115,6 +115,8 @@ class EntryTask:
         columns |= measure(
             entering, readings, sources, longest_window, grows_until=query.grows_until, with_calls=query.with_ids
         )
+        for number in range(len(query.ids)):
+            columns[f"has_id_{number}"] = np.isin(entering.unit, calls.unit[calls[f"id_{number}"] != 0])
         if query.unit:
             columns["members"] = count_members(entering)
         if query.only:

@@ -367,6 +367,7 @@ def _missing_data_objection(
         other_lacks=1 - missing.shares.expected,
         failed=failed_share,
         unit=metric.unit,
+        assigned=assessment.contract.unit or "assigned unit",
         stops_rollout=missing.pauses_release,
     )
 
