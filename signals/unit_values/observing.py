@@ -51,6 +51,7 @@ from sinks.formats.arrays import (
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS
+from unit_metrics.kernel.duplicates import rank_versions
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
 from unit_metrics.kernel.event_readings import read_field
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
@@ -207,7 +208,7 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
 
     # Adding `has_flag` keeps an event with a flag from being a duplicate of an event without a flag.
     rows.key = hash_rows(rows.unit, _duplicate_keys(events) + has_flag)
-    rows.version = _integers(map_lookup(events["values"], VERSION_MARKER))
+    rows.version = rank_versions(np.asarray(map_lookup(events["values"], VERSION_MARKER), np.float64))
 
     if has_flag:
         rows.rank = _integers(events["checksum"])

@@ -3,8 +3,13 @@
 
 import pytest
 
+from contracts.durations import DAY, HOUR
+from contracts.times import to_microseconds
 from contracts.wire.markers import VERSION_MARKER
-from tests.support.readout.releases import MINUTE, SOLVED, Play, metric
+from signals.backtest import read_history
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from tests.support.readout.releases import BEGIN, MINUTE, SOLVED, Play, metric
 from tests.support.readout.slicing import PartitionedPlay
 from tests.support.readout.units import read_unit_path
 
@@ -31,7 +36,7 @@ def with_copies(request, tmp_path_factory):
         for copy in range(4):
             day = play.rng.choice([MINUTE, MINUTE, 1.5, 2.5])
             named = variation if number < 16 else None
-            version = {VERSION_MARKER: 1} if copy == 2 and number % 5 == 0 else {}
+            version = {VERSION_MARKER: 1 / copy - 1 / 3} if copy and number % 3 == 0 else {}
             play.send("outcomes", day, unit, named, event="paid", eventId="order", amount=2**copy, **version)
     play.traffic(9, 9.1, 12)
     play.work(close=request.param)
@@ -47,6 +52,19 @@ def test_sql_and_the_kernel_count_the_same_copy(with_copies):
 
     unit, paid, _ = once[0]
     assert read_unit_path(with_copies.root, unit).flags[0].metrics[-1].value == paid
+
+
+def test_rules_and_their_queries_count_the_same_copy(with_copies):
+    rules = {"threshold": {"metric": "paid", "above": 9, "window": "3d"}}
+    [detector] = detectors_of(with_copies.contract(rollbackWhen=rules, factWindow=None))
+    start = to_microseconds(BEGIN)
+    history = read_history(with_copies.root, [detector], with_copies.contract().version, 0, start + 4 * DAY)
+    watches = detector.watch(history.observations[detector.name], TimeRange(start + 3 * DAY - HOUR, start + 3 * DAY))
+    signal = next(watch for watch in watches if watch.variation == "candidate").signal(-1)
+
+    [(mean,)] = with_copies.ask(f"SELECT avg(paid) FROM ({ONCE}) WHERE unit_id[-1]::INT % 2 = 1")
+    assert signal.evidence.numbers["mean"] == pytest.approx(mean)
+    assert with_copies.ask(detector.query(signal))[0] == ("candidate", 10, pytest.approx(mean))
 
 
 def test_neither_a_filter_nor_the_size_of_the_lake_changes_which_copy_counts(with_copies, monkeypatch):

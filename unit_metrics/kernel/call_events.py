@@ -39,7 +39,7 @@ from unit_metrics.kernel.calls import (
     read_request_keys,
     routes_with_model,
 )
-from unit_metrics.kernel.duplicates import find_duplicates
+from unit_metrics.kernel.duplicates import find_duplicates, rank_versions
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows
 from unit_metrics.kernel.grouping import find_shared_keys
@@ -85,7 +85,7 @@ class CallEvents(Attempts, CallOutcomes):
             is_exposure=is_exposure,
             model=np.array(models.values, object)[models.codes],
             name=named.names.map_to_integers(lambda name: crc32((name or "").encode()), np.uint32),
-            version=np.fmax(named.numbers(VERSION_MARKER), 0).astype(np.int64),
+            version=rank_versions(named.numbers(VERSION_MARKER)),
         )
 
     @classmethod

@@ -31,6 +31,15 @@ def find_duplicates(
     return is_duplicate
 
 
+def rank_versions(versions: npt.NDArray[np.float64]) -> Integers:
+    """Return positive integers in the order of the events' versions, and 0 for NaN, which means no version.
+
+    A version may have a fraction, as a time in seconds does. The bits of non-negative doubles sort like their values.
+    """
+    bits = np.where(versions > 0, versions, 0.0).view(np.int64)
+    return np.where(np.isnan(versions), 0, bits + 1)
+
+
 def find_repeated(hashes: npt.NDArray[np.integer]) -> Integers:
     """Return the rows whose hash may equal another row's hash, in ascending order.
 

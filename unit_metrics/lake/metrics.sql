@@ -46,8 +46,7 @@ END
 
 {# The columns of `readings`, for an event with a flag. #}
 {% macro record_columns(source) -%}
-unit_id, variation, kind = 'outcome', event_time, copy,
-    least(try_cast(-source.value_of("values", 'evidence.version') AS BIGINT), epoch_us(event_time)), coalesce(checksum, (copy >> 33)::INTEGER) AS checksum
+unit_id, variation, kind = 'outcome', event_time, copy, coalesce(checksum, (copy >> 33)::INTEGER) AS checksum
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=false) }} AS {{ column.name }}
     {% if column.unreadable_mark %}
@@ -59,12 +58,12 @@ unit_id, variation, kind = 'outcome', event_time, copy,
 {#
 A query in which a row is an event, or a row of a table. It has a `reading` for each metric of the source.
 
-`named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event, and the row with the
-lowest `arrival` counts. `checksum` orders events of the same time. Events before `since` were deleted.
+`named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event; `once_within` keeps
+only the copy that counts. `checksum` orders events of the same time. Events before `since` were deleted.
 `with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py. It adds
-`event_id`, and `bytes` in place of a checksum of the record. An event without a timestamp has the time of its record.
+`arrival`, `event_id`, and `bytes` in place of a checksum of the record. An event without a timestamp has the time of its record.
 #}
-{% macro readings(source, flag_key, since, with_records=true) %}
+{% macro readings(source, flag_key, since, with_records=true, once_within=none) %}
 {% if source.table %}
 SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, hash('{{ source.name }}', row_number() OVER ()) AS copy,
@@ -81,7 +80,7 @@ WITH steps AS MATERIALIZED (  -- the call outcomes of requests with several atte
 {% endif %}
 SELECT
     unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, {{ UNIT_EVENT_KEY }} AS copy,
-    {{ UNIT_EVENT_ORDER }} AS arrival, (hash(unit_id, copy) >> 33)::INTEGER AS checksum
+    (hash(unit_id, copy) >> 33)::INTEGER AS checksum
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
     {% if column.unreadable_mark %}
@@ -89,9 +88,10 @@ SELECT
     {% endif %}
     {% endfor %}
     {% if not with_records %}
-    , event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
+    , {{ UNIT_EVENT_ORDER }} AS arrival, event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
     {% endif %}
 {{ flagless_events(source) }}
+{{ keep_first_copy(UNIT_EVENT_ORDER, once_within) if once_within }}
 {% endif %}
 {% if not source.table and not source.unit %}
 {% if with_records %}
@@ -99,6 +99,7 @@ UNION ALL
 SELECT {{ record_columns(source) }}
 FROM source.records {{ "ANTI JOIN steps USING (unit_id, copy)" if source.step_events }}
 WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' {{ "AND dated_at >= " ~ since if since }}
+{{ keep_first_copy(COPY_ORDER, once_within) if once_within }}
 {% if source.step_events %}
 UNION ALL
 SELECT * EXCLUDE (request, delay) REPLACE (
@@ -112,20 +113,20 @@ FROM (SELECT {{ record_columns(source) }}, request, delay FROM steps {{ "WHERE d
 {% if since %}
 UNION ALL
 -- A fact stands in for its deleted events.
-SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_start), 0, 0
+SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_start), 0
     {% for column in source.columns %}
     , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
-    {{ ", NULL, 0" if not with_records }}
+    {{ ", 0, NULL, 0" if not with_records }}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}
 {% endif %}
 {% endmacro %}
 
-{# Whether a row of `readings` counts. A row at least `within` µs apart from the previous copy is a separate event. #}
-{% macro is_first_copy(within) -%}
-(abs(epoch_us(event_time) - epoch_us(lag(event_time) OVER (PARTITION BY unit_id, copy ORDER BY arrival, checksum))) < {{ within }}) IS NOT TRUE
+{# Keeps the copy that counts, by an order of duplicates.py. A row at least `within` µs apart from the previous copy is a separate event. #}
+{% macro keep_first_copy(order, within) -%}
+QUALIFY (abs(epoch_us(event_time) - epoch_us(lag(event_time) OVER (PARTITION BY unit_id, copy ORDER BY {{ order }}))) < {{ within }}) IS NOT TRUE
 {%- endmacro %}
 
 {# The events without a flag that the metrics of a source read. #}
