@@ -238,6 +238,8 @@ class MetricStats:
     """The samples of all units, whether or not their windows have ended."""
     recount: SamplePair | None = None
     """Like `overall`, but with the candidate's `doubted_ids` overruled; None if there are none."""
+    other_copies: Sequence[SamplePair] = ()
+    """If copies of events differ: like `overall`, with the events as they were first and last published."""
     field_use: Mapping[str, ControlAndCandidate[FieldUse]] = field(default_factory=dict)
     """By the name of the metric, or of each part of a ratio; only for metrics that need the zeros of a field."""
 

@@ -13,6 +13,11 @@ export interface EventOptions {
   eventId?: string;
 }
 
+export interface OutcomeOptions extends EventOptions {
+  /** Corrects an outcome: the highest version counts. It requires that outcome's `eventId` and `at`. */
+  version?: number;
+}
+
 export interface Guardrail extends EventOptions {
   severity: "info" | "warning" | "severe";
   /** Whether a person or a second system has confirmed the result. */
@@ -47,12 +52,19 @@ export function exposure(assignment: Assignment, ran: Exposure, options: EventOp
 }
 
 /** Builds an outcome. Only numbers and booleans are kept, so that no text leaves the service. */
-export function outcome(unit: Assignment | string, event: string, metrics: Metrics, options: EventOptions): Message {
+export function outcome(unit: Assignment | string, event: string, metrics: Metrics, options: OutcomeOptions): Message {
   const values = Object.entries(metrics).filter(([, value]) => isValue(value));
   for (const [name] of values) {
     if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
   }
-  return encode("outcome", unit, event, options, Object.fromEntries(values));
+  return encode("outcome", unit, event, options, { ...Object.fromEntries(values), ...versionField(options) });
+}
+
+function versionField({ version, eventId, at }: OutcomeOptions): object {
+  if (version === undefined || version === null) return {};
+  if (!eventId || !at) throw new TypeError("version requires the eventId and the time (at) of the corrected outcome");
+  if (!Number.isFinite(version) || version < 0) throw new TypeError("version should be a number from 0 up");
+  return { "evidence.version": version };
 }
 
 /** Names the route that has answered a request without an assignment. */

@@ -114,8 +114,8 @@ export class Evidence {
   }
 
   /** Records numbers and booleans by the field names that the flag file's metrics read, at any time after the run. */
-  outcome(unit: Unit, event: string, metrics: events.Metrics = {}, options: events.EventOptions = {}): void {
-    checkOptions("evidence.outcome()", options, ["at", "eventId"]);
+  outcome(unit: Unit, event: string, metrics: events.Metrics = {}, options: events.OutcomeOptions = {}): void {
+    checkOptions("evidence.outcome()", options, ["at", "eventId", "version"]);
     this.#publish(unit, (known) => {
       for (const [name, value] of Object.entries(metrics)) {
         if (!events.isValue(value ?? 0)) this.#publisher.skip("odd_value", `${name} should be a number or a boolean`);

@@ -45,6 +45,16 @@ test("flush gives up on a producer that hangs", async () => {
   assert.equal(await evidence.flush(20), 1);
 });
 
+test("a correction has a version, and needs the ID and time of its outcome", () => {
+  const { evidence, published } = recording();
+  const correction = { eventId: "ticket-7", at: new Date(), version: 2 };
+  for (const fault of [{}, { eventId: undefined }, { at: undefined }, { version: -1 }]) {
+    evidence.outcome("u", "judged", { solved: false }, { ...correction, ...fault });
+  }
+  assert.partialDeepStrictEqual(published.outcomes, [{ "evidence.version": 2, solved: false }]);
+  assert.deepEqual(evidence.counts().dropped, { invalid: 3 });
+});
+
 test("wrong arguments are counted, and never thrown or published", () => {
   const { evidence, published } = recording();
   evidence.outcome(assignment, "done", { solved: true, answer: "a secret" as never, cost: Number.NaN });

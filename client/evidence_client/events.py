@@ -110,6 +110,18 @@ def outcome(assignment: Assignment | str, event: object, values: Body) -> Body:
     return _common_fields(assignment, event) | values
 
 
+def version_field(version: object, event_id: object, at: object) -> Body:
+    """Return the field by which an outcome replaces its earlier versions, unless None. Raises InvalidEvent."""
+    if version is None:
+        return {}
+    if event_id is None or at is None:
+        raise InvalidEvent("version requires the event_id and the time (at) of the outcome that it corrects")
+    number = _validate_number(version, "version")
+    if isinstance(number, bool) or number < 0:
+        raise InvalidEvent("version should be a number from 0 up")
+    return {"evidence.version": number}
+
+
 def validate_metrics(metrics: object) -> tuple[Body, list[str]]:
     """Return the valid metrics, and a problem for each invalid metric. Values of None are omitted."""
     if not isinstance(metrics, Mapping):

@@ -95,7 +95,7 @@ class Evidence:
         return Run(self, assignment, trace_id, hedged=hedged, allow_empty=allow_empty, user_request_id=user_request_id)
 
     @never_raises
-    def outcome(
+    def outcome(  # noqa: PLR0913  # the fields of an outcome
         self,
         assignment: Assignment | str | None,
         event: str,
@@ -103,11 +103,14 @@ class Evidence:
         *,
         at: datetime | None = None,
         event_id: str | None = None,
+        version: float | None = None,
     ) -> None:
         """Record an outcome. The keys of `metrics` are the field names that the flag file's metrics read.
 
         Call it at any time after the run, in any process that has the assignment. `at` is when it happened; default:
         now. If you pass an `event_id`, an outcome that is recorded twice counts once.
+
+        To correct an outcome, record all its metrics again, with the same `event_id` and `at`, and a higher `version`.
 
         A system that does not know the flag passes the unit's ID in place of the assignment. Then the outcome counts
         for every flag that has a metric on this event.
@@ -116,6 +119,7 @@ class Evidence:
             self._skip_unassigned()
             return
         values, problems = events.validate_metrics(metrics)
+        values |= events.version_field(version, event_id, at)
         self._publish("outcome", events.outcome(assignment, event, values), event_id, at)
         for problem in problems:
             self.skip("odd_value", problem)

@@ -155,9 +155,10 @@ class Run:
         *,
         at: datetime | None = None,
         event_id: str | None = None,
+        version: float | None = None,
     ) -> None:
         """Record an outcome, now or later; see `Evidence.outcome`."""
-        self._evidence.outcome(self.assignment, event, metrics, at=at, event_id=event_id)
+        self._evidence.outcome(self.assignment, event, metrics, at=at, event_id=event_id, version=version)
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail

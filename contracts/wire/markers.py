@@ -1,4 +1,4 @@
-"""The markers by which the relay says that an outcome replaces another outcome, or has an unreadable value.
+"""The markers which say that an outcome replaces another outcome, or has an unreadable value.
 
 Markers are stored among the outcome's values, so the join and the lake's format need no support for them. The view
 `source.current_unit_events` in `unit_metrics/lake/views.sql` applies them.
@@ -9,9 +9,9 @@ from typing import Final
 MARKER_PREFIX: Final = "evidence."
 
 VERSION_MARKER: Final = "evidence.version"
-"""The version of an outcome, as a time in µs.
+"""The version of an outcome, as a number from 0 up. Any producer may send it; the relay sends a time in µs.
 
-Among a unit's outcomes with the same name and ID, the latest version counts. An outcome without a version is the
+Among a unit's outcomes with the same name and ID, the highest version counts. An outcome without a version is the
 oldest.
 """
 

@@ -9,7 +9,7 @@ from contracts.dead_letters import REPLAYED_HEADER
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract, Metric
 from contracts.records import strip_registry_framing
-from contracts.wire.markers import UNREADABLE_PREFIX
+from contracts.wire.markers import UNREADABLE_PREFIX, VERSION_MARKER
 from contracts.wire.route_settings import read_settings, step_models
 from contracts.wire.spellings import find_number
 from operations.audit.events import AuditedEvent
@@ -250,9 +250,9 @@ def aggregate(metric: Metric, numbers: Sequence[float]) -> float:  # noqa: C901 
 
 
 def _is_dead_letter(event: AuditedEvent, reason: str, contract: Contract) -> bool:
-    """Return whether an unjoined event needs a person: a replayed event does not, nor one that may still count."""
+    """Return whether an unjoined event needs a person: not a replay, a correction, or one that may still count."""
     if reason == "late":
-        return REPLAYED_HEADER not in dict(event.headers)
+        return REPLAYED_HEADER not in dict(event.headers) and VERSION_MARKER not in event.values
 
     longer_metrics = [metric for metric in contract.plain_metrics if metric.window_us > contract.window_us]
     counted_later = {(metric.reads, metric.event) for metric in longer_metrics}

@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from contracts.flags import Contract
 from contracts.times import format_time
+from contracts.wire.markers import VERSION_MARKER
 from operations.audit import legacy_results
 from operations.audit.events import AuditedEvent
 from operations.audit.join import (
@@ -335,6 +336,8 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
             continue
         if name == "is_dead_letter" and actual is None:  # before lake format 7
             continue
+        if name == "is_dead_letter" and row["reason"] == "late" and VERSION_MARKER in row["values"]:
+            continue  # up to version 0.10.0, a late correction was a dead letter
         is_of_old_format = "checksum" in row and row["checksum"] is None
         if is_of_old_format and actual in (None, {}):  # lake formats 1 and 2 have fewer columns
             continue

@@ -1,8 +1,9 @@
 """Decides which unjoined events become dead letters: those that need a person.
 
-A late event needs a person, unless a replay has sent it: then a person has already looked at it.
+A late event needs a person, unless a replay has sent it: then a person has already looked at it. An outcome with a
+version needs none either, because corrections are expected to come late.
 
-So does an event without an exposure, unless a metric counts it for longer than a fact's window. For example, facts
+An event without an exposure needs a person, unless a metric counts it for longer than a fact's window. Say that facts
 close after a day, and a ticket is solved three days after its answer. The worker has forgotten that exposure, so it
 cannot tell such an outcome from one with a wrong unit ID. Readouts can, because they read the whole metric window.
 """
@@ -16,13 +17,15 @@ import pyarrow.compute as pc
 
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import Contract
+from contracts.wire.markers import VERSION_MARKER
 from pipeline.join.fates import LATE, NO_EXPOSURE
-from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
 
 
 def needs_dead_letter(events: pa.Table, fate: npt.NDArray[np.int8], contracts: Mapping[str, Contract]) -> Booleans:
     """Return which of these unjoined events become dead letters. `contracts` are by version."""
-    is_late = (fate == LATE) & ~_is_replayed(events)
+    has_version = to_mask(map_lookup(events["values"], VERSION_MARKER).is_valid())
+    is_late = (fate == LATE) & ~_is_replayed(events) & ~has_version
     is_orphan = (fate == NO_EXPOSURE) & ~_may_count_later(events, contracts)
     return np.asarray(is_late | is_orphan)
 

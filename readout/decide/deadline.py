@@ -6,7 +6,8 @@ from typing import Literal
 from contracts.flags import Metric, RatioMetric
 from contracts.times import to_datetime
 from readout.decide.assessment import CandidateAssessment
-from readout.decide.comparison import MetricComparison, compare
+from readout.decide.comparison import MetricComparison
+from readout.decide.recounts import compare_recount
 from readout.result import GOOD_VERDICTS
 from readout.thresholds import MAX_SOURCE_DELAY
 
@@ -39,8 +40,8 @@ def are_estimates_within_margins(assessment: CandidateAssessment) -> bool:
             continue
         if not verdict.is_inconclusive or not _is_within_margin(verdict.comparison, metric):
             return False
-        recount = assessment.stats.metrics[metric.name].recount
-        if recount and not _is_within_margin(compare(recount, metric, assessment.criteria(metric)), metric):
+        recount = compare_recount(assessment.stats.metrics[metric.name], metric, assessment.criteria(metric))
+        if recount and not _is_within_margin(recount, metric):
             return False
     return True
 

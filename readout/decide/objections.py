@@ -142,7 +142,8 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "shared_event_id": CauseWording(
         "ids",
         "{finding}, so the readout lacks {events}. Counting these events gives another result: {changes}.",
-        "Give each event its own eventId, such as a UUID. Then {restart}.",
+        "If they correct an outcome, publish the corrections again with its timestamp and a higher evidence.version. "
+        "Otherwise give each event its own eventId, such as a UUID, and {restart}.",
     ),
     "shared_request_id": CauseWording(
         "ids",

@@ -13,6 +13,7 @@ from contracts.metrics.intervals import ControlAndCandidate
 from readout.decide.comparison import ComparisonCriteria, IntervalFinding, MetricComparison, compare, looks_worse
 from readout.decide.missing_data import MissingData
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
+from readout.decide.recounts import compare_recount
 from readout.decide.silences import SilentSubgroup, find_silence
 from readout.observed import EMPTY_SAMPLE, InfluentialUnit, MetricStats, SamplePair
 from readout.result import GOOD_VERDICTS, Verdict
@@ -325,7 +326,7 @@ class _Analysis:
     @cached_property
     def _recount(self) -> MetricComparison | None:
         """The comparison with doubted IDs overruled; None if no ID is doubted."""
-        return compare(self.stats.recount, self.metric, self.criteria) if self.stats.recount else None
+        return compare_recount(self.stats, self.metric, self.criteria, is_harmed=self._comparison.finding == "worse")
 
     @cached_property
     def _per_unit_finding(self) -> IntervalFinding | None:

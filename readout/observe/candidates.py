@@ -44,6 +44,7 @@ from unit_metrics.cohorts.population import PHASE_SCOPE, RECENT_SCOPES, Experime
 from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import GroupValues, ReadValues
 from unit_metrics.entries.entries import UnitGroup
+from unit_metrics.entries.recount import COPY_SCOPES
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.tasks.progress import report_each
 
@@ -58,6 +59,8 @@ class CandidateReader:
     candidate: str
     final_at: Instant | None
     """The planned end of the test, if it has come and qualifies for a final analysis."""
+    scope: str = PHASE_SCOPE
+    """The scope of the compared units. Only a recount has others."""
     _measurements: dict[str, CohortMeasurement] = field(default_factory=dict)
 
     def read(self) -> CandidateStats:
@@ -90,14 +93,20 @@ class CandidateReader:
             return stats
 
         recount = CandidateReader(self.population.recount, self.candidate, self.final_at)
-        doubted_ids = read_doubted_ids(recount._cohort(unit=unit) for unit in kinds_of_unit)
+        scopes = [PHASE_SCOPE, *COPY_SCOPES]
+        doubted_ids = read_doubted_ids(recount._cohort(scope, unit) for scope in scopes for unit in kinds_of_unit)
         if not doubted_ids:
             return stats
 
+        readers = [recount]
+        if any(doubted.field == "eventId" for doubted in doubted_ids):
+            readers += [replace(recount, scope=scope, _measurements={}) for scope in COPY_SCOPES]
+
         metric_stats = dict(stats.metrics)
         for metric in metrics:
-            sampler, _ = recount._prepare_sampler(metric)
-            metric_stats[metric.name] = replace(stats.metrics[metric.name], recount=sampler.pair())
+            prepared = [CandidateReader._prepare_sampler(reader, metric) for reader in readers]
+            all_events, *copies = (sampler.pair() for sampler, _ in prepared)
+            metric_stats[metric.name] = replace(stats.metrics[metric.name], recount=all_events, other_copies=copies)
         calls = with_recounted_rates(stats.calls, recount._cohort())
         return replace(stats, metrics=metric_stats, calls=calls, doubted_ids=doubted_ids)
 
@@ -213,8 +222,8 @@ class CandidateReader:
         sampler = MetricSampler(self._cohort(unit=metric.unit), values, metric.quantile)
         return replace(sampler, identified=count_identified(self._cohort(), metric.unit)) if metric.unit else sampler
 
-    def _cohort(self, scope: str = PHASE_SCOPE, unit: str | None = None) -> Cohort:
-        return self.population.cohort(self.candidate, scope, unit)
+    def _cohort(self, scope: str | None = None, unit: str | None = None) -> Cohort:
+        return self.population.cohort(self.candidate, scope or self.scope, unit)
 
     def _recent_cohorts(self, unit: str | None) -> dict[str, Cohort]:
         return {scope: self._cohort(scope, unit) for scope in RECENT_SCOPES}

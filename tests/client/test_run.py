@@ -304,6 +304,17 @@ def test_an_asynchronous_stream_that_is_closed_early_records_one_exposure(
     assert len(published.exposures) == 1
 
 
+def test_a_correction_has_a_version_and_needs_the_id_and_time_of_its_outcome(published: MemoryPublisher) -> None:
+    evidence = Evidence(published)
+    correction: dict[str, Any] = {"event_id": "ticket-7", "at": datetime(2026, 1, 1, tzinfo=UTC), "version": 2}
+    evidence.outcome("ada", "judged", {"solved": False}, **correction)
+    evidence.run(assigned()).outcome("judged", {"solved": False}, **correction)
+    for fault in ({"event_id": None}, {"at": None}, {"version": -1}, {"version": "2"}):
+        evidence.outcome("ada", "judged", {"solved": False}, **correction | fault)
+    assert [outcome["evidence.version"] for outcome in published.outcomes] == [2, 2]
+    assert evidence.counts().dropped["invalid"] == 4
+
+
 def test_outcomes_can_be_recorded_later_with_a_stored_assignment(published: MemoryPublisher) -> None:
     stored = assigned(attributes={"plan": "pro"}, promised=Route(model_route="support_model_b")).to_json()
     later = Evidence(published)

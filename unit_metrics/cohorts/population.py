@@ -13,6 +13,7 @@ from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.horizon import DataHorizon
 from unit_metrics.cohorts.unit_sets import EntrySet, UnitSet
 from unit_metrics.entries.entry_query import EntryQuery
+from unit_metrics.entries.recount import COPY_SCOPES
 from unit_metrics.history.history import ExperimentHistory, Phase
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, is_during
 from unit_metrics.tasks.reader import SnapshotReader
@@ -151,6 +152,8 @@ class ExperimentPopulation:
     def _scopes(self, since: Instant) -> dict[str, list[TimeSpan]]:
         history = self.history
         scopes = {PHASE_SCOPE: history.spans_of_states([self.phase], since)}
+        if self.is_recount:
+            return scopes | dict.fromkeys(COPY_SCOPES, scopes[PHASE_SCOPE])
         if self.is_phase_only:
             return scopes
         scopes[RELEASE_SCOPE] = history.spans_of_states(["internal", *_PUBLIC_STATES])

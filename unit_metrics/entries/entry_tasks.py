@@ -9,11 +9,12 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import product
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Duration
 from contracts.errors import StorageUnavailable
 from contracts.metrics.windows import MetricWindow
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
@@ -24,7 +25,13 @@ from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
 from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.entries.recount import CheckedEvents, CheckedRequests, count_doubted_ids, mark_doubted_units
+from unit_metrics.entries.recount import (
+    CheckedEvents,
+    CheckedRequests,
+    count_doubted_ids,
+    mark_doubted_units,
+    recount_rows,
+)
 from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.history.history import ExperimentHistory
@@ -86,12 +93,28 @@ class EntryTask:
 
     def _compute_entries(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
         """Return the entries of some units, given all their rows."""
+        calls = CheckedEvents.of_calls(all_calls, self._longest_window)
+        readings = CheckedEvents.of_readings(all_readings, self._longest_window)
+        if not self.layout.query.is_recount:
+            return pa.table(self._describe_entries(calls.count_once(), readings.count_once(), checks=[calls, readings]))
+
+        entries = []
+        for scopes, counted_calls, counted_readings in recount_rows(calls, readings):
+            columns = self._describe_entries(counted_calls, counted_readings)
+            entries.append(pa.table(columns | {"scopes": columns["scopes"] & scopes}))
+        return pa.concat_tables(entries)
+
+    @property
+    def _longest_window(self) -> Duration:
+        return max(window.maximum for window in self.windows)
+
+    def _describe_entries(
+        self, counted_calls: pa.Table, counted_readings: pa.Table, checks: Sequence[CheckedEvents] = ()
+    ) -> dict[str, Any]:
+        """Return the columns of some units' entries, given their rows without duplicates."""
         query = self.layout.query
-        longest_window = max(window.maximum for window in self.windows)
-        checked_calls = CheckedEvents.of_calls(all_calls, longest_window)
-        checked_readings = CheckedEvents.of_readings(all_readings, longest_window)
-        count = CheckedEvents.recount if query.is_recount else CheckedEvents.count_once
-        calls, readings = sort_by_unit(count(checked_calls), count(checked_readings))
+        longest_window = self._longest_window
+        calls, readings = sort_by_unit(counted_calls, counted_readings)
         is_offline = CallMark.OFFLINE.is_in(calls["marks"])
         aftermaths = OutageIntervals.of(calls.unit, calls["time"], is_offline)
         calls = calls.without(is_offline)
@@ -107,7 +130,7 @@ class EntryTask:
             window = MetricWindow(max(window.minimum for window in self.windows), longest_window)
             columns |= count_doubted_ids(entering, requests, readings, window, query.grows_until)
         else:
-            columns |= mark_doubted_units(entering, checked_calls, checked_readings, requests)
+            columns |= mark_doubted_units(entering, *checks, requests)
 
         sources = self.readings.sources
         if roles.steps is not None:
@@ -122,7 +145,7 @@ class EntryTask:
         if query.only:
             spans = np.column_stack([aftermaths.since, aftermaths.until]).tolist()
             columns["aftermaths"] = pa.array([spans] * len(entering.positions), _SPANS)
-        return pa.table(columns)
+        return columns
 
 
 @dataclass(frozen=True)

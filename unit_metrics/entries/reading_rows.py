@@ -18,6 +18,7 @@ from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
+from unit_metrics.kernel.duplicates import rank_versions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
@@ -29,6 +30,11 @@ from unit_metrics.lake.templates import render
 
 _EVENT_COLUMNS: Final = ("unit_id", "variation", "event_time", "event_id", "copy", "checksum", "values", *NAME_COLUMNS)
 _CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
+_RECOUNT_COLUMNS: Final = {
+    "event_id": pa.string(),
+    "name": pa.int64(),  # a hash of the event's name; 0 without a flag, since `copy` includes the name then
+    "position": pa.int64(),  # the order of publication
+}
 
 
 @dataclass(frozen=True)
@@ -54,11 +60,11 @@ class ReadingConverter:
                 "unit": pa.uint64(),
                 "time": pa.int64(),
                 "copy": pa.uint64(),
-                "arrival": pa.int64(),
+                "arrival": pa.int64(),  # lowest for the copy that counts; negative for a version
                 "checksum": pa.int32(),
                 "bytes": pa.int32(),  # equal for records with the same bytes
                 "is_dropped": pa.bool_(),  # whether the join has found it to be a duplicate
-                **({"event_id": pa.string()} if self.is_recount else {}),
+                **(_RECOUNT_COLUMNS if self.is_recount else {}),
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
                 **OUTCOME_COLUMNS,
@@ -73,6 +79,8 @@ class ReadingConverter:
         events = self.sources[0]
         has_conditions = any(column.metric.where for column in events.columns)
         columns = _EVENT_COLUMNS + _CONDITION_COLUMNS if has_conditions else _EVENT_COLUMNS
+        if self.is_recount:
+            columns += ("generation", "offset")
         kinds = () if events.unit else OUTCOME_KINDS
         return RecordSelection(self.contract.flag_key, kinds, columns, self.events_since)
 
@@ -85,6 +93,7 @@ class ReadingConverter:
         for rows in records.query(render("entries/readings.sql", sources=self.sources, **variables)):
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
             columns |= {name: pa.repeat(0, len(rows)).cast(kind) for name, kind in OUTCOME_COLUMNS.items()}
+            columns |= {"name": pa.repeat(0, len(rows)), "position": rows["arrival"]}
             yield self._convert(columns, units)
 
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
@@ -100,6 +109,8 @@ class ReadingConverter:
             "is_outcome": events.is_outcome,
             **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event), hash_ids),
         }
+        if self.is_recount:
+            columns |= _describe_copies(rows)
         for column in self.sources[0].columns:
             columns[column.name] = events.readings(column.metric)
             if column.unreadable_mark:
@@ -132,7 +143,17 @@ class ReadingConverter:
 
 def _order_of_copies(events: NamedEvents) -> Integers:
     """Return a number that is lowest for the copy that counts: the highest version, or else the earliest copy."""
-    return np.fmin(-events.numbers(VERSION_MARKER), to_microseconds(events.rows["event_time"])).astype(np.int64)
+    versions = rank_versions(events.numbers(VERSION_MARKER))
+    return np.where(versions > 0, -versions, to_microseconds(events.rows["event_time"]))
+
+
+def _describe_copies(events: pa.RecordBatch) -> dict[str, Integers]:
+    """Return the columns `name` and `position` of a recount. The position is as in `UNIT_EVENT_ORDER`."""
+    generation = events["generation"].fill_null(1).to_numpy().astype(np.int64)
+    return {
+        "name": hash_rows(hash_ids(events["event"]), hash_ids(events["guardrail"])),
+        "position": (generation << 48) + events["offset"].to_numpy(),
+    }
 
 
 def _checksums(events: pa.RecordBatch) -> pa.Array:

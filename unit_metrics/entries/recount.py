@@ -3,9 +3,12 @@
 Entries take each ID at its word, and only note which units have a doubted ID. If any unit has one, a readout reads the
 entries again, as a *recount*: different events with one `eventId` all count, and contradicted requests are
 split. A recount decides nothing by itself. It shows whether a verdict rests on these IDs.
+
+Differing copies may also be corrections without a version. So a recount has two further scopes, `COPY_SCOPES`, in which
+each outcome counts once: as it was first published, and as it was last published.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple, Self, get_args
 
@@ -16,20 +19,22 @@ import pyarrow.compute as pc
 from contracts.durations import Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
-from sinks.formats.arrays import Booleans, Integers
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.entries.call_counts import as_attempts, as_outcomes
 from unit_metrics.entries.chunks import CALL_ORDER, mark_duplicates
-from unit_metrics.kernel.arrays import hash_rows, is_set
+from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference
 from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark
 from unit_metrics.kernel.event_ids import EventCopies
 from unit_metrics.kernel.first_exposures import FirstExposures
 from unit_metrics.kernel.grouping import find_shared_keys
-from unit_metrics.kernel.ranges import EntryWindows, UnitEvents
+from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, first_rows
 from unit_metrics.kernel.request_ids import IdForms, RequestDoubts
 
 IdField = Literal["eventId", "userRequestId", "traceId"]
 ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)
+
+COPY_SCOPES: Final = ("first copies", "last copies")
 
 _CALL_CONTENT: Final = ("variation", "marks", "routes", "request_key")
 _READING_CONTENT: Final = ("named", "preference", "faults")
@@ -53,8 +58,8 @@ class CheckedEvents:
         values = [field.name for field in readings.schema if field.type == pa.float64()]
         is_duplicate = mark_duplicates(readings, ["arrival", "checksum"], within)
         checked = cls._of(readings, is_duplicate, [*_READING_CONTENT, *values])
-        if checked.is_different.any():  # the relay's corrections differ on purpose; only they have a negative `arrival`
-            checked.is_different[_find_copies(readings, readings["arrival"].to_numpy() < 0)] = False
+        if checked.is_different.any():
+            checked.is_different[_find_replaced(readings)] = False
         return checked
 
     @classmethod
@@ -87,6 +92,34 @@ class CheckedEvents:
             values = rows[name].to_numpy()
             rows = _with_column(rows, name, np.where(has_shared_id, np.zeros_like(values), values))
         return rows.filter(pa.array(~self.is_duplicate | self.is_different))
+
+    def count_as_published(self) -> Iterator[pa.Table]:
+        """Yield one reading for each ID, for each of the `COPY_SCOPES`. `is_restored` marks where another copy counts.
+
+        That copy gets the time of the copy that it replaces, since a correction may be dated when it was published.
+        """
+        copies = np.setdiff1d(_find_copies(self.rows, self.is_different), _find_replaced(self.rows))
+
+        def read(name: str) -> Integers:
+            return _as_integers(self.rows[name].take(copies))
+
+        # An event's copies follow the copy that counts.
+        keys = hash_rows(read("copy"), read("name"))
+        order = np.lexsort([self.is_duplicate[copies], read("arrival"), keys])
+        copies = copies[order]
+        starts_event = is_run_start(keys[order]) | ~self.is_duplicate[copies]
+        event = np.cumsum(starts_event) - 1
+
+        # A retry of an earlier copy is no new publication.
+        _, same_bytes = np.unique(hash_rows(event, read("bytes")), return_inverse=True)
+        published = min_by_group(read("position"), same_bytes, len(copies))[same_bytes]
+
+        for rank in (published, -published):
+            chosen = np.arange(len(self.rows))
+            chosen[copies[starts_event]] = copies[first_rows(event, len(copies), rank)]
+            rows = _with_column(self.rows.take(chosen), "time", self.rows["time"].to_numpy())
+            is_restored = rows["bytes"].to_numpy() != self.rows["bytes"].to_numpy()
+            yield rows.append_column("is_restored", pa.array(is_restored)).filter(pa.array(~self.is_duplicate))
 
     @property
     def doubted_units(self) -> Integers:
@@ -129,6 +162,19 @@ class CheckedRequests(NamedTuple):
     def doubted_units(self) -> Integers:
         """The hash of the unit of each doubted request."""
         return _as_integers(self.calls.table["unit"].take(self.calls.rows[self.is_doubted]))
+
+
+def recount_rows(calls: CheckedEvents, readings: CheckedEvents) -> Iterator[tuple[int, pa.Table, pa.Table]]:
+    """Yield the calls and the readings of a recount's scopes, after a bit mask of the scopes in which they count."""
+    if not (calls.is_different.any() or readings.is_different.any()):
+        yield 0b111, calls.recount(), readings.recount()
+        return
+
+    yield 0b001, calls.recount(), readings.recount()
+    counted_calls = replace(calls, is_different=np.zeros_like(calls.is_different)).recount()
+    first_copies, last_copies = readings.count_as_published()
+    yield 0b010, counted_calls, first_copies
+    yield 0b100, counted_calls, last_copies
 
 
 def mark_doubted_units(entering: FirstExposures, *checks: CheckedEvents | CheckedRequests) -> dict[str, Booleans]:
@@ -181,6 +227,14 @@ def _find_copies(rows: pa.Table, is_marked: Booleans) -> Integers:
     """Return the marked rows, and all other rows with their IDs."""
     marked_keys = rows["copy"].to_numpy()[is_marked]
     return np.flatnonzero(is_set(pc.is_in(rows["copy"], pa.array(marked_keys))))
+
+
+def _find_replaced(readings: pa.Table) -> Integers:
+    """Return the readings whose event has a higher version. They differ from that version on purpose."""
+    arrival = readings["arrival"].to_numpy()
+    rows = _find_copies(readings, arrival < 0)
+    _, event = np.unique(readings["copy"].to_numpy()[rows], return_inverse=True)
+    return rows[arrival[rows] > min_by_group(arrival[rows], event, len(rows))[event]]
 
 
 def _as_integers(column: pa.ChunkedArray) -> Integers:

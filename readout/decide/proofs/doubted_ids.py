@@ -11,6 +11,7 @@ from readout.decide.comparison import ComparisonCriteria, MetricComparison, comp
 from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
+from readout.decide.recounts import compare_recount
 from readout.decide.rows import effect_row
 from readout.decide.verdicts import MetricVerdict
 from readout.format import change, plain, shortlist
@@ -59,12 +60,13 @@ def _find_changed_metrics(assessment: CandidateAssessment) -> Iterator[_ChangedR
     for metric in assessment.deciding_metrics:
         stats = assessment.stats.metrics[metric.name]
         verdict = assessment.verdicts[metric.name]
-        if stats.recount is None:
+        is_harmed = verdict.comparison.finding == "worse"
+        recount = compare_recount(stats, metric, assessment.criteria(metric), is_harmed=is_harmed)
+        if recount is None:
             continue
         is_overruled = verdict.cause == "doubted_ids" and verdict.name != "as_good"
         is_undecided = verdict.name in {"open", "too_few"}
         if is_overruled or (is_undecided and _hides_harm(assessment, metric, stats)):
-            recount = compare(stats.recount, metric, assessment.criteria(metric))
             yield _ChangedResult(metric, recount, stops_rollout=verdict.name == "unfit")
 
 
@@ -79,9 +81,10 @@ def _find_changed_rates(assessment: CandidateAssessment) -> Iterator[_ChangedRes
 
 def _hides_harm(assessment: CandidateAssessment, metric: Metric | RatioMetric, stats: MetricStats) -> bool:
     """Return whether only the recount looks worse, by the standard that holds a canary."""
-    if stats.recount is None or not assessment.is_comparable:
+    recounted = compare_recount(stats, metric, _LENIENT)
+    if recounted is None or not assessment.is_comparable:
         return False
-    counted, recounted = (compare(pair, metric, _LENIENT) for pair in (stats.overall, stats.recount))
+    counted = compare(stats.overall, metric, _LENIENT)
     return looks_worse(recounted, metric) and not looks_worse(counted, metric)
 
 

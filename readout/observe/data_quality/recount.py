@@ -30,7 +30,7 @@ def needs_recount(cohort: Cohort) -> bool:
 
 
 def read_doubted_ids(recounts: Iterable[Cohort]) -> list[DoubtedIds]:
-    """Return the doubts about each field, given a recount for each kind of unit. The highest count is reported."""
+    """Return the doubts about each field, given the cohorts of a recount. The highest count is reported."""
     summaries = [cohort.summarise_both(_count_doubts) for cohort in recounts]
     doubted = []
     for field in ID_FIELDS:

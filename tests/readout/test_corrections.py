@@ -1,0 +1,81 @@
+"""A correction with a version counts. Without a version, no good verdict depends on which copy counts."""
+
+import pytest
+
+from contracts.wire.markers import VERSION_MARKER
+from tests.support.lake.auditing import audited, busy_lab, wrong
+from tests.support.pipeline.lab import outcome
+from tests.support.readout.releases import MINUTE, Play, metric, row, said
+
+pytestmark = pytest.mark.slow
+
+FIELDS = {"metrics": {"solved": metric("solved", "mean", "mean", "increase")}, "guardrailMetrics": []}
+
+
+class JudgedPlay(Play):
+    """Control solves 60% of its tasks."""
+
+    def __init__(self, root, *, has_flag=True):
+        super().__init__(root, **FIELDS)
+        self.has_flag = has_flag
+        self.tasks = [*self.units(0, 2, 1_200)]
+        for task in self.tasks:
+            self.expose(*task)
+
+    def score(self, candidate, *, count=None, delay=MINUTE, version=None):
+        for number, (day, unit, variation) in enumerate(self.tasks[:count]):
+            solved = number % 20 < 20 * (candidate if variation == "candidate" else 0.6)
+            fields = {"event": "done", "eventId": "score", "solved": solved, VERSION_MARKER: version}
+            self.send("outcomes", day + delay, unit, variation if self.has_flag else None, **fields)
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+def test_corrections_hold_a_false_win_until_they_have_a_version(tmp_path, has_flag):
+    play = JudgedPlay(tmp_path, has_flag=has_flag)
+    play.score(1)
+    play.work()
+    play.score(0.55)
+    play.score(1)  # a retry of the first copies
+    result = play.read()
+    assert row(result).value > 0.7
+    assert (result.next_step != "expand", row(result).cause) == (True, "doubted_ids")
+    assert "a higher evidence.version" in said(result)
+
+    final = "SELECT sum(metrics['solved']), (SELECT count(*) FROM unjoined WHERE is_dead_letter) FROM facts"
+    before = play.ask(final)
+    play.score(0.55, version=1)
+    result = play.read()
+    assert row(result).value == pytest.approx(0.55, abs=0.03)
+    assert "eventId" not in str(result.proofs)
+    assert play.ask(final) == before
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "version", "delay"),
+    [(0.55, 1, None, MINUTE), (1, 0.55, 0, MINUTE), (1, 0.55, None, 30 * MINUTE)],
+    ids=["the last copy wins", "equal versions", "a later timestamp"],
+)
+def test_a_win_must_hold_with_either_copy(tmp_path, first, last, version, delay):
+    play = JudgedPlay(tmp_path)
+    play.score(first, version=version)
+    play.score(last, version=version, delay=delay)
+    result = play.read(close=False)
+    assert (result.next_step != "expand", row(result).cause) == (True, "doubted_ids")
+
+
+def test_a_late_correction_is_no_dead_letter_and_the_audit_accepts_that():
+    lab = busy_lab()
+    letters = len(lab.sent)
+    lab.publish("outcomes", outcome("u1", 2, eventId="score", **{VERSION_MARKER: 1}))
+    lab.checkpoint(lab.reader(), close=True)
+    assert [row["reason"] for row in lab.rows("unjoined") if row["event_id"] == "score"] == ["late"]
+    assert not [letter for letter in lab.sent[letters:] if b"score" in letter.value]
+    assert wrong(audited(lab)) == {}
+
+
+def test_retries_and_a_few_differing_copies_hold_nothing_back(tmp_path):
+    play = JudgedPlay(tmp_path)
+    play.score(0.8)
+    play.score(0.8)
+    play.score(0, count=30)
+    assert play.read().next_step == "expand"
