@@ -56,7 +56,8 @@ def test_sql_and_the_kernel_count_the_same_copy(with_copies):
 
 def test_rules_and_their_queries_count_the_same_copy(with_copies):
     rules = {"threshold": {"metric": "paid", "above": 9, "window": "3d"}}
-    [detector] = detectors_of(with_copies.contract(rollbackWhen=rules, factWindow=None))
+    metrics = {"solved": SOLVED, "paid": PAID | {"missing": 0}}
+    [detector] = detectors_of(with_copies.contract(rollbackWhen=rules, metrics=metrics))
     start = to_microseconds(BEGIN)
     history = read_history(with_copies.root, [detector], with_copies.contract().version, 0, start + 4 * DAY)
     watches = detector.watch(history.observations[detector.name], TimeRange(start + 3 * DAY - HOUR, start + 3 * DAY))
