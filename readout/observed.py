@@ -160,6 +160,9 @@ class SourceCoverage:
     pending_units: int = 0
     """Units whose window has not ended."""
     stop: SourceStop | None = None
+    unstored_field: str | None = None
+    stored_since: datetime | None = None
+    """Units that entered earlier are left out, because the lake lacks the `unstored_field` of their events."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -385,6 +388,8 @@ class RecordLosses:
     """How many of the `unrelayed` records may be exposures."""
     unrelayed_readings: Mapping[str, int] = field(default_factory=dict)
     """For each metric: how many of the `unrelayed` records may be its readings."""
+    is_lake_late: bool = False
+    """Whether the lake began after the phase, when Kafka had deleted older records."""
 
 
 @dataclass(frozen=True, slots=True)

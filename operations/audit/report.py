@@ -11,7 +11,7 @@ from contracts.times import format_time
 from sinks.committing.manifest import Gap
 from sinks.storage import DAMAGED_FILE_FIX
 
-_DEFECT: Final = "report this output as a defect; a new lake that reads the topics again has the right rows"
+_DEFECT: Final = "report this output as a defect; keep the lake, since Kafka may no longer have all its records"
 _LOST_FILE: Final = f"{DAMAGED_FILE_FIX}; for a file in segments/, evidence topics adopt records the loss and continues"
 
 _COUNTED_NOUNS: Final = ("manifest", "contract", "file", "total", "unit", "offset", "fact")

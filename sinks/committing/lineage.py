@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from contracts.durations import Instant
 from contracts.errors import DamagedFile, Fenced, LakeError
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest, staging_prefix
 from sinks.folders import Folder
@@ -177,18 +178,24 @@ def _parse(name: str, content: bytes) -> Manifest:
     return manifest
 
 
-def open_lake(storage: Storage, new_id: Callable[[], str]) -> str:
-    """Return the lake's ID; create the lake with the ID `new_id()` if there is none.
+def open_lake(storage: Storage, new_id: Callable[[], str], now: Instant | None = None) -> str:
+    """Return the lake's ID; create the lake with the ID `new_id()` if there is none, and record the time `now`.
 
     Workers that create it at the same time return the same ID. Raises `DamagedFile` if the ID cannot be read.
     """
     try:
         data = storage.read(LAKE_FILE)
     except FileNotFoundError:
-        data = (json.dumps({"lake_id": new_id(), "schema_version": SCHEMA_VERSION}) + "\n").encode()
+        data = (json.dumps({"lake_id": new_id(), "schema_version": SCHEMA_VERSION, "created_at": now}) + "\n").encode()
     # Do this even for an existing lake, because it tests that the storage supports conditional writes.
     storage.create_once(LAKE_FILE, data)
     return read_lake_id(storage)
+
+
+def read_creation_time(storage: Storage) -> Instant | None:
+    """Return when a worker created the lake; None if another command did, or a version up to 0.10.0."""
+    created_at = json.loads(storage.read(LAKE_FILE)).get("created_at")
+    return created_at if isinstance(created_at, int) else None
 
 
 def read_lake_id(storage: Storage) -> str:

@@ -1,6 +1,6 @@
 """Finds the time range in which each metric's data is complete.
 
-Earlier data was deleted by retention, and data after the watermark may still arrive.
+Earlier data was deleted by retention or was never stored, and data after the watermark may still arrive.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -15,6 +15,7 @@ from contracts.flags import Metric
 from sinks.formats.arrays import Integers
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.silences import find_silences
+from unit_metrics.history.stored_fields import UnstoredField, find_unstored_field
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.metrics import EventName, is_stored_in_facts
 from unit_metrics.lake.records import LakeRecords
@@ -60,6 +61,8 @@ class DataHorizon:
     """The events that have come without a flag."""
     missing_days: Mapping[str, Sequence[TimeSpan]]
     """For each metric with a window of over a day, the days on which its source has no rows."""
+    unstored: Mapping[str, UnstoredField]
+    """For each metric that reads a field which workers did not store at first."""
 
     @classmethod
     def read(cls, reader: SnapshotReader, history: ExperimentHistory) -> Self:
@@ -85,6 +88,7 @@ class DataHorizon:
                 metric.name: _find_missing_days(_rows_by_day(metric, history, tables), history)
                 for metric in long_metrics
             },
+            unstored=_find_unstored_fields(reader, history),
         )
 
     def known_until(self, metric: Metric) -> Integers:
@@ -100,6 +104,11 @@ class DataHorizon:
         return self.by_table[metric.name] if metric.table else int(self.by_partition.min())
 
     def known_since(self, metric: Metric, history: ExperimentHistory) -> Instant:
+        """Return the earliest entry time for which the lake has all that a metric reads."""
+        unstored = self.unstored.get(metric.name)
+        return max(self.kept_since(metric, history), unstored.until if unstored else 0)
+
+    def kept_since(self, metric: Metric, history: ExperimentHistory) -> Instant:
         """Return the earliest entry time for which retention has kept a metric's events, or facts with its value."""
         if metric.table:
             return self.events_since if metric.table.traces_of else 0
@@ -112,6 +121,12 @@ class DataHorizon:
             if version.used and not is_stored_in_facts(metric, version.contract)
         ]
         return min(self.events_since, max(ends_of_versions_without_metric, default=0))
+
+
+def _find_unstored_fields(reader: SnapshotReader, history: ExperimentHistory) -> dict[str, UnstoredField]:
+    used = {contract: span for contract, _, span in history.versions if span and span.until > history.span.since}
+    fields = {metric.name: find_unstored_field(reader, metric, used) for metric in history.contract.plain_metrics}
+    return {name: field for name, field in fields.items() if field}
 
 
 def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory) -> Integers:

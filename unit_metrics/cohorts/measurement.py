@@ -101,9 +101,9 @@ def measure(cohort: Cohort, metric: Metric | RatioMetric, *, so_far: bool = Fals
         return _combine_ratio(cohort, numerator, denominator)
 
     interrupted = [] if so_far else _find_interrupted(cohort, metric)
-    deleted = TimeSpan(0, cohort.horizon.known_since(metric, cohort.history))
+    unknown = TimeSpan(0, cohort.horizon.known_since(metric, cohort.history))
     last_due_entry = cohort.horizon.known_until(metric) - time_until_due(metric, so_far=so_far)
-    rule = _DueRule(metric, [deleted, *interrupted], last_due_entry, _reports_each_step(cohort, metric))
+    rule = _DueRule(metric, [unknown, *interrupted], last_due_entry, _reports_each_step(cohort, metric))
 
     census = cohort.summarise(_take_census, rule)
     due = ControlAndCandidate(census.control.due, census.candidate.due)

@@ -39,7 +39,7 @@ def prove_data_quality(assessment: CandidateAssessment) -> Proof:
         *_lost_record_objections(assessment),
         *_metric_objections(assessment, metrics),
     ]
-    is_complete = not _has_deleted_data(assessment)
+    is_complete = not (_has_deleted_data(assessment) or assessment.observed.losses.is_lake_late)
     remark = "" if doubts else describe_doubted_ids(assessment)
     return Proof("evidence", _summarise(assessment, metrics), objections, is_complete, remark)
 
@@ -56,6 +56,13 @@ def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
     if without_events:
         names = shortlist(without_events)
         yield f"No event has come for {names}, which counts as 0. If that is wrong, check the event name."
+
+    for name, stats in assessment.stats.metrics.items():
+        if stored_since := stats.coverage.stored_since:
+            yield (
+                f"The data for {plain(name)} begins with the units that enter after {moment(stored_since)} UTC: "
+                f"the field {stats.coverage.unstored_field} was not stored before the flag file named it."
+            )
 
     metrics_by_gaps: dict[str, list[str]] = {}
     for name, stats in assessment.stats.metrics.items():
@@ -119,6 +126,8 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
         text = (
             f"Retention has deleted data of the first units. Apart from that, {_describe_missing_records(assessment)}."
         )
+    if added := [metric.name for metric in metrics if assessment.stats.metrics[metric.name].coverage.stored_since]:
+        text += f" That leaves out the first units for {shortlist([*map(plain, added)])}, whose data begins later."
     if unexposed := sum(assessment.unexposed):
         text += f" Units with outcomes before any exposure: {unexposed:,}."
     return text
@@ -136,6 +145,9 @@ def _describe_missing_records(assessment: CandidateAssessment) -> str:
     missing = sum(assessment.refused) + losses.unassigned + losses.unrelayed + assessment.dropped_events
     if assessment.observed.imported is not None:
         return {0: "no row was skipped", 1: "1 row was skipped"}.get(missing, f"{missing:,} rows were skipped")
+    if losses.is_lake_late:
+        late_start = "the lake began after the test, and may lack its first records"
+        return f"{late_start}; {missing:,} more are missing" if missing else late_start
     if losses.expired:
         return f"a gap has lost records, and {missing:,} more are missing" if missing else "a gap has lost records"
     return {0: "no record is missing", 1: "1 record is missing"}.get(missing, f"{missing:,} records are missing")

@@ -10,6 +10,7 @@ from contracts.durations import DAY, Instant
 from contracts.text.formatting import count_of
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
+from readout.observe.data_quality.late_lake import find_time_before_lake
 from readout.observed import RecordLosses
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.population import ExperimentPopulation
@@ -91,7 +92,7 @@ def read_refused(
 
 
 def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> tuple[RecordLosses, list[str]]:
-    """Return the records that the compared phase lacks, and a sentence about its recorded gaps, if there are any.
+    """Return the records that the compared phase lacks, and sentences about its gaps and a late lake.
 
     `entered` is the span from the first to the last entry; None without units.
     """
@@ -110,7 +111,14 @@ def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> t
 
     # The share of the entry time that gaps cover, for the kind of event that has lost the most.
     expired_share = max(lost_time_by_kind.values(), default=0) / entered.length
-    return replace(losses, expired=min(expired_share, 1.0)), [*_describe_gaps(gaps)]
+    notes = [*_describe_gaps(gaps)]
+    if before_lake := find_time_before_lake(population, entered):
+        start, end = (moment(to_datetime(time)) for time in before_lake)
+        notes.append(
+            f"The lake began after the test: Kafka had deleted its older records, so those from {start} to {end} UTC "
+            "may be missing. For the whole test, use the earlier lake or its backup."
+        )
+    return replace(losses, expired=min(expired_share, 1.0), is_lake_late=before_lake is not None), notes
 
 
 def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]:
@@ -143,7 +151,7 @@ def describe_deleted(population: ExperimentPopulation, first_entry: Instant) -> 
         yield f"Units from before {deleted} are not counted: their facts were deleted (EVIDENCE_KEEP_FACTS)."
 
     metrics = history.contract.plain_metrics
-    known_since = {metric.name: horizon.known_since(metric, history) for metric in metrics}
+    known_since = {metric.name: horizon.kept_since(metric, history) for metric in metrics}
     if incomplete := [name for name, since in known_since.items() if since > first_entry]:
         deleted = day(to_datetime(max(known_since.values())))
         names = join_names(label(name).lower() for name in incomplete)
@@ -165,7 +173,7 @@ def lacks_deciding_data(population: ExperimentPopulation, entered: TimeSpan | No
     if entered is None:
         return False
     deciding = [part for metric in contract.all_metrics if metric.role != "other" for part in metric.parts]
-    return any(horizon.known_since(metric, history) > entered.since for metric in deciding)
+    return any(horizon.kept_since(metric, history) > entered.since for metric in deciding)
 
 
 def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> Iterator[str]:

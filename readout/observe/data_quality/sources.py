@@ -14,6 +14,7 @@ from readout.thresholds import MIN_UNITS_FOR_ABSENCE, PLACEHOLDER_SHARE
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.measurement import CohortMeasurement
 from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.cohorts.unit_sets import entry_span
 from unit_metrics.cohorts.values import ReadValues
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.history.attribute_names import read_attribute_names
@@ -78,6 +79,7 @@ def coverage_of(
         pending_units=measured.pending_units,
         stop=next(_stops(measured), None),
     )
+    coverage = _with_unstored_field(coverage, cohort, metric)
 
     # A source is silent if it has no row for any of many units. Without a gap or silence, there is nothing to explain.
     due_units = sum(side.minutes.total for side in measured.due)
@@ -98,6 +100,16 @@ def coverage_of(
             coverage = _with_delivered_rows(coverage, part, delivered)
             if is_silent and isinstance(metric, Metric):
                 return replace(coverage, problem=_join_problem(metric, cohort, measured, delivered))
+    return coverage
+
+
+def _with_unstored_field(coverage: SourceCoverage, cohort: Cohort, metric: Metric | RatioMetric) -> SourceCoverage:
+    """Add since when the lake has all fields of a metric, if any unit entered earlier."""
+    fields = (cohort.horizon.unstored.get(part.name) for part in metric.parts)
+    unstored = max(filter(None, fields), default=None)
+    entered = entry_span(cohort.units)
+    if unstored and entered and entered.since < unstored.until:
+        return replace(coverage, unstored_field=unstored.name, stored_since=to_datetime(unstored.until))
     return coverage
 
 

@@ -92,8 +92,7 @@ class UnitEntry:
         entered_at = min(values_by_entry, default=None)
         if entered_at is None or not has_ended:
             return UnitValue(None, has_ended)
-        are_rows_deleted = entered_at < population.horizon.known_since(metric, population.history)
-        if are_rows_deleted:
+        if entered_at < population.horizon.known_since(metric, population.history):
             return UnitValue(None, has_ended)
 
         reasons = [self._why_left_out(cohort, metric, entered_at) for cohort in self._cohorts(metric.unit)]

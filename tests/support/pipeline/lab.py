@@ -111,6 +111,7 @@ class Lab:
     now: int = NOON
     partition: int = 0
     partitions: int = 1
+    first_offset: int = 0  # Kafka has deleted the earlier records of each log
     _ids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
 
     def clock(self) -> int:
@@ -128,7 +129,7 @@ class Lab:
         for each in self.contracts:
             ContractStore(storage).save(each)
         settings = SETTINGS.model_copy(update={"allowed_lateness": self.lateness, "memory_limit": self.memory})
-        first = new_partition(self.partition, self.partitions)
+        first = new_partition(self.partition, self.partitions, self.first_offset)
         writer = LocalWorker(storage, settings, self.clock, self.new_id, self.sent.append, first, self.decode_bytes)
         writer.use(ContractBook(self.contracts))
         writer.checkpointer = replace(writer.checkpointer, on_step=on_step, on_close=self.published.append)
@@ -198,11 +199,16 @@ class Lab:
         return fates
 
 
-def new_partition(number: int = 0, partitions: int = 1) -> Manifest:
-    """Return the manifest before the first checkpoint of a partition whose topics begin at offset 0."""
+def new_partition(number: int = 0, partitions: int = 1, first: int = 0) -> Manifest:
+    """Return the manifest before the first checkpoint of a partition whose topics begin at offset `first`."""
     topics: dict[str, TopicState] = {
         kind: TopicState(
-            name=topic, topic_id=topic, partitions=partitions, first_offset=0, next_offset=0, closed_offset=0
+            name=topic,
+            topic_id=topic,
+            partitions=partitions,
+            first_offset=first,
+            next_offset=first,
+            closed_offset=first,
         )
         for topic, kind in TOPICS.items()
     }

@@ -1,0 +1,62 @@
+"""A field that workers did not store is unknown. A field that they stored anyway counts for the whole test."""
+# ruff: noqa: S608 - our own queries
+
+import pytest
+
+from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row, said
+
+pytestmark = pytest.mark.slow
+
+
+def happened(event="closed", **where):
+    return metric(None, "proportion", "happened", "increase", event=event, where=where)
+
+
+UNSTORED = {
+    "negated": happened(status={"not": "escalated"}),
+    "absent": happened(error=None),
+    "listed": happened(status="solved"),
+    "mixed": happened(code={"not": "timeout"}),
+    "flagless": happened("billed", status={"not": "escalated"}),
+    "unlisted": happened(team={"not": "humans"}),
+    "defaulted": metric("mapped", "proportion", "last", "increase", event="closed", default=1),
+}
+STORED = {
+    "number": happened(escalated={"not": True}),
+    "flagless_number": happened("billed", escalated=None),
+    "attribute": happened(queue={"not": "humans"}),
+    "omitted": metric("ok", "proportion", "last", "increase", event="closed", default=0),
+}
+ESCALATED = {"status": "escalated", "error": "gave up", "code": "timeout", "escalated": True}
+
+
+def serve(play, since, **more):
+    """Let the candidate escalate every second ticket, and control every tenth."""
+    for number in range(400):
+        day, unit, variation = since + number / 200, f"{since}-{number}", ("control", "candidate")[number % 2]
+        play.call(day, unit, variation, 0.9 if number % 2 else 0.4)
+        fields = {"status": "solved", "code": 200, "ok": True}
+        if number % 4 == 1 or number % 20 == 0:
+            fields = ESCALATED | {"attributes": {"queue": "humans", "team": "humans"}} | more
+        play.send("outcomes", day + MINUTE, unit, variation, event="closed", **fields)
+        play.send("outcomes", day + MINUTE, unit, None, event="billed", **fields)
+
+
+def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_path):
+    play = Play(tmp_path, attributes=["queue"])
+    serve(play, 0)
+    play.edit(metrics={"solved": SOLVED} | UNSTORED | STORED, guardrailMetrics=["negated"])
+    result = play.read()
+    assert result.next_step == "continue"
+    assert [name for name in UNSTORED | STORED if row(result, name).value is None] == [*UNSTORED]
+    assert "UTC: the field status was not stored" in said(result)
+
+    serve(play, 2, mapped=False)
+    result = play.read()
+    assert row(result, "negated").verdict == "worse"
+    for name in UNSTORED | STORED:
+        assert (row(result, name).control_value, row(result, name).value) == pytest.approx((0.9, 0.5), abs=0.02), name
+    assert said(result).count("was not stored") == len(UNSTORED)
+
+    for view in ("units_route", "comparison_route"):
+        assert play.ask(f"SELECT count(negated), count(number) FROM {view} WHERE unit_id LIKE '0-%'") == [(0, 400)]
