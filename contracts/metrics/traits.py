@@ -4,7 +4,7 @@ from typing import Final
 
 from contracts.flags import Metric
 from contracts.metrics.aggregates import aggregate_traits
-from contracts.metrics.conditions import Condition
+from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.request_fields import COST_FIELD
 from contracts.wire.spellings import call_field
@@ -16,6 +16,12 @@ PRICE_FIX: Final = (
 """The two ways out for calls without a price. The readout and the doctor give the same advice."""
 
 TOKENS_FIX: Final = "in a stream, request the usage with include_usage in stream_options"
+
+
+def custom_conditions(metric: Metric) -> list[Condition]:
+    """Return the conditions on a service's own fields: not on a table, nor on a guardrail event's standard fields."""
+    standard = ("value", *GUARDRAIL_CONDITION_FIELDS) if metric.reads == "guardrail" else ()
+    return [] if metric.table else [condition for condition in metric.where if condition.field not in standard]
 
 
 def needs_usage(metric: Metric) -> bool:

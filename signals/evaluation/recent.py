@@ -9,8 +9,10 @@ import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from signals.evaluation.new_events import SEGMENTS_SOURCE, UNIT_EVENTS_SOURCE, EventFilter, NewEvents, ReadPosition
+from signals.evaluation.stored_texts import with_stored_texts
 from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.unit_values.observations import EventArrays, concatenate
+from sinks.committing.contract_store import ContractStore
 from sinks.committing.manifest import Manifest
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers
 from sinks.storage import Storage
@@ -133,6 +135,7 @@ class RecentEvents:
         is_clustered: bool = False,
     ) -> None:
         self._storage = storage
+        self._contracts = ContractStore(storage)
         self._max_events = max_events
         self._max_lookback = max_lookback
         self._buffers: dict[Detector[Any], _RuleBuffer] = {}
@@ -221,7 +224,7 @@ class RecentEvents:
             for detector, cache_key in cache_keys.items():
                 try:
                     if cache_key not in observed:
-                        observed[cache_key] = detector.observe(rows)
+                        observed[cache_key] = detector.observe(with_stored_texts(detector, rows, self._contracts))
                 except Exception as error:  # noqa: BLE001 - raised by `raise_error`
                     self._errors[detector] = error
                 else:

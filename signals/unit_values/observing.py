@@ -70,6 +70,8 @@ def required_columns(metric: Metric | RatioMetric) -> set[str]:
     for part in metric.parts:
         if part.where or part.unit:
             columns.add("attributes")
+        if part.where:
+            columns.add("contract_version")
         if part.reads == "guardrail":
             columns |= {"guardrail", *GUARDRAIL_CONDITION_FIELDS}
         if part.table:

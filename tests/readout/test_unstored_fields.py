@@ -3,7 +3,11 @@
 
 import pytest
 
-from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row, said
+from contracts.times import to_microseconds
+from signals.evaluation.recent import RecentEvents
+from signals.rules.kinds import detectors_of
+from sinks.committing.lineage import newest_manifests
+from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, said
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +64,17 @@ def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_
 
     for view in ("units_route", "comparison_route"):
         assert play.ask(f"SELECT count(negated), count(number) FROM {view} WHERE unit_id LIKE '0-%'") == [(0, 400)]
+
+
+def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
+    play = Play(tmp_path)
+    serve(play, 0)
+    rules = {name: {"metric": name, "below": 0.5, "window": "1h"} for name in ("negated", "flagless", "number")}
+    play.edit(metrics={"solved": SOLVED} | UNSTORED | STORED, guardrailMetrics=[], rollbackWhen=rules)
+    serve(play, 2)
+    play.work()
+
+    detectors = detectors_of(play.contract())
+    observed = RecentEvents(play.storage).read(newest_manifests(play.storage), detectors, to_microseconds(at(0)))
+    units = {detector.name: len(detector.units(observed[detector], 0).arrivals) for detector in detectors}
+    assert units == {"negated": 400, "flagless": 400, "number": 800}

@@ -78,7 +78,7 @@ class ReadingConverter:
         """The events to pass to `convert_events`. An event with a flag counts only for its assigned unit."""
         events = self.sources[0]
         has_conditions = any(column.metric.where for column in events.columns)
-        columns = _EVENT_COLUMNS + _CONDITION_COLUMNS if has_conditions else _EVENT_COLUMNS
+        columns: tuple[str, ...] = _EVENT_COLUMNS + _CONDITION_COLUMNS if has_conditions else _EVENT_COLUMNS
         if self.is_recount:
             columns += ("generation", "offset")
         kinds = () if events.unit else OUTCOME_KINDS

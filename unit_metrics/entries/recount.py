@@ -234,7 +234,8 @@ def _find_replaced(readings: pa.Table) -> Integers:
     arrival = readings["arrival"].to_numpy()
     rows = _find_copies(readings, arrival < 0)
     _, event = np.unique(readings["copy"].to_numpy()[rows], return_inverse=True)
-    return rows[arrival[rows] > min_by_group(arrival[rows], event, len(rows))[event]]
+    is_replaced: Booleans = arrival[rows] > min_by_group(arrival[rows], event, len(rows))[event]
+    return rows[is_replaced]
 
 
 def _as_integers(column: pa.ChunkedArray) -> Integers:

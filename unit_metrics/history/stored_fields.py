@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from contracts.durations import Instant
 from contracts.flags import Contract, Metric
-from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
+from contracts.metrics.traits import custom_conditions
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.conditions import in_entries, number_sql
 from unit_metrics.lake.templates import render
@@ -49,10 +49,10 @@ def find_unstored_field(
 
 
 def _list_fields(metric: Metric, versions: list[Contract]) -> Iterator[AddedField]:
-    for condition in metric.where:
-        if metric.reads == "outcome" or condition.field not in GUARDRAIL_CONDITION_FIELDS:
-            unaware = [version for version in versions if condition.field not in version.named_fields]
-            yield AddedField(condition.field, len(condition.quoted_numbers) == len(condition.texts), unaware)
+    for condition in custom_conditions(metric):
+        unaware = [version for version in versions if condition.field not in version.named_fields]
+        may_be_number = len(condition.quoted_numbers) == len(condition.texts)
+        yield AddedField(condition.field, may_be_number, unaware)
 
     if metric.field and metric.default is not None:
         unaware = [version for version in versions if not _reads_field(version, metric)]
