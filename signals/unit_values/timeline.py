@@ -50,7 +50,7 @@ class MetricTimeline:
         by_part = []
         for number, part in enumerate(self.metric.parts):
             readings = events.at(~events.is_exposure & (events.label == number))
-            readings = deduplicate_readings(readings, self.contract.window_us)
+            readings = deduplicate_readings(readings, self.contract.window.maximum)
             readings = combine_steps(part, self.exposures, readings)
             by_part.append(readings.at(readings.value != IGNORED))
         return by_part
