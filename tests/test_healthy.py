@@ -56,6 +56,10 @@ CATALOGUE = {
     "a purchase among page views": Habits(
         shop_events=lambda buys: [{}, {"purchased": True} if buys else {}, {}], shop_metric=PURCHASED
     ),
+    "a text that only some outcomes have, and a version in all": Habits(
+        shop_events=lambda buys: [{"eventId": "cart", "evidence.version": 0} | ({} if buys else {"status": "left"})],
+        shop_metric={"where": {"status": {"not": "left"}}, "kind": "proportion", "aggregate": "happened"},
+    ),
     "an optional rating": Habits(
         shop_events=lambda buys: [{"rating": 5} if buys else {}],
         shop_metric={"field": "rating", "kind": "mean", "aggregate": "mean"},

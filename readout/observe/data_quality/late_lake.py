@@ -42,7 +42,8 @@ def find_time_before_lake(population: ExperimentPopulation, entered: TimeSpan) -
 
 def _began_after_deletion(manifest: Manifest) -> bool:
     """Return whether Kafka had deleted exposures before the partition was first read. Later losses are gaps."""
-    return any(log.first_offset for log in manifest.logs() if log.generation == 1 and log.kind == "exposure")
+    first_logs = (log for log in manifest.logs() if log.generation == 1)
+    return any(log.first_offset > 0 for log in first_logs if log.kind == "exposure")
 
 
 def _oldest_event_time(manifest: Manifest) -> Instant:
