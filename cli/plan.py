@@ -139,7 +139,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
-    from readout.format import join_names, label, unit_name  # noqa: PLC0415
+    from readout.format import join_names, label, metric_label, unit_name  # noqa: PLC0415
     from readout.show.terminal_tables import make_table  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)
@@ -149,7 +149,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     for metric in result.metrics:
         unit = measured_in[metric.name]
         table.add_row(
-            Text(label(metric.name, metric.quantile)),
+            Text(metric_label(contract.metric(metric.name))),
             Text(_format_value(metric.control, metric, unit)),
             Text(_format_difference(metric.change.amount, metric, unit)),
             f"{metric.units:,}" if metric.units else "–",

@@ -37,13 +37,13 @@ from contracts.flag_files.fields import (
 )
 from contracts.flag_files.model_names import model_name_pattern
 from contracts.flag_files.reader import read_flag_file
-from contracts.metrics.aggregates import Aggregate, aggregate_traits
+from contracts.metrics.aggregates import AGGREGATES, CALL_AGGREGATES, Aggregate, aggregate_traits
 from contracts.metrics.conditions import Condition
 from contracts.metrics.margins import Margin
 from contracts.metrics.request_fields import COST_FIELD, StepRule, step_rule_of
 from contracts.metrics.windows import MetricWindow
 from contracts.releases.plan import ReleasePlan
-from contracts.text.formatting import count_of
+from contracts.text.formatting import count_of, plural
 from contracts.times import MAX_TIME, to_microseconds
 from contracts.wire.forms import as_text
 from contracts.wire.markers import UNREADABLE_PREFIX
@@ -64,6 +64,7 @@ _MEASURES: Final = {
     "hours": "h",
     **{currency.lower(): currency for currency in ("USD", "EUR", "GBP")},
 }
+_COMBINED_VALUES: Final = {"mean": "means", "sum": "totals", "max": "maxima", "min": "minima"}
 ROUTE_DIMENSIONS: Final[Mapping[str, str]] = {
     "model_route": "modelRoute",
     "prompt_version": "promptVersion",
@@ -189,7 +190,7 @@ class Metric:
     """The attribute of exposures that names the metric's unit, such as `customer_id`; None for the assigned unit."""
     table: Table | None = None
     per_call: bool = False
-    """Whether readouts compare single events (`aggregate: each`). Facts hold the mean of a unit's events."""
+    """Whether readouts compare single events (`each`, `each_weighted`). Facts hold the mean of a unit's events."""
     where: tuple[Condition, ...] = ()
     """The conditions that an event must meet to count."""
     after_us: Duration = 0
@@ -212,6 +213,10 @@ class Metric:
     """How the steps of a request become one value, if the metric reads the call outcome."""
     default: float | None = dataclasses.field(default=None, repr=False)
     """The value of the field in an outcome that lacks it; None if such an outcome does not count."""
+    shares_unit_weight: bool = dataclasses.field(default=False, repr=False)
+    """Whether a unit's calls share one weight (`each_weighted`): each of a bot's 1,000 requests weighs 1/1,000."""
+    quantile_of: str | None = dataclasses.field(default=None, repr=False, compare=False)
+    """For a quantile whose values each combine a unit's events: what the values are, such as "users' means"."""
 
     def read(self, values: Mapping[str, float]) -> float | None:
         """Return the metric's field among an event's values, or else its default; 1 if the metric has no field."""
@@ -225,6 +230,18 @@ class Metric:
     @property
     def window(self) -> MetricWindow:
         return MetricWindow(self.minimum_window_us or self.window_us, self.window_us)
+
+    @property
+    def weighs_by_calls(self) -> bool:
+        """Whether a unit's weight grows with its number of calls (`aggregate: each`)."""
+        return self.per_call and not self.shares_unit_weight
+
+    @property
+    def written_aggregate(self) -> str:
+        """The aggregate as the flag file names it."""
+        if self.per_call:
+            return "each_weighted" if self.shares_unit_weight else "each"
+        return self.aggregate
 
     @property
     def min_event_age(self) -> Duration:
@@ -250,7 +267,10 @@ class RatioMetric:
 
     kind: ClassVar[Literal["ratio"]] = "ratio"
     quantile: ClassVar[None] = None
+    quantile_of: ClassVar[None] = None
     per_call: ClassVar[bool] = False
+    shares_unit_weight: ClassVar[bool] = False
+    weighs_by_calls: ClassVar[bool] = False
 
     @property
     def parts(self) -> tuple[Metric, ...]:
@@ -632,7 +652,7 @@ def _build_metrics(experiment: Experiment, flag: Flag) -> tuple[Metric | RatioMe
     roles[experiment.primary_metric] = "primary"
     definitions = [(name, definition, roles.get(name, "other")) for name, definition in experiment.metrics.items()]
     metrics = {
-        name: _build_metric(name, definition, role, flag.key, call_event)
+        name: _build_metric(name, definition, role, flag, call_event)
         for name, definition, role in definitions
         if isinstance(definition, MetricDefinition)
     }
@@ -651,14 +671,14 @@ def _build_metrics(experiment: Experiment, flag: Flag) -> tuple[Metric | RatioMe
     )
 
 
-def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key: str, call_event: str) -> Metric:
+def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Flag, call_event: str) -> Metric:
     reads: MetricSource = "table" if definition.columns else "guardrail" if definition.guardrail else "outcome"
     fields = {
         "outcome": definition.field,
         "guardrail": "value",
         "table": definition.columns.value if definition.columns else None,
     }
-    aggregate: Aggregate = "mean" if definition.aggregate == "each" else definition.aggregate
+    aggregate: Aggregate = definition.aggregate if definition.aggregate in AGGREGATES else "mean"
     has_amounts = (
         definition.kind != "proportion"
         and aggregate_traits(aggregate).reads_values
@@ -675,23 +695,35 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag_key:
         field=fields[reads],
         kind=definition.kind,
         aggregate=aggregate,
-        per_call=definition.aggregate == "each",
+        per_call=definition.aggregate in CALL_AGGREGATES,
+        shares_unit_weight=definition.aggregate == "each_weighted",
         window_us=definition.window,
         minimum_window_us=definition.minimum_window,
         goal=definition.goal,
         quantile=definition.quantile,
+        quantile_of=_describe_quantile_values(definition, flag),
         role=role,
         reads=reads,
         missing=missing,
         default=None if definition.default is None else float(definition.default),
         margin=definition.margin,
         unit=definition.unit,
-        table=_build_table(definition, flag_key),
+        table=_build_table(definition, flag.key),
         where=conditions,
         after_us=definition.after or 0,
         measured_in=measured_in,
         step_rule=step_rule_of(call_field(definition.field), aggregate) if reads_calls else None,
     )
+
+
+def _describe_quantile_values(definition: MetricDefinition, flag: Flag) -> str | None:
+    """Return a phrase such as "users' means" for a quantile that could be mistaken for a quantile of single events."""
+    values = _COMBINED_VALUES.get(definition.aggregate)
+    if definition.quantile is None or values is None:
+        return None
+    assigned_unit = flag.assignment.unit if flag.assignment else None
+    unit = unit_kind(definition.unit or assigned_unit or "unit").replace("_", " ")
+    return f"{plural(unit)}' {values}"
 
 
 def _unit_from_field_name(field: str | None) -> str | None:

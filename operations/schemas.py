@@ -115,7 +115,7 @@ def _metrics(contracts: Iterable[Contract], number: Schema) -> Schema:
     for contract in contracts:
         for metric in contract.fact_metrics:
             if metric.field is not None and metric.field not in known:
-                reader = f"{metric.name} of {contract.flag_key} ({metric.kind}, {metric.aggregate})"
+                reader = f"{metric.name} of {contract.flag_key} ({metric.kind}, {metric.written_aggregate})"
                 fields.setdefault(metric.field, []).append(reader)
     return {name: {**number, "description": f"Read by {'; '.join(by)}."} for name, by in sorted(fields.items())}
 
@@ -192,7 +192,7 @@ _METRIC_RULES: Final[tuple[Schema, ...]] = (
     {
         "if": _has("kind", {"const": "quantile"}),
         "then": _has("quantile", {"type": "number"}),
-        "else": {"properties": {"quantile": {"type": "null"}}},
+        "else": {"properties": {"quantile": {"type": "null"}, "aggregate": {"not": {"const": "each_weighted"}}}},
     },
 )
 

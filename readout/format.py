@@ -6,7 +6,7 @@ from datetime import UTC, date, datetime, timedelta
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from contracts.flags import unit_kind
+from contracts.flags import Metric, RatioMetric, unit_kind
 from contracts.text.formatting import amount, in_unit, plural
 from readout.live_result import ProvisionalMetric
 from readout.result import EffectRow
@@ -21,9 +21,18 @@ def plain(name: str) -> str:
     return name.replace("_", " ").strip()
 
 
-def label(name: str, quantile: float | None = None) -> str:
-    """Return a metric's name as a label, such as "Latency, p95"."""
-    return capitalize_first(plain(name)) + (f", p{quantile * 100:g}" if quantile else "")
+def label(name: str) -> str:
+    """Return a metric's name as a label, such as "Human correction"."""
+    return capitalize_first(plain(name))
+
+
+def metric_label(metric: Metric | RatioMetric | EffectRow | ProvisionalMetric) -> str:
+    """Return a metric's label with its quantile, such as "Latency, p95" or "Latency, p95 of users' means"."""
+    if metric.quantile is None:
+        return label(metric.name)
+    text = f"{label(metric.name)}, p{metric.quantile * 100:g}"
+    values = getattr(metric, "quantile_of", None)  # the scores of a gate lack this field
+    return f"{text} of {values}" if values else text
 
 
 def capitalize_first(text: str) -> str:

@@ -47,6 +47,8 @@ class ProvisionalMetric(Struct, frozen=True, kw_only=True):
     """One source, or two for a ratio."""
     is_share: bool = False
     """Whether a mean is shown as a percentage, because its values are shares."""
+    quantile_of: str | None = None
+    """What the values of a quantile are, such as "users' means"; null for single events."""
 
 
 class RequestSummary(Struct, frozen=True):

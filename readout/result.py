@@ -301,6 +301,8 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     """For a metric with a `minimumWindow`: the seconds after a unit's first exposure in which later visits count."""
     remedy: str | None = None
     """For an open metric of an A/B test: suggestions for reducing the number of units that it needs."""
+    quantile_of: str | None = None
+    """What the values of a quantile are, such as "users' means"; null for single events."""
 
     @property
     def counts_later_visits(self) -> bool:
@@ -316,6 +318,7 @@ class SegmentRow(EffectRow, frozen=True, kw_only=True):
     treatment_value: float | None
     total_units: int = 0
     """The segment's units in both variations."""
+    quantile_of: str | None = None
 
 
 class HarmRow(Struct, frozen=True, kw_only=True):

@@ -1,6 +1,6 @@
 """Measures the readout's intervals alone: false verdicts, false passes of guardrails, and the units for 80% power.
 
-python -m benchmarks.error_rates.intervals [--experiments N] [--small] [--tails CSV:COLUMN ...]
+python -m benchmarks.error_rates.intervals [--experiments N] [--units N] [--small] [--requests] [--tails CSV:COLUMN ...]
 
 `benchmarks.releases` measures whole releases, but is too slow to give such precise rates.
 """
@@ -41,10 +41,24 @@ class Kind(NamedTuple):
     kind: str
     draw: Callable[[np.random.Generator, int], np.ndarray]
     quantile: float | None = None
+    draw_requests: Callable[[np.random.Generator, np.ndarray], np.ndarray] | None = None
+    """For `aggregate: each_weighted`: draws each unit's number of requests, given its typical value."""
 
     @property
     def metric(self) -> Metric:
-        return Metric("m", "done", "m", self.kind, "last", 0, "increase", self.quantile, role="primary")
+        metric = Metric("m", "done", "m", self.kind, "last", 0, "increase", self.quantile, role="primary")
+        return replace(metric, per_call=True, shares_unit_weight=True) if self.draw_requests else metric
+
+    def values(self, rng: np.random.Generator, drawn: np.ndarray, factors: np.ndarray | float = 1) -> GroupValues:
+        """Return the units' values times `factors`. The values of requests scatter around that of their unit."""
+        everyone = np.ones(len(drawn), bool)
+        values = GroupValues(everyone, everyone, drawn * factors)
+        if self.draw_requests is None:
+            return values
+        counts = self.draw_requests(rng, drawn)
+        requests = np.repeat(values.total, counts) * rng.lognormal(0, 0.4, counts.sum())
+        milliseconds = requests.clip(0, 60_000).astype(np.uint16)
+        return replace(values, calls=pa.ListViewArray.from_arrays(counts.cumsum() - counts, counts, milliseconds))
 
 
 def _share(rate: float) -> Kind:
@@ -65,6 +79,28 @@ KINDS: Final = {
 }
 
 
+def _typical_latency(rng, size):
+    return 1_500 * rng.lognormal(0, 0.35, size)
+
+
+def _uneven_requests(rng, latencies):
+    return np.ceil(3 * rng.lognormal(0, 1.5, len(latencies))).astype(int)
+
+
+def _slow_bots(rng, latencies):
+    """Let the slowest 1% of the users send 2,000 requests each, which is two thirds of all requests."""
+    return np.where(latencies > np.quantile(latencies, 0.99), 2_000, _uneven_requests(rng, latencies))
+
+
+_REQUEST_COUNTS: Final = {
+    "one request per user": lambda _, latencies: np.ones(len(latencies), int),
+    "15 requests per user": lambda _, latencies: np.full(len(latencies), 15),
+    "uneven use": _uneven_requests,
+    "uneven use and slow bots": _slow_bots,
+}
+REQUEST_KINDS: Final = {name: Kind("quantile", _typical_latency, 0.95, draw) for name, draw in _REQUEST_COUNTS.items()}
+
+
 def false_verdicts(kind: Kind, split: float, *, experiments: int, units: int, looks: int) -> float:
     """Return the share of A/A tests in which any look, or the final analysis, calls the candidate better or worse."""
     rng = np.random.default_rng(1)
@@ -73,7 +109,7 @@ def false_verdicts(kind: Kind, split: float, *, experiments: int, units: int, lo
     def has_verdict() -> bool:
         values = kind.draw(rng, units)
         is_candidate = rng.random(units) < split
-        verdicts = _verdicts(kind.metric, values, is_candidate, looks, standards)
+        verdicts = _verdicts(kind.metric, kind.values(rng, values), is_candidate, looks, standards)
         return any(verdict in {"better", "worse"} for verdict in verdicts)
 
     return sum(has_verdict() for _ in range(experiments)) / experiments
@@ -93,10 +129,10 @@ def false_passes(kind: Kind, split: float, *, experiments: int, units: int, look
         values = kind.draw(rng, units)
         is_candidate = rng.random(units) < split
         if kind.kind == "proportion":  # control loses some of its yeses
-            values *= is_candidate | (rng.random(units) * (1 + _MARGIN.amount) < 1)
+            factors = is_candidate | (rng.random(units) * (1 + _MARGIN.amount) < 1)
         else:
-            values *= 1 + _MARGIN.amount * is_candidate
-        verdicts = _verdicts(metric, values, is_candidate, looks, standards)
+            factors = 1 + _MARGIN.amount * is_candidate
+        verdicts = _verdicts(metric, kind.values(rng, values, factors), is_candidate, looks, standards)
         return any(verdict in GOOD_VERDICTS for verdict in verdicts)
 
     return sum(has_passed() for _ in range(experiments)) / experiments
@@ -104,16 +140,14 @@ def false_passes(kind: Kind, split: float, *, experiments: int, units: int, look
 
 def _verdicts(
     metric: Metric,
-    totals: np.ndarray,
+    values: GroupValues,
     is_candidate: np.ndarray,
     looks: int,
     standards: tuple[ComparisonCriteria, ComparisonCriteria],
 ) -> Iterator[Verdict]:
     """Yield the verdict of each look at the units so far, and then that of the final analysis."""
     sequence, final = standards
-    everyone = np.ones(len(totals), bool)
-    values = GroupValues(everyone, everyone, totals)
-    for count in np.linspace(0, len(totals), looks + 1)[1:].astype(int):
+    for count in np.linspace(0, len(is_candidate), looks + 1)[1:].astype(int):
         variations = (~is_candidate, is_candidate)
         pair = ControlAndCandidate(
             *(sample_of(values, variation.astype(float), metric.quantile, slice(count)) for variation in variations)
@@ -222,12 +256,15 @@ def _main() -> None:
     parser.add_argument("--experiments", type=int, default=1_000)
     parser.add_argument("--tails", nargs="+", metavar="CSV:COLUMN", help="Draw the values from your own data.")
     parser.add_argument("--small", action="store_true", help="Measure tests of 30 to 100 units per variation.")
+    parser.add_argument("--requests", action="store_true", help="Measure the p95 with aggregate: each_weighted.")
+    parser.add_argument("--units", type=int, default=10_000)
     options = parser.parse_args()
     if options.small:
         _print_small_tests(options.experiments)
         return
 
-    kinds = {name: kind for source in options.tails or () for name, kind in _kinds_from(source).items()} or KINDS
+    kinds = {name: kind for source in options.tails or () for name, kind in _kinds_from(source).items()}
+    kinds = kinds or (REQUEST_KINDS if options.requests else KINDS)
 
     errors = {"false verdict": false_verdicts, "false pass": false_passes}
     columns = [f"{title}, {name}" for title in errors for name in SPLITS]
@@ -235,12 +272,12 @@ def _main() -> None:
     print("|---|" + "---:|" * len(columns))
     for name, kind in kinds.items():
         shares = (
-            measure(kind, split, experiments=options.experiments, units=10_000, looks=_LOOKS)
+            measure(kind, split, experiments=options.experiments, units=options.units, looks=_LOOKS)
             for measure in errors.values()
             for split in SPLITS.values()
         )
         print(f"| {name} | {' | '.join(f'{share:.1%}' for share in shares)} |", flush=True)
-    if options.tails:
+    if options.tails or options.requests:
         return
 
     print("\n| units for 80% power, against a fixed-horizon test | with a final analysis | without |\n|---|---:|---:|")

@@ -56,6 +56,7 @@ RULES: Final[Mapping[str, Severity]] = {
     "guardrail-metrics": "error",
     "margin": "error",
     "latency-and-cost": "warning",
+    "quantile-of-means": "note",
     "minimum-units": "note",
     "allocation": "warning",
     "states": "warning",
@@ -163,6 +164,7 @@ def find_violations(contract: Contract, today: date) -> Iterator[RuleViolation]:
         yield from _check_rule_limits(contract, contract.experiment)
         yield from _check_margins(contract)
         yield from _check_latency_and_cost(contract)
+        yield from _check_quantiles(contract)
         yield from _check_decision_date(contract, contract.experiment, today)
 
 
@@ -283,6 +285,18 @@ def _check_latency_and_cost(contract: Contract) -> Iterator[RuleViolation]:
         if not any(map(pattern.search, names)):
             problem = f"has no metric for {quantity}, so {adjective} answers go unnoticed; add one"
             yield "latency-and-cost", ("experiment", "metrics"), problem
+
+
+def _check_quantiles(contract: Contract) -> Iterator[RuleViolation]:
+    """Suggest the quantile of single events for each quantile of means, unless its `missing` rules that out."""
+    for metric in contract.plain_metrics:
+        if metric.quantile and metric.aggregate == "mean" and not metric.per_call and metric.missing is None:
+            problem = f"is the p{metric.quantile * 100:g} of {metric.quantile_of}, and not of single requests"
+            fix = "write aggregate: each_weighted, which restarts no test"
+            for name, rule in contract.rollback_rules.items():
+                if isinstance(rule, MetricRule) and rule.metric == metric.name:
+                    fix += f", and backtest the threshold of {name} before you deploy"
+            yield "quantile-of-means", ("experiment", "metrics", metric.name), f"{problem}; {fix}"
 
 
 def _check_test_design(experiment: Experiment) -> Iterator[RuleViolation]:

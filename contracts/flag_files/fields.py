@@ -16,7 +16,7 @@ from pydantic.alias_generators import to_camel
 from contracts.durations import DAY, Duration, DurationText
 from contracts.events import EventTime, Name
 from contracts.flag_files.exclusions import ExclusionEntry
-from contracts.metrics.aggregates import AGGREGATES, Aggregate, aggregate_traits
+from contracts.metrics.aggregates import AGGREGATES, Aggregate, CallAggregate, aggregate_traits
 from contracts.metrics.conditions import WhereValue
 from contracts.metrics.margins import MarginField
 from contracts.releases.plan import ReleaseGoal, ReleasePlan
@@ -222,10 +222,10 @@ class MetricDefinition(_Block):
     quantile: Annotated[float, Field(gt=0, lt=1)] | None = Field(
         None, description="Which quantile, such as 0.95. Required for `kind: quantile`, and only allowed there."
     )
-    aggregate: Literal[Aggregate, "each"] = Field(
+    aggregate: Literal[Aggregate, CallAggregate] = Field(
         description=f"Which value counts when a unit has several events: {_quote(AGGREGATES)}. `happened` is true "
-        "for units with an event. `each` compares calls rather than units, such as p95 latency per call. "
-        "A `proportion` allows only `each`, "
+        "for units with an event. `each` compares calls rather than units. For a `quantile`, `each_weighted` does so "
+        "with the same total weight for every unit. A `proportion` allows only `each`, "
         f"{_quote(name for name in AGGREGATES if aggregate_traits(name).allows_proportion)}."
     )
     missing: float | None = Field(

@@ -37,7 +37,7 @@ from contracts.flag_files.fields import (
     watched_metric,
 )
 from contracts.flag_files.misplaced_fields import describe_misplaced_field, describe_unknown_field
-from contracts.metrics.aggregates import AGGREGATES, aggregate_traits
+from contracts.metrics.aggregates import AGGREGATES, CALL_AGGREGATES, aggregate_traits
 from contracts.text.lookalikes import hidden_in_name, hidden_in_text
 from contracts.wire.forms import FIELD_READERS
 from contracts.yaml.lines import YamlFile, read_yaml
@@ -446,12 +446,14 @@ def _check_kind(metric: MetricDefinition, path: FieldPath) -> Iterator[FieldProb
     """Yield the fields that contradict the kind of a metric."""
     if metric.kind == "proportion" and metric.aggregate not in PROPORTION_AGGREGATES:
         yield (*path, "aggregate"), f"must be one of {', '.join(sorted(PROPORTION_AGGREGATES))} for a proportion"
+    if metric.kind == "mean" and metric.aggregate == "each_weighted":
+        yield (*path, "aggregate"), "each_weighted is only for kind: quantile; write mean, which weighs units equally"
     if metric.kind != "proportion" and metric.aggregate == "happened":
         yield (*path, "kind"), "must be proportion for aggregate: happened"
     if metric.missing is not None and metric.aggregate in _FIELDLESS_AGGREGATES and metric.missing != 0:
         yield (*path, "missing"), f"is always 0 for aggregate: {metric.aggregate}; remove it"
-    elif metric.missing is not None and metric.aggregate == "each":
-        yield (*path, "missing"), "conflicts with aggregate: each, which compares calls; remove it"
+    elif metric.missing is not None and metric.aggregate in CALL_AGGREGATES:
+        yield (*path, "missing"), f"conflicts with aggregate: {metric.aggregate}, which compares calls; remove it"
     elif metric.kind == "proportion" and metric.missing not in {None, 0, 1}:
         yield (*path, "missing"), "must be 0 (no) or 1 (yes) for a proportion"
     if metric.kind == "quantile" and metric.quantile is None:

@@ -15,6 +15,11 @@ Aggregate = Literal["last", "first", "any", "all", "sum", "max", "min", "mean", 
 
 AGGREGATES: Final[tuple[Aggregate, ...]] = get_args(Aggregate)
 
+CallAggregate = Literal["each", "each_weighted"]
+"""With these aggregates, single events are compared. Where a unit needs one value, as in facts, it has their mean."""
+
+CALL_AGGREGATES: Final[tuple[CallAggregate, ...]] = get_args(CallAggregate)
+
 _Floats = npt.NDArray[np.float64]
 _Integers = npt.NDArray[np.integer]
 

@@ -18,7 +18,7 @@ experiment:
   attributes: [locale, plan]
   metrics:
     resolved: {event: support_conversation_outcome, field: resolvedWithoutEscalation, kind: proportion, aggregate: last, window: 10m, goal: increase}
-    latency: {event: support_conversation_outcome, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: max, window: 10m, goal: decrease}
+    latency: {event: support_conversation_outcome, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: each_weighted, window: 10m, goal: decrease}
     cost: {event: support_conversation_outcome, field: estimatedCost, kind: mean, aggregate: sum, window: 10m, goal: decrease}
   primaryMetric: resolved
   guardrailMetrics: [latency, cost]

@@ -8,7 +8,7 @@ experiment:
   key: answer_model_test
   allocation: {control: 0.5, candidate: 0.5}
   metrics:  # the client publishes ai_model_call
-    latency: {event: ai_model_call, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: max, window: 1m, goal: decrease}
+    latency: {event: ai_model_call, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: each_weighted, window: 1m, goal: decrease}
     cost: {event: ai_model_call, field: estimatedCost, kind: mean, aggregate: sum, window: 1m, goal: decrease}
   primaryMetric: cost
   guardrailMetrics: [latency]

@@ -47,7 +47,7 @@ experiment:
     human_correction:
       {event: support_conversation_outcome, field: humanCorrection, kind: proportion, aggregate: any, window: 24h, goal: decrease}
     latency:
-      {event: support_conversation_outcome, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: max, window: 1h, goal: decrease}
+      {event: support_conversation_outcome, field: latencyMs, kind: quantile, quantile: 0.95, aggregate: each_weighted, window: 1h, goal: decrease}
     cost:
       {event: support_conversation_outcome, field: estimatedCost, kind: mean, aggregate: sum, window: 24h, goal: decrease}
     reopened:                   # from the ticket system, which does not know the flag

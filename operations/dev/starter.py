@@ -35,7 +35,7 @@ _COMMENTS: Final = {
     "  allocation:": "The traffic split in your flag service. Any other split is reported as a sample ratio mismatch.",
     "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
     "    solved_at_first:": "The same without later visits, so that a rollback rule need not wait for them.",
-    "    latency:": "The clients publish ai_model_call for each request. The margin is the allowed increase.",
+    "    latency:": "The p95 of requests, from the clients' ai_model_call. The margin is the allowed increase.",
     "    tokens:": "Stands in for the cost. If your calls have prices, use the field estimatedCost.",
     "  rollbackWhen:": "If a rule fires, `evidence respond` rolls the flag back. Missing telemetry only warns.",
 }
@@ -127,6 +127,7 @@ class StarterFlag:
             "states": [{"state": "ab", "from": f"{now:%Y-%m-%dT%H:%M}:00Z"}],
         }
         metric = partial(_metric, window=self.window)
+        p95_of_requests = {"kind": "quantile", "quantile": 0.95, "aggregate": "each_weighted"}
         spending_field = _SPENDING_FIELDS[self.guardrail]
         total = f"total_{self.guardrail}"
         experiment = {
@@ -139,7 +140,7 @@ class StarterFlag:
             "metrics": {
                 "solved": metric("task_done", "solved", goal="increase", **later_visits, **margin),
                 "solved_at_first": metric("task_done", "solved", goal="increase"),
-                "latency": metric("ai_model_call", "latencyMs", kind="quantile", quantile=0.95, margin="20%"),
+                "latency": metric("ai_model_call", "latencyMs", **p95_of_requests, margin="20%"),
                 self.guardrail: metric("ai_model_call", spending_field, margin="20%"),
                 total: metric("ai_model_call", spending_field, aggregate="sum"),
             },

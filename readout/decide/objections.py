@@ -115,7 +115,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because of fallbacks or crossover: the values of other routes "
         "may hide a loss beyond the margin.",
-        "Compare single calls with aggregate: each, or reduce the fallbacks.",
+        "Reduce the fallbacks. A quantile of single calls (aggregate: each_weighted) tolerates the most.",
     ),
     # Data quality: missing records
     "unaccounted": CauseWording(

@@ -27,15 +27,16 @@ def suggest_remedy(metric: Metric | RatioMetric, usage: UnitUsage) -> str | None
 
 
 def _suggest_mean_per_unit(metric: Metric, usage: UnitUsage) -> str | None:
-    """Suggest `aggregate: mean` for a cost or a time, if a few heavy users cause most of its variance."""
+    """Suggest one weight per unit for a cost or a time, if a few heavy users cause most of its variance."""
     has_heavy_users = usage.unevenness >= _MIN_UNEVENNESS
     has_default_value = metric.missing is not None
     if not has_heavy_users or not is_expense(metric) or has_default_value:
         return None
-    advice = "Heavy users dominate this metric. With aggregate: mean, each unit has the same weight"
+    aggregate = "each_weighted" if metric.quantile else "mean"
+    advice = f"Heavy users dominate this metric. With aggregate: {aggregate}, each unit has the same weight"
     if metric.aggregate == "sum":
         return f"{advice}, and a worseBy rule can still watch the sum."
-    return f"{advice}." if metric.per_call else None
+    return f"{advice}." if metric.weighs_by_calls else None
 
 
 def _suggest_later_visits(metric: Metric, usage: UnitUsage) -> str | None:

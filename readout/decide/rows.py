@@ -23,6 +23,7 @@ def segment_row(
         value=segment.value,
         treatment_value=_value(segment.pair.candidate),
         total_units=sum(sample.units for sample in segment.pair),
+        quantile_of=metric.quantile_of,
     )
 
 
@@ -59,6 +60,7 @@ def metric_row(
         uncovered_units=coverage.uncovered_units,
         is_final=verdict.is_final,
         cause=verdict.cause,
+        quantile_of=metric.quantile_of,
     )
 
 

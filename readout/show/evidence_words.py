@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from contracts.releases.summaries import ReleaseSummary
-from readout.format import change, format_value, interval, label, moment
+from readout.format import change, format_value, interval, label, metric_label, moment
 from readout.result import FullReadout, MetricRow
 from readout.show import metric_words
 
@@ -68,7 +68,7 @@ def describe_source(readout: FullReadout) -> str:
 def metric_cells(readout: FullReadout, row: MetricRow) -> list[str]:
     """Return a metric's cells, in the order of `COLUMNS`."""
     values = [format_value(value, row) for value in (row.control_value, row.value)]
-    return [label(row.name), *values, change(row), interval(row), metric_words.verdict(readout, row)]
+    return [metric_label(row), *values, change(row), interval(row), metric_words.verdict(readout, row)]
 
 
 def _metric_change(readout: FullReadout, candidate: str, name: str) -> MetricChange:

@@ -10,7 +10,7 @@ from rich.text import Text
 
 from contracts.text.one_line import safe_text, shorten
 from readout.decide.explain import gate_words, rollbacks, undecided
-from readout.format import clock_time, day, format_value, label, moment, plain, shortlist, trace_address
+from readout.format import clock_time, day, format_value, metric_label, moment, plain, shortlist, trace_address
 from readout.result import STOP_STEPS, BaseReadout, FullReadout, GateResult
 from readout.show import lineup, live_words, metric_words, release_words, undecided_words, words
 from readout.show.headline import headline, ongoing_harm, step_headline
@@ -145,7 +145,7 @@ def _provisional_table(readout: BaseReadout) -> Table:
                 cell.append(" far worse").stylize("bold red")
             cells.append(cell)
         table.add_row(
-            Text(label(metric.name, metric.quantile)),
+            Text(metric_label(metric)),
             *cells,
             live_words.when_counted(metric, readout.as_of),
             ", ".join(live_words.last_seen(metric, readout.as_of).values()),
@@ -174,7 +174,7 @@ def _undecided_table(readout: FullReadout) -> Iterator[Table]:
     table = make_table(undecided_words.undecided_title(readout), readout.control, "could still be", "allowed")
     table.add_column("expected", no_wrap=True)
     for row, could_be, allowed, expected in undecided_words.undecided_metrics(readout):
-        name = label(row.name, row.quantile) + (f", {row.variation}" if has_several_candidates else "")
+        name = metric_label(row) + (f", {row.variation}" if has_several_candidates else "")
         table.add_row(Text(name), format_value(row.control_value, row), could_be, allowed, expected)
     if table.rows:
         yield table

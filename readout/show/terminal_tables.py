@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from readout.decide.explain import explanation
-from readout.format import change, format_value, interval, label
+from readout.format import change, format_value, interval, metric_label
 from readout.result import FullReadout, GateResult, MarginRow, MetricRow
 from readout.show import metric_words
 from readout.show.interval_bars import MarginScale
@@ -99,7 +99,7 @@ def _single_candidate_table(control: str, lines: Sequence[_Line], scale: MarginS
         control_units = metric_words.units(row.control_units, value_share=row.control_known)
         candidate_units = metric_words.units(row.units, value_share=row.known)
         table.add_row(
-            _two_line_cell(label(row.name, row.quantile), note),
+            _two_line_cell(metric_label(row), note),
             _two_line_cell(format_value(row.control_value, row), control_units),
             _two_line_cell(format_value(row.value, row), candidate_units),
             *_draw_interval(row, scale, bar_width),
@@ -116,7 +116,7 @@ def _multi_candidate_table(readout: FullReadout, scale: MarginScale, bar_width: 
     for _, group in groupby(readout.metrics, key=lambda row: row.name):
         rows = [*group]
         first = rows[0]
-        name = Text.assemble((label(first.name, first.quantile), "bold"), (f": {readout.control}", "dim"))
+        name = Text.assemble((metric_label(first), "bold"), (f": {readout.control}", "dim"))
         control_units = metric_words.units(first.control_units, value_share=first.control_known)
         table.add_row(name, format_value(first.control_value, first), control_units)
         for row in rows:

@@ -154,10 +154,12 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         return ChartScale(title, "share", self.allowed_share, rule.window, rule.minimum_units, bounds)
 
     def query(self, signal: Signal) -> str:
+        is_beyond = f"(value {'>' if self.is_upper else '<'} {self.bound})::DOUBLE"
+        share_beyond = f"weighted_avg({is_beyond}, weight)" if self.metric.shares_unit_weight else f"avg({is_beyond})"
         figures = {
             "mean": "avg(value) AS mean",
             "proportion": f"avg({'value' if self.is_upper else '1 - value'}) AS share",
-            "quantile": f"avg((value {'>' if self.is_upper else '<'} {self.bound})::DOUBLE) AS share",
+            "quantile": f"{share_beyond} AS share",
         }
         return by_variation_sql(self.harm_sql(signal)[0], figures[self.metric.kind])
 

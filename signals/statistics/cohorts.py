@@ -208,7 +208,7 @@ class ComparisonSample:
 
     @cached_property
     def _has_sizes(self) -> bool:
-        return self.values.metric.per_call or self.values.metric.kind == "ratio"
+        return self.values.metric.weighs_by_calls or self.values.metric.kind == "ratio"
 
     @cached_property
     def _sizes(self) -> Floats:
@@ -249,11 +249,11 @@ class ComparisonSample:
 
         if metric.quantile is not None:  # as in Mood's median test, count the readings beyond the pooled quantile
             level = metric.quantile if metric.goal == "decrease" else 1 - metric.quantile
-            cutoff = np.quantile(losses, level, method="lower")
+            cutoff = self.values.quantile(unit, losses, level)
             # If the quantile is the maximum, as when many calls hit the same timeout, count the readings equal to it.
             losses = (losses > cutoff if cutoff < losses.max() else losses >= cutoff).astype(float)
 
-        totals = np.asarray(np.bincount(unit, losses, len(is_known)), float)
+        totals = self.values.weighted(np.asarray(np.bincount(unit, losses, len(is_known)), float))
         if self._has_sizes:
             totals = self._linearise(totals)
 

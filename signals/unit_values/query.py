@@ -1,7 +1,7 @@
 """Builds SQL for the units of a time span and their values, so that users can check what a rollback rule counted.
 
 Each function returns the start of a query, which defines `units` with `variation`, `unit_id` and `value`. A metric that
-compares calls has a row for each call, and a ratio has the column `denominator` too.
+compares calls has a row for each call. `each_weighted` adds the column `weight`, and a ratio the column `denominator`.
 """
 
 from collections.abc import Collection
@@ -56,6 +56,8 @@ def overall_sql(metric: Metric | RatioMetric) -> str:
     """Return the aggregate that gives the metric of some rows of `units`."""
     if isinstance(metric, RatioMetric):
         return "sum(value) / sum(denominator)"
+    if metric.shares_unit_weight:
+        return f"weighted_quantile(list(value), list(weight), {metric.quantile})"
     return "avg(value)" if metric.quantile is None else f"quantile_cont(value, {metric.quantile})"
 
 

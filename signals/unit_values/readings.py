@@ -16,8 +16,9 @@ from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, unit_time_keys
 from unit_metrics.kernel.duplicates import find_duplicates
 from unit_metrics.kernel.event_rows import ANY_VARIATION
+from unit_metrics.tasks.distribution import WeightedDistribution
 
-_BY_UNIT: Final = ("total", "size", "start", "latest")
+_BY_UNIT: Final = ("total", "size", "start", "stop", "latest")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +29,12 @@ class UnitValues:
     total: Floats
     """NaN without a value."""
     size: Floats
-    """The denominator of a ratio, the number of calls of a metric that compares calls, or else 1."""
+    """The denominator of a ratio, the number of calls with `aggregate: each`, or else 1."""
     latest: Integers
     """The time of the unit's last reading; 0 if it has no readings."""
     start: Integers
-    """Where the unit's calls begin in `calls`."""
+    stop: Integers
+    """Where the unit's calls begin and end in `calls`."""
     calls: Floats
 
     @property
@@ -57,16 +59,20 @@ class UnitValues:
         known = np.flatnonzero(self.is_known)
         if not self.metric.per_call:
             return known, self.total[known]
-        owner, rows = list_ranges(self.start[known], self.size[known].astype(np.int64))
+        owner, rows = list_ranges(self.start[known], self.stop[known] - self.start[known])
         return known[owner], self.calls[rows]
 
+    def weighted(self, sums: Floats) -> Floats:
+        """Return each unit's sum over its `compared_values` with their weights: 1/n with `each_weighted`, or else 1."""
+        return sums / np.maximum(self.stop - self.start, 1) if self.metric.shares_unit_weight else sums
+
     def count_beyond(self, threshold: float, *, is_above: bool) -> Floats:
-        """Return for each unit how many of its `compared_values` are beyond a threshold."""
+        """Return for each unit the weight of its `compared_values` that are beyond a threshold."""
         is_beyond = np.greater if is_above else np.less
         if not self.metric.per_call:
             return is_beyond(self.total, threshold).astype(float)
         counts: Floats = np.append(0.0, np.cumsum(is_beyond(self.calls, threshold)))
-        return counts.take(self.start + self.size.astype(np.int64)) - counts.take(self.start)
+        return self.weighted(counts.take(self.stop) - counts.take(self.start))
 
     def overall(self) -> float:
         """Return the metric of all units together; NaN without any value, and infinite for a denominator of 0."""
@@ -74,9 +80,14 @@ class UnitValues:
         if not is_known.any():
             return math.nan
         if self.metric.quantile is not None:
-            return float(np.quantile(self.compared_values()[1], self.metric.quantile))
+            return self.quantile(*self.compared_values(), self.metric.quantile)
         with np.errstate(divide="ignore", invalid="ignore"):
             return float(self.total[is_known].sum() / self.size[is_known].sum())
+
+    def quantile(self, unit: Integers, values: Floats, level: float) -> float:
+        """Return a weighted quantile of numbers that correspond to the `compared_values`, as a readout computes it."""
+        weights = self.weighted(np.ones(len(self.total)))[unit]
+        return float(WeightedDistribution.of(values, weights).quantiles(np.array(level)))
 
     def divided_by(self, denominator: Self, ratio: RatioMetric) -> Self:
         """Return a ratio. Only a unit that has both parts has a value."""
@@ -115,11 +126,11 @@ class MetricReadings:
             value[stop == start] = metric.missing
         if self.unreadable:
             value[(stop == start) & (self.unreadable.find(unit, until) > self.unreadable.find(unit, since))] = np.nan
-        size = (stop - start).astype(float) if metric.per_call else np.ones(len(unit))
+        size = (stop - start).astype(float) if metric.weighs_by_calls else np.ones(len(unit))
 
         latest = np.zeros(len(unit), np.int64)
         latest[stop > start] = self.rows.time[stop[stop > start] - 1]
-        return UnitValues(metric, value * size, size, latest, start, self._values)
+        return UnitValues(metric, value * size, size, latest, start, stop, self._values)
 
     def after_entry(self, unit: Integers, entered_at: Integers, until: Integers | Instant) -> UnitValues:
         """Return the value of each unit from the readings in its metric window that are before `until`."""

@@ -66,7 +66,12 @@ def test_the_short_and_long_forms_of_a_route_are_equal() -> None:
         (("unit: conversation_id", "unit: user"), "epoch", 20, "flag.assignment.unit"),
         (("defaultVariation: fallback", "defaultVariation: control"), "additive", 26, "flag.rollback.defaultVariation"),
         (("ab, from: 2026-06-05", "ab, from: 2026-06-06"), "additive", 35, "experiment.states"),
-        (("max, window: 1h", "max, window: 2h"), "additive", 50, "experiment.metrics.latency.window"),
+        (
+            ("each_weighted, window: 1h", "each_weighted, window: 2h"),
+            "additive",
+            50,
+            "experiment.metrics.latency.window",
+        ),
         (("primaryMetric: resolved", "primaryMetric: cost"), "additive", 55, "experiment.primaryMetric"),
         (("candidate: 0.5", "candidate: 0.4"), "epoch", 41, "experiment.allocation.candidate"),
         (("  allocation:", "  control: candidate\n  allocation:"), "additive", 41, "experiment.control"),
@@ -83,7 +88,7 @@ def test_a_change_has_an_effect_a_line_and_a_field(edit: tuple[str, str], effect
 
 
 def test_a_change_shows_both_values_as_they_are_written() -> None:
-    [change] = diff(EXAMPLE, edited(("max, window: 1h", "max, window: PT2H")))
+    [change] = diff(EXAMPLE, edited(("each_weighted, window: 1h", "each_weighted, window: PT2H")))
     assert change.what == '"1h" became "PT2H"'
 
 
@@ -132,7 +137,7 @@ _EDITS = [
     ("unit: conversation_id", "unit: user"),
     ("[locale, plan]", "[plan]"),
     ("primaryMetric: resolved", "primaryMetric: cost"),
-    ("aggregate: max, window: 1h", "aggregate: max, window: 2h"),
+    ("aggregate: each_weighted, window: 1h", "aggregate: each_weighted, window: 2h"),
     ("candidate: 0.5}", "candidate: 0.4}"),
     ("minimumUnits: 2000", "minimumUnits: 100"),
     ("type: json", "type:   json"),

@@ -42,7 +42,18 @@ def test_the_example_names_its_metrics_and_the_longest_window() -> None:
         Metric("resolved", outcome, "resolvedWithoutEscalation", "proportion", "last", day, "increase", role="primary"),
         Metric("human_correction", outcome, "humanCorrection", "proportion", "any", day, "decrease", role="guardrail"),
         Metric(
-            "latency", outcome, "latencyMs", "quantile", "max", HOUR, "decrease", 0.95, "guardrail", measured_in="ms"
+            "latency",
+            outcome,
+            "latencyMs",
+            "quantile",
+            "mean",
+            HOUR,
+            "decrease",
+            0.95,
+            "guardrail",
+            measured_in="ms",
+            per_call=True,
+            shares_unit_weight=True,
         ),
         Metric("cost", outcome, "estimatedCost", "mean", "sum", day, "decrease", role="guardrail", measured_in="USD"),
         Metric(

@@ -105,7 +105,7 @@ def test_every_rule_is_on_the_page() -> None:
 def test_the_documented_example_metrics_are_valid() -> None:
     chapter = docs("defining-metrics")
     metrics = [yaml.safe_load(text) for text in re.findall(r"`(\{.+?\})`", chapter)]
-    names = ("solved", "reopened", "slowest", "latency", "liked", "request_cost", "cost", "refunds", "by_customer")
+    names = ("solved", "reopened", "latency", "liked", "request_cost", "cost", "refunds", "by_customer")
     names += ("escalated", "returned", "cost_of_solved")
     experiment = {"key": "e", "metrics": dict(zip(names, metrics, strict=True))}
     load_contract(yaml.safe_dump(yaml.safe_load(EXAMPLE) | {"experiment": experiment}), "flag.yaml")

@@ -175,7 +175,8 @@ def test_threshold_rules_and_their_queries_match_the_reference_model(drawn):
             singles = [(value > 0.4) == is_above and value != 0.4 for value in singles]
         elif metric["kind"] == "proportion" and not is_above:
             singles = [1 - value for value in singles]
-        assert_threshold(drawn, signal, len(units), fmean(singles) if units else None)
+        weights = Model(drawn, name, reader).weights(units)
+        assert_threshold(drawn, signal, len(units), fmean(singles, weights) if units else None)
 
 
 def assert_threshold(drawn, signal, units, figure):

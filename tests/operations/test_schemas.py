@@ -129,13 +129,16 @@ def test_the_schema_and_the_decoder_accept_half_a_surrogate_pair() -> None:
 
 def test_metrics_are_described_and_other_fields_are_allowed() -> None:
     properties = event_schema("outcome", BOOK)["properties"]
-    assert properties["latencyMs"]["description"] == "Read by latency of support_answer_model_route (quantile, max)."
+    assert (
+        properties["latencyMs"]["description"]
+        == "Read by latency of support_answer_model_route (quantile, each_weighted)."
+    )
     assert VALIDATORS["one", "outcome"].is_valid({**VALID["outcome"], "another": 1})
 
 
 def test_a_metric_without_a_custom_field_adds_no_property_to_the_schema() -> None:
     text = EXAMPLE.replace(
-        "field: latencyMs, kind: quantile, quantile: 0.95, aggregate: max", "kind: mean, aggregate: count"
+        "field: latencyMs, kind: quantile, quantile: 0.95, aggregate: each_weighted", "kind: mean, aggregate: count"
     )
     text = text.replace("field: estimatedCost", "field: variation")
     before = set(event_schema("outcome", BOOK)["properties"])

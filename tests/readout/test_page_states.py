@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from readout.decide.explain import explanation
-from readout.format import format_value, label
+from readout.format import format_value, metric_label
 from readout.result import SignalRow
 from readout.show import live_words, release_words, words
 from readout.show.terminal import render_readout
@@ -169,7 +169,7 @@ def facts_of(result):
     yield from (proof.text for proof in result.proofs)
     yield from (words.CHECKS[check.name] for check in result.checks)
     yield from (milestone.text for milestone in result.timeline.milestones)
-    yield from (f"{label(row.name, row.quantile)} by segment" for row in result.segments_by_metric)
+    yield from (f"{metric_label(row)} by segment" for row in result.segments_by_metric)
     yield from (format_value(row.value, row) for row in result.metrics)
     for metric in result.provisional:
         yield from (live_words.provisional_cell(metric, name)[0] for name in result.units)

@@ -62,14 +62,28 @@ def test_a_slow_first_call_fires_all_rules_on_the_latency_of_calls():
 
 
 @pytest.mark.parametrize(("script", "users", "rules"), [(9_000, 1_000, []), (1_000, 9_000, ["threshold", "worse"])])
-def test_one_bot_neither_fakes_harm_nor_hides_it(script, users, rules):
-    latency = metric("field: v, kind: quantile, quantile: 0.95, aggregate: each, goal: decrease")
+@pytest.mark.parametrize("aggregate", ["each", "each_weighted"])
+def test_one_bot_neither_fakes_harm_nor_hides_it(aggregate, script, users, rules):
+    latency = metric(f"field: v, kind: quantile, quantile: 0.95, aggregate: {aggregate}, goal: decrease")
     own = {"unit_id": "script", "variation": "candidate"}
     calls = [
         sent("outcome", value=np.where(IS_CANDIDATE, users, 1_000) + LUCK[0]),
         sent("outcome", value=script, **own),
     ]
     assert fired(latency, [THRESHOLD("above: 4000"), WORSE], sent("exposure"), sent("exposure", **own), *calls) == rules
+
+
+@pytest.mark.parametrize(
+    ("aggregate", "queued", "rules"),
+    [("each_weighted", 0.08, ["threshold", "worse", "segment"]), ("each_weighted", 0.03, []), ("mean", 0.08, [])],
+)
+def test_only_a_p95_of_requests_sees_the_slow_tail_of_a_faster_candidate(aggregate, queued, rules):
+    latency = metric(f"field: v, kind: quantile, quantile: 0.95, aggregate: {aggregate}, goal: decrease")
+    calls = [
+        sent("outcome", call * SECOND, value=np.where(IS_CANDIDATE, 1_000 + 5_000 * (luck < queued), 2_500) + luck)
+        for call, luck in enumerate(np.random.default_rng(2).random((15, len(UNITS))))
+    ]
+    assert fired(latency, [THRESHOLD("above: 4000"), WORSE, SEGMENT(500)], sent("exposure"), *calls) == rules
 
 
 def test_simultaneous_events_with_different_ids_all_count():

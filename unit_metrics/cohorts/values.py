@@ -44,7 +44,10 @@ class GroupValues:
     size: Floats | None = None
     """Each unit's denominator of a ratio, or its number of calls; None if every unit has the size 1."""
     calls: pa.ListViewArray | None = None
-    """The individual values of a per-call metric, if a quantile or a view needs them; of any numeric type."""
+    """The individual values of a per-call metric, if a quantile or a view needs them; of any numeric type.
+
+    A unit's calls share its size equally. So each call weighs 1 with `aggregate: each`, and 1/n with `each_weighted`.
+    """
     is_per_call: bool = False
     share_without_field: npt.NDArray[np.float32] | None = None
     """The share of the unit's events that lack the metric's field. None if that does not matter."""
@@ -85,7 +88,8 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         values = _excuse_cache_hits(values, group, metric)
     if metric.per_call:
         size = group.metric_column(metric.name, "_size").astype(float)
-        return replace(values, size=size, is_per_call=True, calls=group.metric_column(metric.name, "_calls"))
+        values = replace(values, size=size, is_per_call=True, calls=group.metric_column(metric.name, "_calls"))
+        return replace(values, total=values.means, size=None) if metric.shares_unit_weight else values
     if metric.missing is None:
         return values
     return replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))

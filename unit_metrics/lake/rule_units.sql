@@ -79,6 +79,9 @@ WITH exposures AS (
   SELECT values_1.*, values_2.value AS denominator
   FROM values_1 JOIN values_2 USING (unit_id)
   WHERE values_1.value IS NOT NULL AND denominator IS NOT NULL
+{% elif metric.shares_unit_weight %}
+  SELECT *, 1 / count(*) OVER (PARTITION BY variation, unit_id) AS weight
+  FROM values_1 WHERE value IS NOT NULL
 {% else %}
   FROM values_1 WHERE value IS NOT NULL
 {% endif %}

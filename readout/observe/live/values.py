@@ -79,6 +79,7 @@ def _read_metric(population: ExperimentPopulation, metric: Metric | RatioMetric)
         kind=metric.kind,
         is_share=is_share,
         quantile=metric.quantile,
+        quantile_of=metric.quantile_of,
         measured_in=metric.measured_in,
         variations=variations,
         counts_from=_to_moment(pending.low + time_until_counted) if pending else None,

@@ -52,7 +52,8 @@ def _aggregate(metric: Metric | RatioMetric, *columns: str, before: int | None =
         )
     calls = if_entered_in_time(f"{CALLS}.{columns[0]}")
     if metric.per_call and metric.quantile:
-        weights = f"flatten(list([weight FOR _ IN {calls}]))"  # each call has the weight of its unit
+        call_weight = f"weight / len({calls})" if metric.shares_unit_weight else "weight"
+        weights = f"flatten(list([{call_weight} FOR _ IN {calls}]))"
         return f"weighted_quantile(flatten(list({calls})), {weights}, {metric.quantile})"
     if metric.per_call:
         return f"weighted_avg({value}, weight * len({calls}))"

@@ -163,7 +163,7 @@ def _amounts_of(metric: Metric | RatioMetric, values: ReadValues) -> Iterator[tu
     or a quantile.
     """
     sizes = partial(_due_amounts, read_values=values, of_sizes=True)
-    if metric.per_call:
+    if metric.weighs_by_calls:
         yield "calls", sizes
         return
     if isinstance(metric, RatioMetric):

@@ -167,7 +167,7 @@ def sample_from(sums: SampleSums, quantile: float | None = None, calls_up_to: Ra
 
     effective_size = sums.values.effective_size
     if calls_up_to:
-        effective_size = _effective_calls(calls_up_to, sums.distribution)
+        effective_size = _effective_calls(calls_up_to, sums.distribution) or effective_size
         sample = replace(sample, effective_calls=round(effective_size, 1))
     limits = sums.distribution.limits(quantile, effective_size, _ERRORS).tolist()
     summary = _quantile_stats(limits, sums.values.effective_count)
@@ -213,15 +213,15 @@ def _values_outside(group: UnitGroup, read_values: ReadValues, spans: Sequence[T
     return replace(values, is_due=values.is_due & group.entered_outside(spans))
 
 
-def _effective_calls(calls_up_to: RatioSums, distribution: WeightedDistribution) -> float:
-    """Return how many independent calls would give an equally precise quantile.
+def _effective_calls(calls_up_to: RatioSums, distribution: WeightedDistribution) -> float | None:
+    """Return how many independent calls would give an equally precise quantile; None if the units do not differ.
 
     The calls of a unit are correlated (the design effect). If 100 units make 10 identical calls each, the effective
     sample size is about 100, not 1,000.
     """
     share = calls_up_to.stats()
     if share is None or not share.variance:
-        return calls_up_to.effective_size
+        return None
     squared_error = share.variance / share.count
     independent_calls = share.value * (1 - share.value) / squared_error  # n independent calls give p(1 - p) / n
     return min(independent_calls, distribution.effective_size)

@@ -193,6 +193,8 @@ def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distrib
         return sums._replace(distribution=WeightedDistribution.of(totals, weights).compact())
 
     calls = CallValues.of(values.calls, rows, valued)
+    if sizes is None:  # a unit's calls share its weight
+        weights = weights / calls.counts
     has_equal_weights = weights.min() == weights.max()  # then one number saves an array with a weight per call
     call_weights = weights[0] if has_equal_weights else np.repeat(weights, calls.counts)
     distribution = WeightedDistribution.of(calls.values, call_weights).compact()
@@ -217,6 +219,8 @@ def sum_calls_up_to(
     counter = CallCounter(calls, known_limits)
     weights = take_rows(weights, valued)
     call_counts = calls.counts.astype(float)
+    if values.size is None:
+        weights = weights / call_counts
     for subset, limit in zip(subsets, limits, strict=True):
         is_in_subset = np.zeros(len(has_value), bool)
         is_in_subset[subset] = True

@@ -1,6 +1,7 @@
 """Distinguishes what a flag file fixed before the first unit from what was chosen after results could be seen."""
 
 from collections.abc import Sequence
+from operator import attrgetter
 
 from contracts.durations import DAY, Duration, Instant
 from contracts.flags import Contract, Metric, RatioMetric
@@ -67,8 +68,8 @@ def _contracts_since(history: ExperimentHistory, releases: Sequence[ContractRele
 
 def _is_same_metric(metric: Metric, other: Metric) -> bool:
     """Return whether two metrics read the same values, and compare them in the same way."""
-    is_compared_alike = (metric.kind, metric.per_call, metric.window) == (other.kind, other.per_call, other.window)
-    return is_compared_alike and has_same_definition(metric, other)
+    method_of = attrgetter("kind", "written_aggregate", "window")
+    return method_of(metric) == method_of(other) and has_same_definition(metric, other)
 
 
 def _length_of_test(contract: Contract, first_entry: Instant) -> Duration | None:

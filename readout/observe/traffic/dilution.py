@@ -129,8 +129,8 @@ def _sum_routes(
     ran_candidate = group.route_percentages(candidate, window)
 
     foreign = 100 - ran_candidate if group.variation == candidate else ran_candidate
-    if values.is_per_call and values.size is not None:
-        foreign_values = PercentageSums.of(foreign, weights * values.size)
+    if values.is_per_call:
+        foreign_values = PercentageSums.of(foreign, weights if values.size is None else weights * values.size)
     else:  # a single call on another route may determine a unit's value, so the whole unit counts as affected
         foreign_values = PercentageSums.of(np.where(foreign > 0, np.uint8(100), np.uint8(0)), weights)
     return _RouteSums(int(np.count_nonzero(values.is_due)), PercentageSums.of(ran_candidate, weights), foreign_values)

@@ -6,7 +6,7 @@ from itertools import pairwise
 from typing import Final
 
 from contracts.text.formatting import digits, share
-from readout.format import format_value, is_percentage, label, moment, with_unit
+from readout.format import format_value, is_percentage, metric_label, moment, with_unit
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.show.incidents import incidents_in
 from readout.show.web.axes import BarSection, PlotLine, PlotPoint, StateBand, TimeAxis, TimeMarker, TimePlot, ValueAxis
@@ -90,7 +90,7 @@ class ReleasePlots:
                 format_metric = partial(format_value, row=row)
                 lines = [*self.time.lines(counted, axis, format_metric)]
                 lines += [line._replace(is_dashed=True) for line in self.time.lines(provisional, axis, format_metric)]
-                yield row.name, TimePlot(label(row.name, row.quantile), axis.ticks(_tick_formatter(row)), lines)
+                yield row.name, TimePlot(metric_label(row), axis.ticks(_tick_formatter(row)), lines)
 
     def _incident_plots(self) -> Iterator[tuple[str, TimePlot]]:
         """Yield the name and the daily chart of the fallback rate and of the failure rate, if they have values."""
@@ -116,7 +116,7 @@ class ReleasePlots:
 
         scale = 100 if is_percentage(row) else 1
         unit = "points" if is_percentage(row) else row.measured_in
-        title = f"{label(row.name, row.quantile)}: change with {row.variation}"
+        title = f"{metric_label(row)}: change with {row.variation}"
         color = self.time.colors[row.variation]
         return TimePlot(
             title=f"{title} in {unit}" if unit else title,

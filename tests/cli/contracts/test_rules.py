@@ -49,6 +49,7 @@ BROKEN: list[tuple[str, list[tuple[str, str]]]] = [
     ("one-change", [("support_model_b\n      promptVersion: support_v3", "support_model_b\n      promptVersion: v4")]),
     ("unit", [("    unit: conversation_id\n", "")]),
     ("fact-window", [("  primaryMetric:", "  factWindow: 2h\n  primaryMetric:")]),
+    ("quantile-of-means", [("aggregate: each_weighted", "aggregate: mean")]),
     ("unit-window", [("unit: conversation_id", "unit: request_id")]),
     ("experiment", [(EXAMPLE.partition("\n# The experiment")[2], "")]),
     ("primary-metric", [("  primaryMetric: resolved\n", "")]),

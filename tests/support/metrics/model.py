@@ -99,6 +99,10 @@ class Model:
             readings = {(self.owner(entry), entry.variation): self.readings_of(entry) for entry in entries}
         return {key: values for key, own in readings.items() if (values := self.aggregate(own))}
 
+    def weights(self, units):
+        """Return the weight of each value, given the values of each unit."""
+        return [1 / len(own) if self.metric["aggregate"] == "each_weighted" else 1 for own in units for _ in own]
+
     def overall(self, values, variation):
         """Return the number of a variation's units, and their metric."""
         own = [each for (_, name), each in values.items() if name == variation]
@@ -108,6 +112,9 @@ class Model:
             top, bottom = np.sum(own, axis=0)
             return len(own), top / bottom
         singles = np.concatenate(own)
+        if np.ptp(weights := self.weights(own)):
+            level = self.metric["quantile"] - 1e-12  # a sum of fractions may miss the level by rounding
+            return len(own), float(np.quantile(singles, level, weights=weights, method="inverted_cdf"))
         return len(own), np.quantile(singles, self.metric["quantile"]) if "quantile" in self.metric else singles.mean()
 
     def owner(self, exposure):
@@ -192,7 +199,7 @@ class Model:
             if variation and event.time >= self.since and not (is_further and self.metric["aggregate"] == "first"):
                 readings.setdefault(key, []).append(event)
 
-        if self.metric["aggregate"] == "each":
+        if self.metric["aggregate"].startswith("each"):
             return readings
         return {key: [event for event in own if event.time < own[0].time + window] for key, own in readings.items()}
 
@@ -201,6 +208,6 @@ class Model:
         if not values:
             missing = 0 if aggregate in {"count", "happened"} else self.metric.get("missing")
             return [] if missing is None else [missing]
-        if aggregate != "each":
+        if not aggregate.startswith("each"):
             values = [float(AGGREGATES[aggregate](values))]
         return [min(max(value, 0), 1) for value in values] if self.metric["kind"] == "proportion" else values

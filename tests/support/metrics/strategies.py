@@ -62,6 +62,8 @@ def draw_metrics(rng):
     metrics["ratio"] = {"kind": "ratio", "numerator": rng.choice(parts), "denominator": "events", "goal": "decrease"}
     metrics["growing"] = metrics["events"] | {"field": "v", "aggregate": "mean", "minimumWindow": "1h"}
     metrics["with_default"] = metrics["events"] | {"field": "v", "aggregate": "mean", "default": 1}
+    weighted = {"field": "v", "kind": "quantile", "aggregate": "each_weighted", "quantile": 0.6}
+    metrics["weighted"] = metrics["events"] | weighted
     return metrics
 
 
