@@ -19,7 +19,7 @@ def test_each_subset_counts_its_calls_up_to_its_own_limit(number_type, most_call
     numbers = rng.integers(50, size=sizes.sum()).astype(number_type)
     calls = pa.ListViewArray.from_arrays(starts[order], sizes[order], numbers)
     is_due = np.arange(60) < 50
-    values = GroupValues(is_due, sizes[order] > 0, np.where(sizes[order] > 0, 1.0, np.nan), calls=calls)
+    values = GroupValues(is_due, sizes[order] > 0, np.where(sizes[order] > 0, 1.0, np.nan), sizes[order], calls)
     weights = rng.integers(3, size=60).astype(float)
 
     subsets = [ALL_ROWS, slice(10, 55), np.arange(0, 60, 3), slice(0, 30), slice(50, 60), ALL_ROWS]
