@@ -144,7 +144,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
 
     units = unit_name(contract.assignment_unit)
     rate = f", {result.units_a_day:,.0f} per day" if result.units_a_day else ""
-    table = make_table("", "control", "change", units, "days", *(["shown today"] if result.units else []))
+    table = make_table("", "control", "to detect", units, "days", *(["MDE today"] if result.units else []))
     measured_in = {metric.name: metric.measured_in for metric in contract.all_metrics}
     for metric in result.metrics:
         unit = measured_in[metric.name]
@@ -172,6 +172,9 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
             f"No test gets enough new units for {join_names(unreachable)}: "
             "choose a larger change, or a change in points."
         )
+    lines.append("These sizes give about 50% power in the sequential test; 80% power takes about 1.7 times the units.")
+    if result.units:
+        lines.append("MDE today is the minimum detectable effect with the units so far.")
     if not result.units_a_day:
         lines.append("For the number of days, add --units-a-day.")
     head = Text.assemble((result.flag_key, "bold"), f"  {result.units:,} {units} so far{rate}\n")

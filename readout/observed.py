@@ -424,6 +424,8 @@ class ObservedRelease:
     first_entry: datetime | None = None
     last_entry: datetime | None = None
     """When the first and the last unit entered."""
+    data_until: datetime | None = None
+    """The end of the data in their metric windows."""
     candidates: Mapping[str, CandidateStats] = field(default_factory=dict)
     """By candidate."""
     marks: Mapping[str, Mapping[str, int]] = field(default_factory=dict)

@@ -303,6 +303,12 @@ class MetricRow(MarginRow, frozen=True, kw_only=True):
     """For an open metric of an A/B test: suggestions for reducing the number of units that it needs."""
     quantile_of: str | None = None
     """What the values of a quantile are, such as "users' means"; null for single events."""
+    confidence: float | None = None
+    """The two-sided confidence level at which a difference is significant."""
+    margin_confidence: float | None = None
+    """For a guardrail: the one-sided confidence level of the harmful end of its interval."""
+    missing_data_bias: float | None = None
+    """By how much missing values could flatter the candidate, in the metric's unit; null if there is no limit."""
 
     @property
     def counts_later_visits(self) -> bool:
@@ -543,6 +549,8 @@ class FullReadout(BaseReadout, frozen=True, kw_only=True):
     """Null unless a candidate's next step is `exclude_segment`."""
     segments_by_metric: Sequence[SegmentRow] = ()
     """The first metric and every other deciding metric in each segment, in the order of `metrics`."""
+    data_until: datetime | None = None
+    """The end of the data in the units' metric windows."""
 
 
 def looks_better(row: EffectRow) -> bool:

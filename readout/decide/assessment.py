@@ -284,6 +284,7 @@ class CandidateAssessment:
         needs_sample_size = is_open and self.observed.imported is not None  # an import gains no units, so has no date
         ready_at = self._forecast.ready_at(metric, stats, comparison) if is_open else None
         units_needed = self._forecast.units_needed(metric, stats, comparison) if needs_sample_size else None
+        criteria = self._final_criteria(metric) if verdict.is_final else self.criteria(metric)
 
         return metric_row(
             metric,
@@ -292,6 +293,8 @@ class CandidateAssessment:
             stats,
             chosen_later=metric.name in self.observed.chosen_later,
             is_provisional=self.observed.phase != "ab",
+            confidence=round_significant(1 - criteria.level.alpha),
+            margin_confidence=criteria.limit and round_significant(1 - criteria.limit.alpha / 2),
             ready_at=ready_at,
             units_needed=units_needed,
             remedy=suggest_remedy(metric, stats.usage) if needs_remedy else None,

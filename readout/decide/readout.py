@@ -160,6 +160,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         name = assessment.names.candidate
         proofs[name] = prove(assessment)
         advice[name] = advise(assessment, proofs[name])
+        notes += _describe_unweighted_units(assessment)
         notes += [*describe_gaps(assessment), *describe_responses(assessment), *describe_dominants(assessment)]
         notes += describe_omissions(assessment)
     advice = choose_winner(assessments, advice)
@@ -187,6 +188,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         reasons=[reason for name in advice for reason in advice[name].reasons],
         from_=to_second(observed.first_entry or observed.as_of),
         until=to_second(observed.last_entry or observed.as_of),
+        data_until=observed.data_until and to_second(observed.data_until),
         control=assessments[0].names.control,
         grade=grade_evidence([check.name for check in checks if not check.ok]),
         needed=min(deficits, key=lambda deficit: deficit.units, default=None),
@@ -209,6 +211,18 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         periods=[period for assessment in assessments for period in assessment.stats.periods],
         traces=observed.traces,
     )
+
+
+def _describe_unweighted_units(assessment: CandidateAssessment) -> Iterator[str]:
+    """Say how many units are in no figure, because their period has no weight."""
+    names = assessment.names
+    entered = sum(assessment.observed.units[name] for name in names)
+    unweighted = sum(period.control_units + period.units for period in assessment.stats.periods if not period.weight)
+    if unweighted and assessment.is_concurrent:
+        yield (
+            f"The comparison leaves out {unweighted:,} of {entered:,} units. They entered while {names.control} or "
+            f"{names.candidate} got almost no new units, so they have no comparison group."
+        )
 
 
 def _proof_rows(proofs_by_candidate: Mapping[str, Sequence[Proof]]) -> Iterator[ProofRow]:

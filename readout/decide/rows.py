@@ -40,6 +40,7 @@ def metric_row(
     control, candidate = comparison.pair
     has_lost_field = coverage.has_open_gap and coverage.lacks_field
     field_lost_at = to_second(coverage.gaps[-1][0]) if has_lost_field else None  # the start of the open gap
+    bias = sum(missing.max_favourable_bias(metric.goal) for missing in comparison.missing_data)
     return MetricRow(
         **_effect_fields(metric, variation, verdict),
         **outlook,
@@ -60,6 +61,7 @@ def metric_row(
         uncovered_units=coverage.uncovered_units,
         is_final=verdict.is_final,
         cause=verdict.cause,
+        missing_data_bias=finite_or_none(bias),
         quantile_of=metric.quantile_of,
     )
 

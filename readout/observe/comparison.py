@@ -87,6 +87,7 @@ def add_comparison(
         per_day={name: units_per_day(variation_units, enrolment) for name, variation_units in units.items()},
         first_entry=to_datetime(entered.since),
         last_entry=to_datetime(entered.until - 1),
+        data_until=min(to_datetime(_data_until(population, entered)), observed.as_of),
         candidates={name: CandidateReader(population, name, final_at).read() for name in population.candidates},
         marks=_count_marks_by_variation(units),
         share_metrics=_share_metrics(history.contract, provisional),
@@ -136,6 +137,22 @@ def _enrolment(population: ExperimentPopulation, entered: TimeSpan) -> TimeSpan:
     phase_end = history.spans_of_states([population.phase])[-1].until
     calls_end = min(int(history.traffic.last.max()) + 1, phase_end)
     return TimeSpan(entered.since, max(entered.until, calls_end))
+
+
+def _data_until(population: ExperimentPopulation, entered: TimeSpan) -> Instant:
+    """Return the time of the metrics' newest event or row, or the end of the last metric window if that is earlier."""
+    history = population.history
+    last_entry = entered.until - 1
+    phase_end = history.spans_of_states([population.phase])[-1].until
+
+    ends = [last_entry]
+    for metric in history.contract.plain_metrics:
+        events = history.survey.events.get((metric.reads, metric.event))
+        newest = int(events.times.high) if events else population.horizon.by_table.get(metric.name, 0)
+        later_visits_end = min(last_entry + metric.window_us, phase_end)
+        window_end = max(last_entry + metric.window.minimum, later_visits_end)
+        ends.append(min(newest, window_end))
+    return max(ends)
 
 
 def _share_metrics(contract: Contract, provisional: Sequence[ProvisionalMetric]) -> list[str]:

@@ -1,6 +1,6 @@
 """The texts in the table of metrics, and about a metric's example traces."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -15,6 +15,8 @@ from readout.decide.explain.undecided import (
 from readout.format import (
     format_value,
     is_percentage,
+    join_names,
+    plain,
     unit_name,
 )
 from readout.result import EffectRow, FullReadout, MetricRow, TraceRow, shown_difference
@@ -23,11 +25,17 @@ VERDICTS: Final = {
     "better": "better",
     "as_good": "as good",
     "worse": "worse",
-    "open": "not known yet",
+    "open": "inconclusive",
     "too_few": "too few units",
     "unfit": "not comparable",
 }
 
+_ROBUSTNESS_CHECKS: Final = {
+    "dominant": "without the dominant unit or customer",
+    "undeclared_split": "without the periods of an undeclared split",
+    "attrition": "when each unit has the same weight",
+    "doubted_ids": "when events that share an ID are recounted",
+}
 
 _DAY_S: Final = 86_400
 
@@ -35,8 +43,7 @@ _DAY_S: Final = 86_400
 def verdict(readout: FullReadout, row: EffectRow) -> str:
     """Return the words for a metric's verdict, such as "as good".
 
-    Before the A/B test, the words only say whether there are values or harm. After the test, an open verdict is "not
-    shown".
+    Before the A/B test, the words only say whether there are values or harm.
     """
     if is_guessed(readout):
         return ""
@@ -54,9 +61,56 @@ def _describe_verdict(readout: FullReadout, row: EffectRow) -> str:
         return "worse, maybe within margin"
     if readout.compared_state == "canary" and row.verdict == "open" and row.effect is not None:
         return "no harm shown"
-    if readout.next_steps[row.variation] in {"keep_control", "remove_route"} and row.verdict == "open":
-        return "not shown"
+    if _has_unconfirmed_gain(row):
+        return "at least as good"
     return VERDICTS[row.verdict]
+
+
+def footnotes(readout: FullReadout) -> list[str]:
+    """Name the confidence levels, and explain each verdict that the interval alone seems to contradict."""
+    if is_guessed(readout) or is_deleted(readout) or readout.compared_state == "internal":
+        return []
+    gains = (
+        f"The gain on {name_in_sentence(readout, row)} is not significant {_condition_of_gain(row)}."
+        for row in filter(_has_unconfirmed_gain, readout.metrics)
+    )
+    return [*_describe_confidence(readout.metrics), *gains]
+
+
+def name_in_sentence(readout: FullReadout, row: MetricRow) -> str:
+    """Return a metric's name, with the candidate if there are several."""
+    return f"{plain(row.name)} with {row.variation}" if len(readout.proposals) > 1 else plain(row.name)
+
+
+def _describe_confidence(rows: Sequence[MetricRow]) -> Iterator[str]:
+    levels = []
+    margin_levels = []
+    for row in rows:
+        analysis = " in the final analysis" if row.is_final else ""
+        if row.confidence:
+            subject = f"the primary metric{analysis}" if row.role == "primary" else "other metrics"
+            levels.append(f"{_format_level(row.confidence)} for {subject}")
+        if row.margin_confidence:
+            margin_levels.append(f"{_format_level(row.margin_confidence)} one-sided for a guardrail's margin{analysis}")
+    if levels:
+        yield f"Confidence levels: {join_names(dict.fromkeys(levels + margin_levels))}."
+
+
+def _has_unconfirmed_gain(row: EffectRow) -> bool:
+    """Return whether a metric is only as good, although its whole interval is better than no change."""
+    return row.verdict == "as_good" and shown_difference(row) == "better"
+
+
+def _condition_of_gain(row: MetricRow) -> str:
+    """Name the stricter test that an unconfirmed gain has failed."""
+    if row.cause in _ROBUSTNESS_CHECKS:
+        return _ROBUSTNESS_CHECKS[row.cause]
+    level = f"at {_format_level(row.confidence)} confidence" if row.confidence else "yet"
+    return f"{level}, in the worst case for its missing values" if row.missing_data_bias else level
+
+
+def _format_level(confidence: float) -> str:
+    return f"{confidence * 100:.4g}%"
 
 
 def tone(readout: FullReadout, row: EffectRow) -> str:

@@ -163,7 +163,8 @@ def _metrics_and_proofs(readout: FullReadout, width: int) -> Iterator[Renderable
 def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     """Yield the undecided metrics with advice on them, and then the table of all metrics."""
     yield from _undecided_table(readout)
-    if notes := undecided_words.remedies(readout) + undecided_words.margins(readout):
+    notes = undecided_words.worst_cases(readout) + undecided_words.remedies(readout) + undecided_words.margins(readout)
+    if notes:
         yield Text(" ".join(notes), "dim")
     yield from metrics_table(readout, width)
 
@@ -171,8 +172,8 @@ def _comparison(readout: FullReadout, width: int) -> Iterator[RenderableType]:
 def _undecided_table(readout: FullReadout) -> Iterator[Table]:
     """Yield the table of the metrics that a decision waits for, if there are any."""
     has_several_candidates = len(readout.proposals) > 1
-    table = make_table(undecided_words.undecided_title(readout), readout.control, "could still be", "allowed")
-    table.add_column("expected", no_wrap=True)
+    table = make_table(undecided_words.undecided_title(readout), readout.control, "worst case", "limit")
+    table.add_column("verdict expected", no_wrap=True)
     for row, could_be, allowed, expected in undecided_words.undecided_metrics(readout):
         name = metric_label(row) + (f", {row.variation}" if has_several_candidates else "")
         table.add_row(Text(name), format_value(row.control_value, row), could_be, allowed, expected)

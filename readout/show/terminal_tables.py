@@ -55,7 +55,7 @@ def make_table(*columns: str) -> Table:
 
 
 def metrics_table(readout: FullReadout, width: int) -> Iterator[RenderableType]:
-    """Yield the table of a readout's metrics in the widest layout that fits, and the legend of its bars."""
+    """Yield the table of a readout's metrics in the widest layout that fits, its legend and its footnotes."""
     scale = MarginScale(readout.metrics, readout.metrics)
     has_several_candidates = len(readout.proposals) > 1
     if has_several_candidates:
@@ -67,7 +67,9 @@ def metrics_table(readout: FullReadout, width: int) -> Iterator[RenderableType]:
         layouts = _SINGLE_CANDIDATE_LAYOUTS
     if explanation.is_guessed(readout):  # without bars, because it is unknown which side is better
         layouts = layouts[-1:]
-    return _fit_to_width(build, layouts, width)
+    yield from _fit_to_width(build, layouts, width)
+    if footnotes := metric_words.footnotes(readout):
+        yield Text("\n".join(footnotes), "dim")
 
 
 def scores_table(result: GateResult, width: int) -> Iterator[RenderableType]:
@@ -88,7 +90,7 @@ def _fit_to_width(build: Callable[[int], Table], layouts: Sequence[_Layout], wid
             break
     yield table
     if layout.bar_width:
-        yield Text("│ is no change, ╎ the worst that is allowed.", "dim")
+        yield Text("│ is no change, ╎ the non-inferiority margin.", "dim")
 
 
 def _single_candidate_table(control: str, lines: Sequence[_Line], scale: MarginScale, bar_width: int) -> Table:

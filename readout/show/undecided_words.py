@@ -23,6 +23,7 @@ from readout.format import (
     plain,
 )
 from readout.result import FullReadout, MetricRow, NextStep
+from readout.show.metric_words import name_in_sentence
 from readout.thresholds import MIN_CONTRAST
 
 _EXPECTED_AFTER_HALT: Final[Mapping[NextStep | None, str]] = {
@@ -54,7 +55,7 @@ class UndecidedMetric(NamedTuple):
 def undecided_metrics(readout: FullReadout) -> Iterator[UndecidedMetric]:
     """Yield each metric that a decision waits for, with its worst case and when its verdict is expected."""
     for row in _worst_row_per_metric(readout, OPEN_VERDICTS):
-        could_be = _format_worsened_value(row, row.could_lose)
+        could_be = _format_worst_case(row)
         allowed = _format_worsened_value(row, row.allowed.amount)
         if could_be == allowed and row.could_lose is not None:  # rounding hides the difference
             could_be = f"{'over' if row.goal == 'decrease' else 'under'} {allowed}"
@@ -65,7 +66,22 @@ def undecided_metrics(readout: FullReadout) -> Iterator[UndecidedMetric]:
 def undecided_title(readout: FullReadout) -> str:
     """Return the title of the table of undecided metrics. In a canary and after a test, they only bound the harm."""
     is_over = readout.next_step == "keep_control"
-    return "Harm that could be hiding" if readout.compared_state == "canary" or is_over else "Not known yet"
+    return "Possible harm" if readout.compared_state == "canary" or is_over else "Inconclusive"
+
+
+def worst_cases(readout: FullReadout) -> list[str]:
+    """Explain each worst case that lies beyond the end of the metric's interval."""
+    sentences = []
+    for row in _worst_row_per_metric(readout, OPEN_VERDICTS):
+        if row.could_lose is None:
+            continue
+        interval_end = _format_worsened_value(row, _loss_at_interval_end(row))
+        if _format_worst_case(row) != interval_end:
+            sentences.append(
+                f"The interval of {name_in_sentence(readout, row)} ends at {interval_end}; "
+                f"the worst case also allows for {join_names(_further_risks(row, readout.control))}."
+            )
+    return sentences
 
 
 def remedies(readout: FullReadout) -> list[str]:
@@ -88,10 +104,10 @@ def margins(readout: FullReadout) -> list[str]:
     if not rows:
         return []
 
-    sentences = ["Where the flag file names no margin, a metric may be 10% worse, but only while no harm is shown."]
+    sentences = ["The default margin is 10%, and with it a significant regression always fails."]
     suggestions = [f"{row.name} {margin}" for row in rows if (margin := _suggest_margin(row))]
     if suggestions:
-        sentences.append(f"The smallest margins that hold today: {join_names(suggestions)}.")
+        sentences.append(f"Margins that would cover today's worst case: {join_names(suggestions)}.")
     return sentences
 
 
@@ -162,9 +178,38 @@ def _worst_row_per_metric(readout: FullReadout, verdicts: tuple[str, ...]) -> It
         yield max(rows, key=lambda row: math.inf if row.could_lose is None else row.could_lose)
 
 
-def _format_worsened_value(row: MetricRow, loss: float | None) -> str:
+def _further_risks(row: MetricRow, control: str) -> list[str]:
+    """Name what a worst case includes besides the interval that is shown."""
+    risks = []
+    if row.contrast < 1:
+        risks.append("dilution by fallbacks, crossover or pauses")
+    if row.missing_data_bias:
+        risks.append("missing values")
+    if row.cause == "dominant":
+        risks.append("a dominant unit")
+    return risks or [f"the sampling error of {control}"]  # only one of the interval and the margin is relative
+
+
+def _loss_at_interval_end(row: MetricRow) -> float:
+    """Return the loss at the harmful end of the interval that the table of metrics shows, in the margin's unit."""
+    control = abs(row.control_value or 0)
+    low, high = row.low or 0, row.high or 0
+    if not is_percentage(row) and row.relative_low is not None and row.relative_high is not None:
+        low, high = row.relative_low * control, row.relative_high * control
+    loss = high if row.goal == "decrease" else -low
+    return loss / control if row.allowed.is_relative and control else loss
+
+
+def _format_worst_case(row: MetricRow) -> str:
+    """Format the candidate's worst value, which is never better than the end of its interval."""
+    if row.could_lose is None:
+        return "–"
+    return _format_worsened_value(row, max(row.could_lose, _loss_at_interval_end(row)))
+
+
+def _format_worsened_value(row: MetricRow, loss: float) -> str:
     """Format control's value after a loss in the unit of the margin: a cost of $2.00 with a loss of 10% is $2.20."""
-    if row.control_value is None or loss is None:
+    if row.control_value is None:
         return "–"
     absolute_loss = loss * abs(row.control_value) if row.allowed.is_relative else loss
     value = row.control_value + absolute_loss if row.goal == "decrease" else row.control_value - absolute_loss

@@ -53,7 +53,10 @@ def extent(readout: BaseReadout) -> str:
         return units
     first = day(readout.from_)
     last = day(readout.until)
-    return f"{units}, on {first}" if first == last else f"{units}, {first} to {last}"
+    entered = f"on {first}" if first == last else f"{first} to {last}"
+    if readout.data_until and readout.data_until.date() > readout.until.date():
+        return f"{units}, first exposed {entered}; data through {day(readout.data_until)}"
+    return f"{units}, {entered}"
 
 
 def _describe_signal(readout: BaseReadout, signal: SignalRow) -> str:

@@ -161,7 +161,7 @@ def test_a_guardrail_that_is_not_known_yet_keeps_a_winner_from_being_expanded(tm
     found, what, why = proposal(tmp_path, SOLVED + corrected, outcomes, guardrails=["corrected"])
     assert what in {"continue", "pause"}
     assert found.metrics[0].verdict == "better"
-    assert "corrected could still be worse than is allowed" in why
+    assert "corrected could still be worse than the margin allows" in why
 
 
 def test_a_better_variation_whose_guardrails_hold_is_expanded(tmp_path):
@@ -205,7 +205,7 @@ def test_each_metric_waits_for_its_own_window(tmp_path):
     known = {row.name: row.units for row in found.metrics}
     assert known["solved"] > 1_400
     assert 300 < known["rating"] < 500, "those of the first three days"
-    assert "Rating could still be worse than is allowed" in why
+    assert "Rating could still be worse than the margin allows" in why
 
 
 def test_a_metric_without_any_values_is_reported(tmp_path):

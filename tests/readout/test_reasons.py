@@ -37,7 +37,7 @@ BETTER = {"solved": 0.7}
             BETTER,
             {},
             "Continue the test until about 22 June",
-            "Better on solved (+10.0 points), but reopened and refunds could still be worse than is allowed.",
+            "Better on solved (+10.0 points), but reopened and refunds could still be worse than the margin allows.",
             id="guardrails are open",
         ),
         pytest.param(
@@ -67,7 +67,7 @@ BETTER = {"solved": 0.7}
             {"solved": 0.57},
             {"units": 100_000, "margins": {"solved": 0.03}},
             "Continue the test",
-            "Worse on solved (−3.0 points so far), though the loss may still be within what is allowed. The answer "
+            "Worse on solved (−3.0 points so far), though the loss may still be within the margin. The answer "
             "will not be complete on 29 June, the decision date.",
             id="a loss near the margin",
         ),

@@ -85,7 +85,7 @@ def test_a_readout_warns_before_a_deletion_and_never_calls_deleted_data_covered(
 
     before = play.read()
     [days] = re.findall(rf"set EVIDENCE_KEEP_{rows.upper()}=(\d+)d", said(before))
-    assert data_quality(before).text.startswith("Each metric's data covers 100% of the units")
+    assert data_quality(before).text.startswith("No data outage was found")
 
     retention = RetentionEnforcer(play.storage, policy, clock=lambda: to_microseconds(at(10)), new_id=lambda: "ab")
     retention.expire(recover_partition(play.storage, 0))

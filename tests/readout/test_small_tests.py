@@ -28,6 +28,6 @@ def test_a_guardrail_whose_whole_interval_is_better_is_not_said_to_be_at_risk():
     observed = with_metric(observed, "reopened", overall=few)
     as_mean = observed.contract.replace("kind: proportion, aggregate: last", "kind: mean, aggregate: mean")
     assert summary(readout(replace(observed, contract=as_mean))) == (
-        "Better on solved (+17%), but refunds could still be worse than is allowed, and there is too little evidence "
-        "for a verdict on reopened (−89%)."
+        "Better on solved (+17%), but refunds could still be worse than the margin allows, and there is too little "
+        "evidence for a verdict on reopened (−89%)."
     )

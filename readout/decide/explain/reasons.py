@@ -118,7 +118,7 @@ def _describe_open_guardrails(rows: Sequence[MetricRow]) -> str:
     """Say which guardrails could still be worse, and which lack a verdict although their whole interval is better."""
     clauses = []
     if at_risk := [plain(row.name) for row in rows if not looks_better(row)]:
-        clauses.append(f"{shortlist(at_risk)} could still be worse than is allowed")
+        clauses.append(f"{shortlist(at_risk)} could still be worse than the margin allows")
     if ahead := [*filter(looks_better, rows)]:
         clauses.append(f"there is too little evidence for a verdict on {_names_with_changes(ahead)}")
     return ", and ".join(clauses) + "."
@@ -151,7 +151,7 @@ def _describe_primary(primary: MetricRow, better: Sequence[MetricRow], step: Nex
         effect = change(primary) if has_ended else f"{change(primary)} so far"
         yield {
             None: f"No difference is shown on {name} ({effect}).",
-            "worse": f"Worse on {name} ({effect}), though the loss may still be within what is allowed.",
+            "worse": f"Worse on {name} ({effect}), though the loss may still be within the margin.",
             "better": f"Ahead on {name} ({effect}), but faults in the data could explain that.",
         }[difference]
         if better and primary.margin_is_default:

@@ -118,10 +118,10 @@ def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
 
 
 def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | RatioMetric]) -> str:
-    """Say how many units the metrics' sources cover, and how many records are missing."""
-    covered = min((1 - _uncovered_share(assessment, metric) for metric in metrics), default=1)
-    coverage = share(covered) if covered == 1 else f"at least {share(covered)}"
-    text = f"Each metric's data covers {coverage} of the units; {_describe_missing_records(assessment)}."
+    """Say how many units are left out for gaps in the metrics' sources, and how many records are missing."""
+    uncovered = max((_uncovered_share(assessment, metric) for metric in metrics), default=0)
+    gaps = f"Data outages leave out up to {share(uncovered)} of the units" if uncovered else "No data outage was found"
+    text = f"{gaps}; {_describe_missing_records(assessment)}."
     if _has_deleted_data(assessment):
         text = (
             f"Retention has deleted data of the first units. Apart from that, {_describe_missing_records(assessment)}."
