@@ -83,19 +83,15 @@ def _typical_latency(rng, size):
     return 1_500 * rng.lognormal(0, 0.35, size)
 
 
-def _uneven_requests(rng, latencies):
-    return np.ceil(3 * rng.lognormal(0, 1.5, len(latencies))).astype(int)
-
-
 def _slow_bots(rng, latencies):
     """Let the slowest 1% of the users send 2,000 requests each, which is two thirds of all requests."""
-    return np.where(latencies > np.quantile(latencies, 0.99), 2_000, _uneven_requests(rng, latencies))
+    uneven_counts = np.ceil(3 * rng.lognormal(0, 1.5, len(latencies))).astype(int)
+    return np.where(latencies > np.quantile(latencies, 0.99), 2_000, uneven_counts)
 
 
 _REQUEST_COUNTS: Final = {
     "one request per user": lambda _, latencies: np.ones(len(latencies), int),
     "15 requests per user": lambda _, latencies: np.full(len(latencies), 15),
-    "uneven use": _uneven_requests,
     "uneven use and slow bots": _slow_bots,
 }
 REQUEST_KINDS: Final = {name: Kind("quantile", _typical_latency, 0.95, draw) for name, draw in _REQUEST_COUNTS.items()}

@@ -74,7 +74,7 @@ def footnotes(readout: FullReadout) -> list[str]:
         f"The gain on {name_in_sentence(readout, row)} is not significant {_condition_of_gain(row)}."
         for row in filter(_has_unconfirmed_gain, readout.metrics)
     )
-    return [*_describe_confidence(readout.metrics), *gains]
+    return [*_describe_confidence(readout.metrics), *gains, *_describe_strict_verdicts(readout.metrics)]
 
 
 def name_in_sentence(readout: FullReadout, row: MetricRow) -> str:
@@ -94,6 +94,11 @@ def _describe_confidence(rows: Sequence[MetricRow]) -> Iterator[str]:
             margin_levels.append(f"{_format_level(row.margin_confidence)} one-sided for a guardrail's margin{analysis}")
     if levels:
         yield f"Confidence levels: {join_names(dict.fromkeys(levels + margin_levels))}."
+
+
+def _describe_strict_verdicts(rows: Sequence[MetricRow]) -> Iterator[str]:
+    if names := dict.fromkeys(plain(row.name) for row in rows if row.verdict == "worse" and row.margin_is_default):
+        yield f"The flag file has no margin for {join_names(names)}, so any significant regression counts as worse."
 
 
 def _has_unconfirmed_gain(row: EffectRow) -> bool:

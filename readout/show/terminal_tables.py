@@ -68,7 +68,11 @@ def metrics_table(readout: FullReadout, width: int) -> Iterator[RenderableType]:
     if explanation.is_guessed(readout):  # without bars, because it is unknown which side is better
         layouts = layouts[-1:]
     yield from _fit_to_width(build, layouts, width)
-    if footnotes := metric_words.footnotes(readout):
+
+    footnotes = metric_words.footnotes(readout)
+    if any(row.units and min(row.control_known, row.known) < 1 for row in readout.metrics):
+        footnotes.insert(0, 'A sample size "n of N" means that only n of the N units have a value.')
+    if footnotes:
         yield Text("\n".join(footnotes), "dim")
 
 

@@ -104,7 +104,7 @@ def margins(readout: FullReadout) -> list[str]:
     if not rows:
         return []
 
-    sentences = ["The default margin is 10%, and with it a significant regression always fails."]
+    sentences = ["The default margin is 10%."]
     suggestions = [f"{row.name} {margin}" for row in rows if (margin := _suggest_margin(row))]
     if suggestions:
         sentences.append(f"Margins that would cover today's worst case: {join_names(suggestions)}.")

@@ -44,6 +44,12 @@ def test_an_interval_of_gains_that_is_only_as_good_is_explained(figures, conditi
     assert metric_words.footnotes(result)[1:] == [f"The gain on cost is not significant {condition}."]
 
 
+@pytest.mark.parametrize("is_default", [True, False])
+def test_a_regression_within_the_default_margin_is_explained(is_default):
+    result, _ = with_row("cost", verdict="worse", margin_is_default=is_default)
+    assert ("has no margin for cost" in metric_words.footnotes(result)[-1]) == is_default
+
+
 @pytest.mark.parametrize(("contrast", "worst_case", "notes"), [(0.87, "56.5%", 1), (1, "57.4%", 0)])
 def test_a_worst_case_is_the_end_of_the_interval_or_is_explained(contrast, worst_case, notes):
     figures = {"control_value": 0.649, "low": -0.075, "high": 0.016, "could_lose": 0.112 / contrast}
