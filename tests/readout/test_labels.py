@@ -80,7 +80,7 @@ def test_units_without_a_weight_are_counted_in_a_note(tmp_path):
     play.traffic(2, 3, 150, split(0))
     result = play.read()
     left_out = 350 - sum(period.control_units + period.units for period in result.periods if period.weight)
-    assert left_out == pytest.approx(150, abs=5)
+    assert 150 <= left_out < 160  # the last units before the rollback may be in control by chance
     assert f"The comparison leaves out {left_out} of 350 units." in said(result)
 
 
