@@ -33,7 +33,7 @@ def traffic(
     since: Annotated[
         str, typer.Option(metavar="DURATION", help="Start this long ago; past events are published at once.")
     ] = "0s",
-    seconds: Annotated[float, typer.Option(min=0, help="Stop after this duration; default: never.")] = math.inf,
+    seconds: Annotated[float, typer.Option(min=0, show_default=False, help="Stop after this many seconds.")] = math.inf,
 ) -> None:
     """Publish synthetic events for all flags until stopped. Experiments are healthy unless you pass --harm."""
     settings = load()

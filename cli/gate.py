@@ -34,7 +34,7 @@ def gate(  # noqa: PLR0913 - the options of the command
     flag: Annotated[str, typer.Argument(help="The key of the flag, or the path of its flag file.")],
     files: Annotated[
         list[str],
-        typer.Argument(metavar="FILE...", help="Tables or Inspect AI logs. VARIATION=FILE names a file's variation."),
+        typer.Argument(metavar="FILE", help="Tables or Inspect AI logs. VARIATION=FILE names a file's variation."),
     ],
     *,
     case: Annotated[

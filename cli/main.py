@@ -12,6 +12,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from cli import deprecated
 from cli.console import enable_encoding_fallback, exit_on_error, print_result
+from cli.placeholders import set_placeholders
 from cli.startup import collect_rarely, import_command, keep_heap_small
 from operations.libraries import trim_libraries
 
@@ -96,6 +97,7 @@ def load_command(name: str) -> Any:  # noqa: ANN401 - typer has no public name f
         app.command(name)(function)
     loaded = typer.main.get_command(app)
     deprecated.add_options(name, loaded)
+    set_placeholders(loaded)
     return loaded
 
 
@@ -114,15 +116,6 @@ def _evidence(
     deprecated.drop_settings()
 
 
-def _hide_type_of_switches(command: Any, ctx: typer.Context) -> None:  # noqa: ANN401 - see `load_command`
-    """Keep the help from showing `<bool>` beside options that take no value."""
-    for parameter in command.get_params(ctx):
-        if getattr(parameter, "is_flag", False):
-            parameter.metavar = ""
-    for subcommand in getattr(command, "commands", {}).values():
-        _hide_type_of_switches(subcommand, ctx)
-
-
 class _LazyCommandGroup(TyperGroup):
     """Lists all commands, and imports only the one that is called."""
 
@@ -135,7 +128,7 @@ class _LazyCommandGroup(TyperGroup):
         }
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - see `load_command`
-        _hide_type_of_switches(self, ctx)
+        set_placeholders(self)
         super().format_help(ctx, formatter)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401 - see `load_command`
@@ -144,9 +137,7 @@ class _LazyCommandGroup(TyperGroup):
         for words in (2, 1):
             name = " ".join(args[:words])
             if name in COMMANDS or name in deprecated.COMMANDS:
-                command = load_command(name)
-                _hide_type_of_switches(command, ctx)
-                return name, command, args[words:]
+                return name, load_command(name), args[words:]
         return super().resolve_command(ctx, args)  # raises the usual error
 
 

@@ -90,7 +90,7 @@ def exclude(
     segments: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[ATTRIBUTE=VALUE]...", help="Such as plan=enterprise. Default: what the readout names."
+            metavar="ATTRIBUTE=VALUE", help="Such as plan=enterprise. Default: what the readout names."
         ),
     ] = None,
     *,

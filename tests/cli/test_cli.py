@@ -1,6 +1,7 @@
 """The command line: exit codes, errors in one line, results on stdout."""
 
 import json
+import re
 import sys
 from importlib.metadata import metadata, version
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import Final
 import pytest
 
 from cli.console import ExitCode
-from cli.main import COMMANDS, main
+from cli.main import COMMANDS, load_command, main
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support import ROOT
@@ -61,8 +62,9 @@ def test_an_unknown_setting_is_a_usage_error(evidence: Run, monkeypatch: pytest.
     [
         ("nonsense", ExitCode.USAGE, "No such command 'nonsense'; see: evidence --help"),
         ("worker --fast", ExitCode.USAGE, "No such option: --fast; see: evidence worker --help"),
-        ("query", ExitCode.USAGE, "Missing argument 'sql'; see: evidence query --help"),
+        ("query", ExitCode.USAGE, "Missing argument 'SQL'; see: evidence query --help"),
         ("dlq ls --since", ExitCode.USAGE, "Option '--since' requires an argument; see: evidence --help"),
+        ("serve --port 65536", ExitCode.USAGE, "65535"),
         ("status --watch", ExitCode.USAGE, "--watch needs a terminal"),
         ("worker --close-windows", ExitCode.USAGE, "--close-windows needs --stop-at-end"),
         *(
@@ -134,7 +136,10 @@ def test_help_names_every_command(evidence: Run) -> None:
 def test_every_command_has_help(evidence: Run, command: str) -> None:
     ended = evidence(command, "--help")
     assert (ended.code, f"Usage: evidence {command} " in ended.out) == (ExitCode.FINE, True)
-    assert "<bool>" not in ended.out
+
+    subcommands = getattr(load_command(command), "commands", ())
+    for text in [ended.out, *(evidence(command, word, "--help").out for word in subcommands)]:
+        assert re.findall(r"<\w+|\{\w+|x[<>]=|\[\[|\.{4}", text) == []
 
 
 def test_a_command_group_without_a_subcommand_shows_its_help(evidence: Run) -> None:

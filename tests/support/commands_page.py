@@ -22,8 +22,6 @@ _INTRODUCTION: Final = """\
 _MIN_SHARING_COMMANDS: Final = 3
 """A parameter that this many commands have, with the same help text, is explained only once."""
 
-_PLACEHOLDERS: Final = {"str": "TEXT", "path": "PATH", "int": "N", "float": "N"}
-
 
 def commands_page() -> str:
     """Return the page as Markdown."""
@@ -71,22 +69,13 @@ def _parameters(command: Any) -> Iterator[tuple[str, str]]:
         if record is None:
             continue
         spelling, meaning = record
+        name = parameter.opts[0]
         if parameter.param_type_name == "argument":
-            name, _, kind = spelling.partition(" ")
-            name = name.upper()
-            spelling = kind if "|" in kind else name
-        else:
-            name = parameter.opts[0]
-            spelling = _with_placeholder(spelling)
+            name, _, choices = spelling.partition(" ")
+            spelling = choices or parameter.get_usage_pieces(None)[0]
+            meaning = re.sub(r"\\?\[required\]", "", meaning)  # an optional argument is in brackets
         meaning = " ".join(meaning.replace("\\[", "[").split())
-        meaning = re.sub(r"; \S*x[<>]=[\d.]+(?=\])| \[\S*x[<>]=[\d.]+\]", "", meaning)  # ranges, such as x>=1
-        yield name, f"- `{spelling}`: {_as_markdown(meaning)}"
-
-
-def _with_placeholder(spelling: str) -> str:
-    """Replace the Python type of an option's value: `--port <int range>` becomes `--port N`."""
-    python_type = rf"<(?:list\[)?({'|'.join(_PLACEHOLDERS)})(?: range|\])?>"
-    return re.sub(python_type, lambda match: _PLACEHOLDERS[match[1]], spelling.removesuffix(" <bool>"))
+        yield name, f"- `{spelling.strip()}`: {_as_markdown(meaning)}"
 
 
 def _as_markdown(text: str) -> str:
