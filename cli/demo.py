@@ -9,6 +9,7 @@ import typer
 from cli.console import ExitCode, print_result
 from contracts.durations import Duration, parse_duration
 from contracts.errors import SettingsError
+from contracts.text.formatting import count_of
 from operations.demo.demo import run_demo
 from operations.demo.publish import run_traffic
 from operations.demo.traffic import HarmName
@@ -51,7 +52,7 @@ def traffic(
         harm=harm,
         after_us=_parse_duration_option(after),
     )
-    print_result(f"{sent:,} events published")
+    print_result(f"{count_of(sent, 'event')} published")
 
 
 def _parse_duration_option(text: str) -> Duration:

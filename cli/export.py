@@ -13,6 +13,7 @@ import typer
 from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, stop_on_signals
 from cli.progress import delayed_progress
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
+from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import load
@@ -129,4 +130,4 @@ def delta(as_json: JsonOption = False) -> None:
         print_result(json.dumps([change._asdict() for change in changes]))
         return
     for change in changes:
-        print_result(f"{change.table:<8}  {change.added} files added, {change.removed} removed")
+        print_result(f"{change.table:<8}  {count_of(change.added, 'file')} added, {change.removed} removed")

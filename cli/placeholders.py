@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import typer
 
-_PLACEHOLDERS: Final = {"str": "TEXT", "path": "PATH", "int": "N", "float": "N", "bool": ""}
+_PLACEHOLDERS: Final = {"str": "TEXT", "path": "PATH", "Path": "PATH", "int": "N", "float": "N", "bool": ""}
 _TYPE: Final = re.compile(r"^<(?:list\[)?(.+?)(?: range|\])?>$")
 
 

@@ -17,7 +17,7 @@ from rich.text import Text
 
 from cli.console import ExitCode, JsonOption, print_result, print_table
 from contracts.errors import SettingsError
-from contracts.text.formatting import duration
+from contracts.text.formatting import count_of, duration
 from contracts.text.one_line import safe_text, shorten
 from contracts.times import format_time, to_microseconds
 from operations.status import PipelineStatus, read_status
@@ -103,8 +103,8 @@ def _verdict(status: PipelineStatus) -> Text:
         return Text(f"○ {message}, so no rollback rule is active", "bold")
     count = len(status.partitions)
     if status.harm:
-        return Text(f"The pipeline works: {count} of {count} partitions are healthy")
-    return Text(f"✓ {count} of {count} partitions are healthy", "bold green")
+        return Text(f"The pipeline works: {count} of {count_of(count, 'partition', 'are')} healthy")
+    return Text(f"✓ {count} of {count_of(count, 'partition', 'are')} healthy", "bold green")
 
 
 def _open_signal_lines(status: PipelineStatus) -> Iterator[RenderableType]:

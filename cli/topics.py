@@ -10,6 +10,7 @@ import typer
 from cli.console import ExitCode, JsonOption, confirm, print_result, progress_bar
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook
+from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from operations.topics.adoption import AdoptionPlan
@@ -41,7 +42,7 @@ def create(
     for topic in results:
         state = "created" if topic.made else "exists"
         caveat = f", but {topic.problem}" if topic.problem else ""
-        print_result(f"{topic.topic:<24} {topic.partitions:>4} partitions  {state}{caveat}")
+        print_result(f"{topic.topic:<24} {count_of(topic.partitions, 'partition'):>15}  {state}{caveat}")
 
 
 @topics.command("check")
@@ -114,9 +115,10 @@ def _explain(plan: AdoptionPlan, unfit_dead_letters: Sequence[str]) -> Iterator[
     yield "\nWhat happens"
     yield "  All facts are kept, and open windows continue."
     if plan.starts_generation:
-        yield f"  Running workers stop, and generation {plan.generation} starts with {plan.open_events:,} open events."
+        open_events = count_of(plan.open_events, "open event")
+        yield f"  Running workers stop, and generation {plan.generation} starts with {open_events}."
     if plan.mirrored:
-        yield f"  The new topics are read from the start, except {plan.mirrored:,} records that were read before."
+        yield f"  The new topics are read from the start, except {count_of(plan.mirrored, 'record')} already read."
     elif plan.new_topics:
         yield "  The new topics are read from the start."
     if unfit_dead_letters:
@@ -129,7 +131,8 @@ def _explain(plan: AdoptionPlan, unfit_dead_letters: Sequence[str]) -> Iterator[
 def _costs(plan: AdoptionPlan) -> Iterator[str]:
     yield from map(_describe_gap, plan.gaps)
     if plan.events_in_lost_segments:
-        yield f"Up to {plan.events_in_lost_segments:,} open events are lost. Restoring the files avoids this."
+        lost = count_of(plan.events_in_lost_segments, "open event", "are")
+        yield f"Up to {lost} lost. Restoring the files avoids this."
     if plan.gaps or plan.events_in_lost_segments:
         yield "Each loss is recorded as a gap, which the account, the audit and readouts show."
     elif plan.mirrored:

@@ -7,6 +7,7 @@ from typing import Any, Final
 from confluent_kafka import KafkaError, KafkaException, Producer
 
 from contracts.errors import KafkaUnavailable
+from contracts.text.formatting import count_of
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 
 ANY_PARTITION: Final = -1
@@ -61,7 +62,7 @@ def publish(kafka: Mapping[str, Any], topics: Mapping[str, str], messages: Itera
         sent += 1
     unacknowledged = producer.flush(0 if problems else _ACK_TIMEOUT_S)
     if unacknowledged and not problems:
-        problems.append(f"{unacknowledged} messages were not acknowledged in {_ACK_TIMEOUT_S} s")
+        problems.append(f"{count_of(unacknowledged, 'message', 'were')} not acknowledged in {_ACK_TIMEOUT_S} s")
     if problems:
         raise KafkaUnavailable(f"cannot publish: {problems[0]}; check the brokers and their addresses")
     return sent

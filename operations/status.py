@@ -11,7 +11,7 @@ from contracts.durations import HOUR, Instant
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
-from contracts.text.formatting import duration
+from contracts.text.formatting import count_of, duration
 from contracts.times import to_microseconds
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
 from pipeline.checks.preflight import known_start_problems
@@ -472,4 +472,4 @@ def _setting_blocker(problem: TopicProblem) -> PipelineBlocker:
 
 
 def _describe_waiting(count: int) -> str:
-    return "1 record waits" if count == 1 else f"{count:,} records wait"
+    return count_of(count, "record", "wait")

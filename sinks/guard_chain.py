@@ -290,7 +290,7 @@ def _explain_workers(status: HealthStatus, partitions: Sequence[PartitionHealth]
     if status == "missing":
         title = "No worker is running"
         if len(affected) < len(partitions) and any(partition.worker for partition in partitions):
-            title = f"No worker reads {len(affected)} of {len(partitions)} partitions"
+            title = f"No worker reads {len(affected)} of {count_of(len(partitions), 'partition')}"
         return PipelineProblem(status, since, title, _START_WORKER)
     if status == "stuck":
         return PipelineProblem(status, since, "A worker is stuck", f"It reports for {affected[0].problem}.")

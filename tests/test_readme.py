@@ -66,7 +66,8 @@ def test_json_on_kafka_becomes_a_fact_and_a_dead_letter_that_is_repaired(tmp_pat
     chapter = "From JSON to facts"
     start, publish = blocks(chapter, "sh")
     [script] = blocks(chapter, "python")
-    _, init, dev = start.text.splitlines()
+    _, make_folder, init, dev = start.text.splitlines()
+    assert make_folder.startswith("mkdir -p build/")  # git ignores it
     monkeypatch.chdir(tmp_path)
     terminal = Terminal(tmp_path, replaced={"uv run --no-project --with confluent-kafka": "python"})
     assert SERVICE.text in terminal.type(init)
@@ -89,6 +90,9 @@ def test_json_on_kafka_becomes_a_fact_and_a_dead_letter_that_is_repaired(tmp_pat
             rehearse(terminal, exchanges(chapter))
             terminal.type(re.search("evidence dlq replay .+", README)[0])
             wait_for_solved(0.5)
+            diagnosis = terminal.type("evidence doctor; echo exit $?")
+            assert diagnosis.endswith("exit 0\n"), diagnosis
+            assert not re.search(r"\b1 (record|exposure|unit|key|event)s", diagnosis)
         finally:
             process.terminate()
             process.wait(60)

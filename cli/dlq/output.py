@@ -127,10 +127,10 @@ def letter_table(letter: DeadLetter) -> Table:
         problem_rows.append((f"  {path}", problem["msg"]))
 
     history = _history_json(letter)
-    rejection = f"{history['refused_at']} by group {letter.group}, version {letter.version}"
+    rejection = f"{history['refused_at']} by consumer group {letter.group}, version {letter.version}"
     rows = [
         ("record", letter.origin),
-        ("reason", f"{letter.reason}: {letter.message}"),
+        ("reason", letter.reason if problem_rows else f"{letter.reason}: {letter.message}"),
         *problem_rows,
         ("flag", letter.flag or "-"),
         ("variation", letter.variation or "-"),

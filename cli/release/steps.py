@@ -89,9 +89,7 @@ def exclude(
     flag: FlagArgument,
     segments: Annotated[
         list[str] | None,
-        typer.Argument(
-            metavar="ATTRIBUTE=VALUE", help="Such as plan=enterprise. Default: what the readout names."
-        ),
+        typer.Argument(metavar="ATTRIBUTE=VALUE", help="Such as plan=enterprise. Default: what the readout names."),
     ] = None,
     *,
     why: WhyOption = None,

@@ -153,7 +153,7 @@ def render_backtest(backtest: Backtest) -> RenderableType:
     span = f"{words.moment(backtest['from'])} to {words.moment(backtest['until'])} UTC"
     head = Text.assemble(
         (backtest["flag_key"], "bold"),
-        f"  {backtest['events']:,} events, {span}\n\n",
+        f"  {count_of(backtest['events'], 'event')}, {span}\n\n",
         (words.headline(backtest), "bold underline"),
     )
     if backtest["incidents"]:

@@ -10,6 +10,7 @@ _SMALL: Final = 1e-2
 _THOUSAND: Final = 1_000
 _TIME_UNITS: Final = ((DAY, "day", "d"), (HOUR, "hour", "h"), (MINUTE, "minute", "min"), (1_000_000, "second", "s"))
 _MAX_COUNT_WITH_DECIMAL: Final = 10
+_SINGULAR_VERBS: Final = {"are": "is", "were": "was", "have": "has", "go": "goes"}
 _CURRENCIES: Final = {"USD": "$", "EUR": "€", "GBP": "£"}
 
 
@@ -52,9 +53,14 @@ def noun_for(number: float, noun: str) -> str:
     return noun if number == 1 else plural(noun)
 
 
-def count_of(number: int, noun: str) -> str:
-    """Return a number with its noun: `1 row`, `1,200 rows`."""
-    return f"{number:,} {noun_for(number, noun)}"
+def verb_for(number: float, verb: str) -> str:
+    """Return the form of a plural verb that agrees with a number: `is` for 1 and `are`."""
+    return _SINGULAR_VERBS.get(verb, plural(verb)) if verb and number == 1 else verb
+
+
+def count_of(number: int, noun: str, verb: str = "") -> str:
+    """Return a number with its noun, and optionally its verb: `1 row`, `1,200 rows are`."""
+    return f"{number:,} {noun_for(number, noun)} {verb_for(number, verb)}".rstrip()
 
 
 def with_article(noun: str) -> str:

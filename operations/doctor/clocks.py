@@ -93,7 +93,7 @@ def _wrong_clocks(
     errors = [stuck_clock] if stuck_clock else [*_find_shifted_clocks(offsets)]
 
     for finding, is_affected, problem in errors:
-        text = f"{topic.name}: {_share_of(is_affected)} events are {problem}"
+        text = f"{topic.name}: {_share_of(is_affected).of('event', 'are')} {problem}"
         yield finding, FindingDetail(text, events[is_affected.argmax()].position)
 
 
@@ -191,7 +191,7 @@ def _check_order(flag: FlagSample) -> Iterator[CheckResult]:
     are_certainly_early = all(event.time >= known_since for event in early)
     if share.is_substantial and (are_most_early or are_certainly_early):
         ahead = float(np.median([flag.first_exposures[event.unit].time - event.time for event in early]))
-        summary = f"{flag.contract.flag_key}: {share} outcomes are from before their exposure."
+        summary = f"{flag.contract.flag_key}: {share.of('outcome', 'are')} from before their exposure."
         yield DoctorFinding(
             "outcomes_before_exposures", summary, [FindingDetail(f"usually by {duration(ahead)}", early[0].position)]
         )
@@ -208,7 +208,7 @@ def _check_windows(flag: FlagSample) -> Iterator[CheckResult]:
     if flag.topics.exposures.is_read_to_end and outside and len(outside) >= MIN_AGREEING_SHARE * len(outcomes):
         age = float(np.median([event.time - exposed_at[event.unit] for event in outside]))
         share = SampleShare(len(outside), len(outcomes))
-        summary = f"{flag.contract.flag_key}: {share} outcomes are from after their metric window."
+        summary = f"{flag.contract.flag_key}: {share.of('outcome', 'are')} from after their metric window."
         detail = f"their exposures are usually {duration(age)} older, but the window is {duration(window)}"
         yield DoctorFinding("outcomes_after_windows", summary, [FindingDetail(detail, outside[0].position)])
 

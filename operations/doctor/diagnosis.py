@@ -7,6 +7,7 @@ from typing import Final
 
 from contracts.durations import Instant
 from contracts.errors import ContractError, EvidenceError, KafkaError, SettingsError, UnknownFlag
+from contracts.text.formatting import count_of
 from operations.dead_letters.reading import parse_time_or_age
 from operations.doctor.clocks import check_clocks
 from operations.doctor.dependence import check_independence
@@ -25,7 +26,7 @@ from operations.doctor.records import (
 )
 from operations.doctor.requests import check_attempts, check_pauses
 from operations.doctor.rollback_rules import check_rules
-from operations.doctor.sample import FlagSample, SampleLimits, TopicsSample, take_sample
+from operations.doctor.sample import FlagSample, SampleLimits, TopicsSample, resolved_refusals, take_sample
 from operations.doctor.stalls import check_canary_traffic
 from operations.doctor.units import check_shared_ids, check_sources, check_unit_events
 from operations.doctor.variations import check_early_traffic, check_variations
@@ -98,6 +99,8 @@ def diagnose(
         with suppress(KafkaError):  # the sample has the topics that cannot be read
             sample = replace(sample, lossy_settings=lossy_settings(settings, files.contracts))
         sample = replace(sample, short_retention=_short_retention(settings, storage, now))
+        with suppress(EvidenceError):  # without the lake, every rejected record counts as unresolved
+            sample = replace(sample, resolved=resolved_refusals(sample, storage))
         return run_checks(sample, files.errors, flag_key)
 
 
@@ -112,7 +115,7 @@ def run_checks(
     results: list[CheckResult] = []
     if wrong_files:
         details = [FindingDetail(str(error)) for error in wrong_files]
-        seen = "1 flag file is not used." if len(details) == 1 else f"{len(details)} flag files are not used."
+        seen = f"{count_of(len(details), 'flag file', 'are')} not used."
         results.append(DoctorFinding("invalid_flag_files", seen, details))
     for check in _CHECKS:
         results += check(sample)

@@ -38,13 +38,15 @@ def check_exposures(flag: FlagSample) -> Iterator[CheckResult]:
         [(unit, _)] = Counter(marked["assignment_unit_mismatch"]["assignment_unit"].to_pylist()).most_common(1)
         details.append(
             FindingDetail(
-                f"{share} exposures are assigned by {unit}, but the flag file says {contract.assignment_unit}"
+                f"{share.of('exposure', 'are')} assigned by {unit}, but the flag file says {contract.assignment_unit}"
             )
         )
     if (share := shares["excluded_unit"]).is_substantial and share.part >= MAX_EXCLUDED_SHARE * share.total:
         # Name the first exposure's segments or, if it has none, the attribute values that the flag file excludes.
         segments = ", ".join(marked["excluded_unit"]["segments"][0].as_py() or map(str, contract.excluded_values))
-        details.append(FindingDetail(f"{share} exposures belong to segments that do not take part, such as {segments}"))
+        details.append(
+            FindingDetail(f"{share.of('exposure', 'belong')} to segments that do not take part, such as {segments}")
+        )
     if details:
         yield DoctorFinding("excluded_units", "units are left out of the comparison.", details)
     yield from _check_routes(flag, marked["route_drift"])
@@ -89,7 +91,7 @@ def _check_routes(flag: FlagSample, drifted: pa.Table) -> Iterator[DoctorFinding
 
     share = SampleShare(len(drifted), len(flag.exposures))
     if share.is_substantial:
-        seen = f"{share} exposures ran another route than the flag file names."
+        seen = f"{share.of('exposure')} ran another route than the flag file names."
         yield DoctorFinding("route_drift", seen, [*_describe_drift(contract, drifted)])
 
 

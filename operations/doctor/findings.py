@@ -12,7 +12,7 @@ from rich.text import Text
 
 from contracts.flag_files.model_names import model_name_fix
 from contracts.metrics.traits import PRICE_FIX
-from contracts.text.formatting import count_of
+from contracts.text.formatting import count_of, noun_for, verb_for
 from contracts.text.one_line import safe_text
 from contracts.times import format_time
 from operations.doctor.sample import TopicsSample
@@ -104,8 +104,14 @@ class SampleShare(NamedTuple):
         is_frequent = self.part >= MIN_FAULTY_RECORDS and self.part >= MIN_FAULTY_SHARE * self.total
         return is_half or is_frequent
 
+    def of(self, noun: str, verb: str = "") -> str:
+        """Return the share with its noun, and optionally its verb: `all 3 keys are`, `1 of 1 key is`."""
+        return f"{self} {noun_for(self.total, noun)} {verb_for(self.part, verb)}".rstrip()
+
     def __str__(self) -> str:
         """Return `12 of 1,000 (1.2%)`, or `all 1,000`, or `none of 1,000`."""
+        if self.total == 1:
+            return f"{self.part} of 1"
         if self.part in {0, self.total}:
             return f"all {self.total:,}" if self.part else f"none of {self.total:,}"
         # Never round to 0% or 100%, which would mean none or all.
@@ -186,7 +192,7 @@ class DoctorReport:
 
 def _describe_sample(sample: TopicsSample) -> str:
     """Return the number of records of each topic, and the time span in which they were sent, to the minute."""
-    counts = ", ".join(f"{topic.records:,} {topic.name}" for topic in sample.topics)
+    counts = ", ".join(f"{count_of(topic.records, 'record')} in {topic.name}" for topic in sample.topics)
     sent = [event.record_time for topic in sample.topics for event in topic.events]
     if not sent:
         return f"{counts}."

@@ -35,7 +35,9 @@ def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
         different = _find_different(events)
         if (share := SampleShare(len(different), len(events))).is_substantial:
             example = different[0]
-            text = f"{topic.name}: {share} events have the ID of another event, {_name(example.event_id, example)}"
+            text = (
+                f"{topic.name}: {share.of('event', 'have')} the ID of another event, {_name(example.event_id, example)}"
+            )
             details.append(FindingDetail(text, example.position))
     if details:
         yield DoctorFinding("reused_event_id", "Different events of a unit have the same eventId.", details)
@@ -70,10 +72,10 @@ def check_request_ids(flag: FlagSample) -> Iterator[CheckResult]:
     field = "userRequestId" if example.request_id else "traceId"
     named = _name(_request_id(example), example)
     if is_repeated or _are_most(flag, compress(doubted, ~forms.is_random)):
-        detail = FindingDetail(f"{share} requests go on after a pause, {named}", example.position)
+        detail = FindingDetail(f"{share.of('request', 'go')} on after a pause, {named}", example.position)
         yield DoctorFinding("reused_request_id", f"several requests of a unit seem to have the same {field}.", [detail])
     else:
-        yield NotChecked(f"whether {share} requests wait for a tool or a person, or repeat a {field}, {named}")
+        yield NotChecked(f"whether {share.of('request', 'wait')} for a tool or a person, or repeat a {field}, {named}")
 
 
 def _are_most(flag: FlagSample, doubted_requests: Iterable[SampledEvent]) -> bool:

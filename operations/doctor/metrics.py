@@ -206,7 +206,7 @@ def _check_ignored_field(metric: Metric, events: Sequence[SampledEvent]) -> str 
     metric_events = [event for event in events if event.name == metric.event]
     reasons = [odd.why for event in metric_events for odd in event.odd_fields if is_same_field(odd.name, metric.field)]
     share = SampleShare(len(reasons), len(metric_events))
-    return f"{metric.field} is {reasons[0]} in {share} outcomes" if share.is_substantial else None
+    return f"{metric.field} is {reasons[0]} in {share.of('outcome')}" if share.is_substantial else None
 
 
 def _check_event_and_field(metric: Metric, events: Sequence[SampledEvent], flag: FlagSample) -> str | None:
@@ -319,12 +319,12 @@ def _check_values(metric: Metric, events: Sequence[SampledEvent], delays: Mappin
     if metric.kind == "proportion" and SampleShare(non_booleans.total(), len(events)).is_substantial:
         [(value, count)] = non_booleans.most_common(1)
         share = SampleShare(count, len(events))
-        return f"{metric.field} is {value:g} in {share} outcomes, and a proportion needs true or false"
+        return f"{metric.field} is {value:g} in {share.of('outcome')}, and a proportion needs true or false"
     known_delays = [delays[event.position] for event in events if event.position in delays]
     late = SampleShare(sum(delay >= metric.window_us for delay in known_delays), len(known_delays))
     if late.part < max(MIN_FAULTY_RECORDS, late.total / 2):
         return None
-    problem = f"{late} outcomes with {metric.field} come after its window has ended"
+    problem = f"{late.of('outcome')} with {metric.field} came after its window had ended"
     hours = sorted(known_delays)[len(known_delays) * 99 // 100] // HOUR + 1
     return f"{problem}; half of them take {duration(median(known_delays))} or more, and window: {hours}h holds 99%"
 

@@ -14,7 +14,15 @@ from contracts.text.lookalikes import closest_name
 from contracts.text.one_line import safe_bytes, shorten
 from contracts.wire.partitioners import crc32_partition, fnv1a_partition, murmur2_partition
 from operations.doctor.clocks import wrong_time_unit
-from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
+from operations.doctor.findings import (
+    CheckResult,
+    DoctorFinding,
+    DoctorNote,
+    FindingDetail,
+    NotChecked,
+    PassedCheck,
+    SampleShare,
+)
 from operations.doctor.sample import SampledRefusal, SampledTopic, TopicsSample
 
 MIN_EXPLAINED_SHARE: Final = 0.9
@@ -28,9 +36,9 @@ _MAX_KEY_LENGTH: Final = 60  # characters of a key
 _FALLBACK: Final = "fallbackUsed"
 
 _REFUSALS: Final = {
-    "refused_records": "Workers reject {} records.",
-    "route_as_variation": "The variation is the name of a model route in {} records.",
-    "wrong_time_unit": "The time is in the wrong unit in {} records.",
+    "refused_records": "Workers reject {}.",
+    "route_as_variation": "The variation is the name of a model route in {}.",
+    "wrong_time_unit": "The time is in the wrong unit in {}.",
 }
 
 
@@ -108,12 +116,14 @@ def check_partitioners(sample: TopicsSample) -> Iterator[CheckResult]:
         total += share.total
         wrong += share.part
         if share.is_substantial:
-            detail = FindingDetail(f"{topic.name}: {share} keys are in the wrong partition", positions[misplaced[0]])
+            detail = FindingDetail(
+                f"{topic.name}: {share.of('key', 'are')} in the wrong partition", positions[misplaced[0]]
+            )
             details_by_partitioner[_identify_partitioner(misplaced, topic.partitions)].append(detail)
     for partitioner, details in details_by_partitioner.items():
         yield DoctorFinding("wrong_partitioner", f"Keys are placed by {partitioner}.", details)
     if total and not details_by_partitioner:
-        yield PassedCheck(f"{SampleShare(wrong, total).complement} keys are in the right partition")
+        yield PassedCheck(f"{SampleShare(wrong, total).complement.of('key', 'are')} in the right partition")
 
 
 def _identify_partitioner(misplaced: Sequence[tuple[bytes | None, int]], partitions: int) -> str:
@@ -154,19 +164,19 @@ def check_keys(sample: TopicsSample) -> Iterator[CheckResult]:
             key = "no key" if first.key is None else f"the key {shorten(safe_bytes(first.key), _MAX_KEY_LENGTH)}"
             unit = shorten(first.unit, _MAX_KEY_LENGTH)
             details.append(
-                FindingDetail(f"{topic.name}: {share} records, such as {key} for the unit {unit}", first.position)
+                FindingDetail(f"{topic.name}: {share.of('record')}, such as {key} for the unit {unit}", first.position)
             )
     if details:
         yield DoctorFinding("key_is_not_unit_id", "The message key is not the unit ID.", details)
     elif total:
-        yield PassedCheck(f"{SampleShare(wrong, total).complement} records have the unit ID as their key")
+        yield PassedCheck(f"{SampleShare(wrong, total).complement.of('record', 'have')} the unit ID as key")
 
 
 def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
-    """Check which records workers refuse, and why."""
+    """Check which records workers refuse, and why. Replayed and dismissed records only get a note."""
     model_routes = {route.model_route for contract in sample.book for route in contract.variations.values()}
     model_routes |= {refused.route for refused in sample.exposures.refused}
-    causes = [cause for topic in sample.topics for cause in _refusal_causes(topic, sample.book, model_routes)]
+    causes = [cause for topic in sample.topics for cause in _refusal_causes(topic, sample, model_routes)]
     causes.sort(key=attrgetter("records"), reverse=True)
     total = sum(topic.records for topic in sample.topics)
     for finding_id, template in _REFUSALS.items():
@@ -175,20 +185,26 @@ def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
             continue
         details = [cause.detail for cause in own_causes[:_MAX_SHOWN]]
         if len(own_causes) > _MAX_SHOWN:
-            details.append(FindingDetail(f"and {len(own_causes) - _MAX_SHOWN} more causes"))
+            details.append(FindingDetail(f"and {count_of(len(own_causes) - _MAX_SHOWN, 'more cause')}"))
         share = SampleShare(sum(cause.records for cause in own_causes), total)
-        yield DoctorFinding(finding_id, template.format(share), details)
+        yield DoctorFinding(finding_id, template.format(share.of("record")), details)
     if total and not causes:
         accepted = SampleShare(sum(len(topic.accepted) for topic in sample.topics), total)
-        yield PassedCheck(f"{accepted} records are accepted by workers")
+        yield PassedCheck(f"{accepted.of('record', 'are')} accepted by workers")
+    if sample.resolved:
+        yield DoctorNote(f"{count_of(len(sample.resolved), 'rejected record', 'were')} already replayed or dismissed")
 
 
-def _refusal_causes(topic: SampledTopic, book: ContractBook, routes: Collection[str | None]) -> Iterator[_RefusalCause]:
-    """Yield each cause of a topic's refusals, for the flags that have many refused records."""
+def _refusal_causes(
+    topic: SampledTopic, sample: TopicsSample, routes: Collection[str | None]
+) -> Iterator[_RefusalCause]:
+    """Yield each cause of a topic's refusals, for the flags that have many unresolved refusals."""
+    book = sample.book
+    unresolved = [refused for refused in topic.refused if refused.position not in sample.resolved]
     valid_counts = Counter(event.flag for event in topic.events)
-    refusal_counts = Counter(refused.flag for refused in topic.refused)
+    refusal_counts = Counter(refused.flag for refused in unresolved)
     records_by_cause = defaultdict[tuple[str, str, str], list[SampledRefusal]](list)
-    for refused in topic.refused:
+    for refused in unresolved:
         records_by_cause[refused.flag, *_classify_refusal(refused, book, routes)].append(refused)
     for (flag, finding, problem), records in records_by_cause.items():
         contract = book.flags.get(flag)
@@ -200,7 +216,7 @@ def _refusal_causes(topic: SampledTopic, book: ContractBook, routes: Collection[
             counts = [f"{name} {variation_counts[name]:,}" for name in variations if variation_counts[name]]
             by_variation = f"; by variation: {', '.join(counts)}" if counts else ""
             subject = f"{topic.name}, {flag}" if contract else topic.name
-            text = f"{subject}: {SampleShare(len(records), total)} records: {problem}{by_variation}"
+            text = f"{subject}: {SampleShare(len(records), total).of('record')}: {problem}{by_variation}"
             yield _RefusalCause(finding, len(records), FindingDetail(text, records[0].position))
 
 
@@ -237,7 +253,7 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
         for odd_field, count in counts.most_common():
             share = SampleShare(count, len(topic.accepted))
             if odd_field.name == _FALLBACK:
-                yield NotChecked(f"whether calls fall back: {share} exposures lack {_FALLBACK}")
+                yield NotChecked(f"whether calls fall back: {share.of('exposure', 'lack')} {_FALLBACK}")
             # `check_metrics` reports the fields that metrics read.
             elif share.is_substantial and not (topic.kind == "outcome" and odd_field.name in metric_fields):
                 is_standard = odd_field.name.partition(".")[0] in standard_fields
@@ -245,7 +261,7 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
                 if similar_name or is_standard:
                     hint = f"; did you mean {similar_name}?" if similar_name else ""
                     example = next(event.position for event in topic.accepted if odd_field in event.odd_fields)
-                    text = f"{topic.name}: {odd_field.name} is {odd_field.why} in {share} events{hint}"
+                    text = f"{topic.name}: {odd_field.name} is {odd_field.why} in {share.of('event')}{hint}"
                     details.append(FindingDetail(text, example))
                 else:
                     custom_fields.append(f"{odd_field.name} of {topic.name}")

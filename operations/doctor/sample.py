@@ -20,12 +20,16 @@ from contracts.flags import Contract, ContractBook, Metric
 from contracts.records import Record
 from contracts.wire.columns import EVENT, KINDS, Kind
 from contracts.wire.forms import OddField
+from contracts.wire.positions import parse_position
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.decode.validator import extract_fields, extract_names
 from pipeline.join.preview import preview_join
 from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
+from sinks.committing.lineage import newest_manifests
+from sinks.replay_ledger import replayed_or_dismissed
+from sinks.storage import Storage
 from unit_metrics.history.retention_needs import RetentionShortfall
 from unit_metrics.kernel.arrays import hash_texts
 from unit_metrics.kernel.call_events import CallEvents
@@ -179,6 +183,8 @@ class TopicsSample:
     """The topics' settings that lose events or may do so."""
     short_retention: Sequence[RetentionShortfall] | None = ()
     """The retention periods that are too short for a test; None if the lake cannot be read."""
+    resolved: frozenset[str] = frozenset()
+    """The positions of the rejected records that were replayed or dismissed."""
 
     @property
     def topics(self) -> tuple[SampledTopic, SampledTopic, SampledTopic]:
@@ -325,7 +331,7 @@ def _by_flag(events: Iterable[SampledEvent]) -> defaultdict[str, list[SampledEve
 class SampleLimits:
     """How much to read: the newest records of each partition, or all since a time."""
 
-    newest: Instant
+    newest: int
     since: Instant | None = None
     starts: Mapping[tuple[str, int], int] = field(default_factory=dict)  # the offset of `since`, by topic and partition
     seconds: float = 30.0
@@ -354,6 +360,15 @@ def take_sample(
     _mark_join_results(topics, book)
     exposures, outcomes, guardrails = topics
     return TopicsSample(exposures, outcomes, guardrails, book, now)
+
+
+def resolved_refusals(sample: TopicsSample, storage: Storage) -> frozenset[str]:
+    """Return the positions of the sample's rejected records that were replayed or dismissed."""
+    in_ledger = replayed_or_dismissed(storage)
+    generation = max((manifest.generation for manifest in newest_manifests(storage)), default=1)
+    rejected = (refusal.position for topic in sample.topics for refusal in topic.refused)
+    positions = {text: parse_position(f"{text}@{generation}") for text in rejected}
+    return frozenset(text for text, position in positions.items() if position and position in in_ledger)
 
 
 def _mark_join_results(topics: Sequence[SampledTopic], book: ContractBook) -> None:

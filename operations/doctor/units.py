@@ -7,6 +7,7 @@ from typing import Final
 
 from contracts.events import HEARTBEAT_EVENT
 from contracts.flags import Metric
+from contracts.text.formatting import count_of
 from contracts.text.one_line import shorten
 from operations.doctor.findings import (
     MIN_FAULTY_RECORDS,
@@ -31,7 +32,7 @@ def check_shared_ids(flag: FlagSample) -> Iterator[CheckResult]:
     """Check that no unit ID, such as `unknown`, is shared by many units."""
     if (unit_id := shared_id(flag.exposures)) is not None:
         positions = [event.position for event in flag.exposures if event.unit == unit_id]
-        summary = f"{SampleShare(len(positions), len(flag.exposures))} exposures have the same unit ID."
+        summary = f"{SampleShare(len(positions), len(flag.exposures)).of('exposure', 'have')} the same unit ID."
         yield DoctorFinding(
             "shared_unit_id",
             summary,
@@ -79,7 +80,7 @@ def _check_source(flag: FlagSample, metric: Metric, units: set[str]) -> CheckRes
     would have a match.
     """
     exposed = flag.ids_of(metric)
-    summary = f"{len(units):,} units have {metric.event} without a flag"
+    summary = f"{count_of(len(units), 'unit', 'have')} {metric.event} without a flag"
     if matched := units & exposed:
         return PassedCheck(f"{summary}, {len(matched):,} of them were exposed")
 

@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from contracts.metrics.intervals import ControlAndCandidate
-from contracts.text.formatting import percent
+from contracts.text.formatting import count_of, percent
 from operations.doctor.findings import CheckResult, DoctorFinding, FindingDetail, NotChecked, PassedCheck, SampleShare
 from operations.doctor.sample import MIN_SILENT_UNITS, FlagSample, SampledEvent
 from operations.doctor.units import match_id_variants, shared_id
@@ -62,7 +62,8 @@ def check_variations(flag: FlagSample) -> Iterator[CheckResult]:
         yield single_variation_result
     if len(flag.first_exposures) < MIN_UNITS:
         yield NotChecked(
-            f"whether its variations differ: {len(flag.first_exposures)} units were exposed, {MIN_UNITS} are needed"
+            f"whether its variations differ: {count_of(len(flag.first_exposures), 'unit', 'were')} exposed, "
+            f"{MIN_UNITS} are needed"
         )
         return
     outcomes = flag.topics.outcomes
@@ -90,7 +91,7 @@ def check_early_traffic(flag: FlagSample) -> Iterator[CheckResult]:
     if any(flag.topics.now - event.time < RECENT for event in early):
         names = " and ".join(sorted({event.variation for event in early}))
         yield DoctorFinding(
-            "early_traffic", f"{len(early):,} exposures of {names} are from before the first live state."
+            "early_traffic", f"{count_of(len(early), 'exposure')} of {names} came before the first live state."
         )
 
 
@@ -261,7 +262,9 @@ def _describe_split(flag: FlagSample, units: Mapping[str, int]) -> list[FindingD
     details = []
     for name, count in units.items():
         expected = percent(flag.allocation[name] / allocated)
-        details.append(FindingDetail(f"{name}: {SampleShare(count, sum(units.values()))} units, {expected} expected"))
+        details.append(
+            FindingDetail(f"{name}: {SampleShare(count, sum(units.values())).of('unit')}, {expected} expected")
+        )
     return details
 
 
@@ -307,4 +310,4 @@ def _sum_of_shares(shares: SharesByVariation) -> SampleShare:
 
 
 def _share_details(shares: SharesByVariation) -> list[FindingDetail]:
-    return [FindingDetail(f"{name}: {share} units") for name, share in shares.items()]
+    return [FindingDetail(f"{name}: {share.of('unit')}") for name, share in shares.items()]

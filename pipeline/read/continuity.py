@@ -9,6 +9,7 @@ from typing import Final
 
 from contracts.errors import OffsetsLost, TopicsUnfit, WrongLake
 from contracts.records import TopicOffsets
+from contracts.text.formatting import count_of
 from pipeline.runtime.kafka.group_offsets import committed_offsets, offsets_of_groups
 from pipeline.runtime.settings import Settings
 from sinks.committing.manifest import NO_TOPIC_ID, Manifest, TopicState
@@ -63,7 +64,7 @@ def check_continuity(manifest: Manifest, states: Mapping[str, TopicOffsets], lak
             )
         if state.partitions != saved.partitions:
             raise TopicsUnfit(
-                f"topic {saved.name} has {state.partitions} partitions, the lake knows {saved.partitions}: "
+                f"topic {saved.name} has {count_of(state.partitions, 'partition')}, the lake knows {saved.partitions}: "
                 f"units moved between partitions; {REMEDY}"
             )
         first = state.first[manifest.partition]
@@ -88,7 +89,7 @@ def lost_offsets_error(topic: str, partition: int, next_offset: int, first: int,
     if next_offset < first:
         cause = "the records between were deleted unread (retention, or delete-records)"
     else:
-        cause = f"the topic was truncated by {next_offset - end} records"
+        cause = f"the topic was truncated by {count_of(next_offset - end, 'record')}"
     return OffsetsLost(
         f"{topic} [{partition}] holds offsets {first} to {end}, but {next_offset} is next: {cause}; {REMEDY}"
     )

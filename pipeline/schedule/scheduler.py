@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from contracts.durations import HOUR, Duration, Instant
 from contracts.errors import Fenced, StorageUnavailable
+from contracts.text.formatting import count_of
 from contracts.times import MAX_TIME, format_time
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
 from pipeline.runtime.clock import Clock
@@ -314,9 +315,9 @@ class CheckpointScheduler:
         owned.base = manifest
         owned.partition.suppression.follow(manifest)
         if new_files := len(manifest.unpublished_files()):
-            summary = f"{len(manifest.replaced)} files became {new_files}"
+            summary = f"{count_of(len(manifest.replaced), 'file')} became {new_files}"
         else:
-            summary = f"deleted expired rows and {len(manifest.replaced)} files"
+            summary = f"deleted expired rows and {count_of(len(manifest.replaced), 'file')}"
         _log_commit(manifest, summary, self.clock.mono() - started_at)
         return True
 
@@ -329,7 +330,7 @@ def _may_close(owned: OwnedPartition) -> bool:
 
 
 def _describe_checkpoint(manifest: Manifest, unsaved: PartitionBuffer, closes: CloseMode) -> str:
-    read = f"{unsaved.rows} events read"
+    read = f"{count_of(unsaved.rows, 'event')} read"
     if closes == "everything":
         return f"{read}, closed all windows"
     if closes == "due" and manifest.closed_through:

@@ -115,7 +115,7 @@ def _explain_too_few_units(rule: RuleBacktest) -> str:
     if not rule["most_units"]:
         return "It could not fire: no units had a value for it."
     when = "" if rule["window_minutes"] else " at a full hour"  # a segment rule has no sliding window
-    requirement = f"it needs {rule['minimum_units']:,} units of a variation{when}"
+    requirement = f"it needs {count_of(rule['minimum_units'], 'unit')} of a variation{when}"
     return f"It could not fire: {requirement}, and there were {rule['most_units']:,} at most."
 
 

@@ -9,7 +9,7 @@ import numpy as np
 from contracts.durations import Instant
 from contracts.flag_files.fields import FailureRule, FallbackRule
 from contracts.flags import Metric
-from contracts.text.formatting import percent
+from contracts.text.formatting import count_of, percent
 from signals.rules.detector import ChartScale, OutageDetector, RuleSeries, SignalNumbers, TimeRange
 from signals.rules.queries import by_variation_sql
 from signals.rules.threshold_watch import watch_variations
@@ -124,5 +124,5 @@ class FallbackRateDetector(RequestThresholdDetector[FallbackRule]):
     def summary(self, signal: Signal) -> str:
         summary = super().summary(signal)
         if calls := signal.evidence.numbers.get(_OTHER_MODELS):
-            summary += f"; another model answered {calls:,.0f} calls"
+            summary += f"; another model answered {count_of(round(calls), 'call')}"
         return summary

@@ -15,7 +15,7 @@ import numpy as np
 from contracts.durations import MINUTE, Duration, Instant
 from contracts.flag_files.fields import FailureRule, FallbackRule, MetricRule
 from contracts.flags import Metric
-from contracts.text.formatting import amount, duration, percent
+from contracts.text.formatting import amount, count_of, duration, percent
 from signals.rules.detector import Detector, SignalNumbers
 from signals.signal import Signal
 from signals.statistics.surges import RequestLog
@@ -146,7 +146,7 @@ class ThresholdDetector(Detector[_Rule]):
         units = numbers.get("incident_units", numbers["units"])
         minutes = numbers.get("incident_minutes", (signal.time - signal.evidence.since) / MINUTE)
         span = duration(minutes * MINUTE)
-        return f"{'about ' * ('one_in' in numbers)}{units:,.0f} units of {signal.variation} in {span}"
+        return f"{'about ' * ('one_in' in numbers)}{count_of(round(units), 'unit')} of {signal.variation} in {span}"
 
     def describe_share(self, signal: Signal) -> str:
         """Return the share since the surge began."""

@@ -11,6 +11,7 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from contracts.errors import UnreadableTable
+from contracts.text.formatting import count_of
 from contracts.wire.limits import MAX_HEADER_LINES, MAX_LINE_LENGTH, MAX_TABLE_COLUMNS
 
 _SEPARATORS: Final = "\t;,|"
@@ -91,7 +92,7 @@ class CsvFile:
             if not any(cells) or cells == self.header:
                 continue
             if len(cells) > width and any(cells[width:]):
-                problem = f"the row has {len(cells):,} cells and the header {width:,}"
+                problem = f"the row has {count_of(len(cells), 'cell')} and the header {width:,}"
                 reject(BadRow(self.file, line, f"{problem}; quote cells that contain {self._separator!r}"))
                 continue
             if len(cells) < width:

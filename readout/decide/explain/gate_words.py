@@ -30,7 +30,7 @@ def summary(result: GateResult) -> str:
         case "outdated":
             return "A route or the gate has changed since the result. Evaluate again, and run evidence gate --record."
         case "passed":
-            sentences = [f"Every score is within its margin, on {result.cases:,} cases."]
+            sentences = [f"Every score is within its margin, on {count_of(result.cases, 'case')}."]
         case "worse":
             worse = [f"{plain(row.name)} ({change(row)})" for row in result.scores if row.verdict == "worse"]
             sentences = [f"It is worse than {result.control} on {join_names(worse)}."]

@@ -7,7 +7,7 @@ from typing import Final
 from contracts.releases.plan import StepKind
 from contracts.releases.steps import Step
 from contracts.releases.summaries import ReleaseSummary
-from contracts.text.formatting import share
+from contracts.text.formatting import count_of, share
 from readout.format import moment
 from readout.release_result import GroupTraffic, ReleaseProblem, SplitTraffic
 
@@ -81,5 +81,7 @@ def command(arguments: str, flag_key: str) -> str:
 
 
 def _describe_group(group: GroupTraffic) -> str:
-    figures = f"{group.candidate_units:,} of {group.units:,} units ({share(group.candidate_units / group.units)})"
+    figures = (
+        f"{group.candidate_units:,} of {count_of(group.units, 'unit')} ({share(group.candidate_units / group.units)})"
+    )
     return f"{group.segment}: {figures}" if group.segment else figures

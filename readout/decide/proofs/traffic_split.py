@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from contracts.text.formatting import share
+from contracts.text.formatting import count_of, share
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.objections import ReleaseObjection
 from readout.decide.proofs.proof import Proof
@@ -48,7 +48,7 @@ def _summarise(assessment: CandidateAssessment) -> str:
     """Say how many units each variation has, and how their split compares with the declared allocation."""
     periods = [period for period in assessment.stats.periods if period.weight]
     units = assessment.stats.units
-    text = f"{units.control:,} against {units.candidate:,} units"
+    text = f"{units.control:,} against {count_of(units.candidate, 'unit')}"
     if len(periods) > 1:
         text += f" in {len(periods)} periods"
 

@@ -1,6 +1,7 @@
 """The output of `evidence doctor`."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +13,13 @@ from contracts.errors import ContractError, SettingsError, UnknownFlag
 from contracts.flags import load_contract
 from contracts.records import Record
 from contracts.text.one_line import safe_text
+from contracts.wire.positions import PositionSet, parse_position
 from operations.doctor.diagnosis import diagnose, run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding, DoctorReport, SampleShare
+from operations.doctor.sample import resolved_refusals
 from pipeline.runtime.settings import Settings
+from sinks.replay_ledger import ReplayLedger
+from sinks.storage import open_storage
 from tests.support.doctor_traffic import CONTRACT, examined, healthy, topics_of
 from tests.support.kafka.memory_reader import MemoryReader
 
@@ -55,6 +60,31 @@ def test_refused_records_are_not_reported_as_accepted() -> None:
     report = examined(topics_of(sent))
     assert [finding.id for finding in report.findings] == ["refused_records"]
     assert not [line for line in text(report) if "are accepted" in line]
+
+
+@pytest.mark.parametrize(
+    ("generation", "unresolved", "findings"),
+    [(1, 0, []), (1, 10, ["refused_records"]), (2, 0, ["refused_records"])],
+    ids=["all resolved", "new rejections", "same offsets in other topics"],
+)
+def test_only_unresolved_dead_letters_are_a_finding(tmp_path, generation, unresolved, findings) -> None:
+    sent = healthy(units=50)
+    typos = [one.with_body(variation="contrl") for one in sent if one.kind == "outcome"]
+    sample = examined(topics_of([*sent, *typos])).sample
+    positions = [parse_position(f"{refusal.position}@{generation}") for refusal in sample.outcomes.refused]
+    storage = open_storage(str(tmp_path))
+    ReplayLedger(storage).dismiss(PositionSet(positions[unresolved:]), at=1)
+
+    report = run_checks(replace(sample, resolved=resolved_refusals(sample, storage)))
+
+    assert [finding.id for finding in report.findings] == findings
+    assert ("already replayed or dismissed" in str(report.as_json()["notes"])) == (generation == 1)
+
+
+def test_nouns_and_verbs_agree_with_a_share() -> None:
+    assert SampleShare(1, 1).of("key", "are") == "1 of 1 key is"
+    assert SampleShare(1, 2).of("key", "lack") == "1 of 2 (50%) keys lacks"
+    assert SampleShare(2, 2).of("key", "have") == "all 2 keys have"
 
 
 def test_with_a_flag_the_other_flags_are_left_out() -> None:
