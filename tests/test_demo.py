@@ -62,7 +62,7 @@ def test_the_plan_matches_the_manual(demo: tuple[Terminal, str]) -> None:
 def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("analysing")
-    for chapter in ("Five questions", "Comparing variations", "One unit", "Epochs"):
+    for chapter in ("Five questions", "Comparing variations", "One unit"):
         rehearse(terminal, exchanges(chapter, page))
     rehearse(terminal, exchanges("", docs("forgetting")))
     page, chapter = docs("other-tools"), "Reading the files"

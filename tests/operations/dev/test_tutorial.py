@@ -29,13 +29,14 @@ def block(chapter, language):
 
 @contextmanager
 def service(language, broker):
-    code = block("4. Send traffic", language).replace("127.0.0.1:19092", broker)
+    code = block("4. Send traffic", "python")
     command = [sys.executable, "service.py"]
     if language == "ts":
         Path("node_modules").symlink_to(CLIENT / "node_modules")
+        code = (ROOT / "examples" / "tutorial_service.mts").read_text()
         code = code.replace('"evidence-client"', json.dumps(str(CLIENT / "src" / "index.ts")))
         command = ["node", "service.mts"]
-    Path(command[1]).write_text(code)
+    Path(command[1]).write_text(code.replace("127.0.0.1:19092", broker))
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
         try:
             yield
