@@ -15,6 +15,8 @@ SOURCES: Final = ROOT / "build" / "site" / "sources"
 
 _LINK: Final = re.compile(r"(?<=\]\()(?!\w+:)[^)#\s]+")
 _SESSION: Final = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_TEXT: Final = re.compile(r"^```text\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_ALIGNED_LINE: Final = re.compile(r"\S {2,}\S")
 _EXCHANGE: Final = re.compile(r"^(?P<commands>(?:[$>] .*\n)+)(?P<output>(?:(?!\$ ).*\n)*)", re.MULTILINE)
 _FENCE_OR_INDENT: Final = re.compile(r"(?P<fence>^```.*?^```$)|^ {2,3}(?=- )", re.MULTILINE | re.DOTALL)
 _PICTURES: Final = (".png", ".svg")
@@ -54,6 +56,7 @@ def _for_the_site(markdown: str) -> str:
     """Return a page with the site's links and sessions, and with nested lists indented as Zensical needs them."""
     markdown = _LINK.sub(lambda link: _page_name(link[0]), markdown)
     markdown = _FENCE_OR_INDENT.sub(lambda match: match["fence"] or "    ", markdown)
+    markdown = _TEXT.sub(lambda block: _text_block(block[1]), markdown)
     return _SESSION.sub(_split_session, markdown)
 
 
@@ -69,8 +72,16 @@ def _split_session(session: re.Match[str]) -> str:
         commands = re.sub(r"^[$>] ", "", exchange["commands"], flags=re.MULTILINE)
         parts.append(_fenced(commands, language="sh"))
         if exchange["output"].strip() not in {"", "..."}:
-            parts.append(_fenced(exchange["output"], language="{.text .output .no-copy}"))
+            parts.append(_text_block(exchange["output"], ".output .no-copy"))
     return "".join(parts)
+
+
+def _text_block(text: str, classes: str = "") -> str:
+    """Return a block of plain text. A table or a diagram must not wrap, so it tells the style sheet its width."""
+    if _ALIGNED_LINE.search(text):
+        columns = max(map(len, text.splitlines()))
+        classes += f' .aligned style="--columns: {columns}"'
+    return _fenced(text, language=f"{{.text {classes}}}")
 
 
 def _listing(path: Path) -> str:
