@@ -65,5 +65,5 @@ def init(  # noqa: PLR0913 - the options of the command
     print_result(starter.snippet(language))
     print_result("Then watch them arrive: evidence dev")
     if plan:
-        print_result("In another terminal, run the export line that it prints.")
+        print_result("In another terminal, run the export command that evidence dev prints.")
         print_result(f"Then start the canary: evidence release advance {shlex.quote(flag)}")

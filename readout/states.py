@@ -36,5 +36,5 @@ STATE_POLICIES: Final[Mapping[State | None, StatePolicy]] = {
     "ab": StatePolicy("Does the candidate improve the primary metric?", _ALL, "expand", "continue", "resume"),
     "decision": StatePolicy("What is the result?", _ALL, "make_default", "continue", "keep_control"),
     "cleanup": StatePolicy("Does anything still run a losing route?", _ALL, "make_default", "continue", "keep_control"),
-    "offline": StatePolicy("What is known so far?", _ALL, None, None, None),
+    "offline": StatePolicy("Is the candidate ready for live traffic?", _ALL, None, None, None),
 }

@@ -166,7 +166,7 @@ def test_a_ratio_metric_in_growthbook_is_the_figure_of_the_readout(demo: tuple[T
 
 def test_every_record_has_the_fate_that_was_planted(demo: tuple[Terminal, str]) -> None:
     _, output = demo
-    assert "✓ All records have the fate that was planted" in output.splitlines()
+    assert "✓ All records were handled as expected" in output.splitlines()
 
 
 def test_the_output_is_readable_without_a_terminal(demo: tuple[Terminal, str]) -> None:
@@ -196,7 +196,7 @@ def test_the_interval_of_the_readout_contains_the_planted_difference(demo: tuple
     [resolved] = [row for row in found.metrics if row.name == "resolved"]
     assert resolved.low < RESOLVED["candidate"] - RESOLVED["control"] < resolved.high
     assert [check.name for check in found.checks if not check.ok] == ["fallback"]
-    [page] = re.findall("The same as a page: (.+)", output.replace("\n", ""))
+    [page] = re.findall("HTML report: (.+)", output.replace("\n", ""))
     assert "</h1>" in (terminal.directory / page).read_text()
 
 

@@ -119,7 +119,7 @@ def _describe_plan(flag: PlannedFlag) -> Iterator[str]:
     plan = flag.plan
     steps: dict[StepKind, str] = {stage: str(flag.split_of(stage)) for stage in plan.stages}
     steps["canary"] += f", for at least {format_duration(plan.canary_time or DAY)}"
-    steps["finish"] = f"after {format_duration(plan.finish_after or DEFAULT_FINISH_AFTER)} at all users"
+    steps["finish"] = f"after {format_duration(plan.finish_after or DEFAULT_FINISH_AFTER)} at 100%"
     steps["exclude"] = "if the readout finds a harmed segment"
     steps["stop"] = "if the readout rejects the candidate"
     for kind, details in steps.items():
@@ -133,7 +133,7 @@ def _describe_goal(flag: PlannedFlag) -> str:
     plan = flag.plan
     experiment = flag.contract().experiment
     if plan.test is None:
-        return "It must pass the canary. Without an A/B test, neither a gain nor a small loss is measured."
+        return "The candidate must pass the canary. Without an A/B test, neither a gain nor a small loss is measured."
     if experiment is None or experiment.primary_metric is None:
         return f"Its test lasts up to {format_duration(plan.test)}, but cannot judge it without a primaryMetric."
 
@@ -147,4 +147,4 @@ def _describe_goal(flag: PlannedFlag) -> str:
         goal = "be better"
 
     unproven = " If it is undecided then, it may pass unproven." if plan.at_deadline == "expand" else ""
-    return f"It must {goal} in a test of up to {format_duration(plan.test)}.{unproven}"
+    return f"The candidate must {goal} in a test of up to {format_duration(plan.test)}.{unproven}"

@@ -72,7 +72,7 @@ def advance(
         step = step_to_advance(progress, to, reason)
     print_result(safe_text(f"{flag}: {words.describe_action(progress, step)}"))
     if step.status != "ready":
-        print_result(safe_text(f"That goes against the readout: {step.waits_for}"))
+        print_result(safe_text(f"This overrides the readout, which says: {step.waits_for}"))
     elif step.because:
         print_result(safe_text(step.because))
     _confirm(yes=yes)
@@ -185,7 +185,7 @@ def adopt(
         print_result(safe_text(words.describe_loss(evidence)))
     _confirm(yes=yes)
     desk.record(planned, step, readout)
-    print_result(f"Recorded step {step.position}. The responder verifies it by traffic.")
+    print_result(f"Recorded step {step.position}. The responder will check the split in live traffic.")
 
 
 def finish(flag: FlagArgument, *, why: WhyOption = None, yes: YesOption = False) -> None:
@@ -241,7 +241,7 @@ def _say_what_follows(desk: ReleaseDesk, step: Step) -> None:
     if step.kind == "stop" and any(responder.mode_for(step.flag_key) == "rolls_back" for responder in responders):
         following = "The responder rolls the flag back; evidence release status shows the result."
     elif step.kind != "stop" and any(responder.sets_splits for responder in responders):
-        following = "The responder applies it, and verifies it by traffic."
+        following = "The responder will change the flag, and check the split in live traffic."
     else:
         following = words.instruction(step)
     print_result(safe_text(f"Approved step {step.position}. {following}"))

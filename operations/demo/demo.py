@@ -49,21 +49,21 @@ _DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTIL
 _STARTED: Final = re.compile(r"state: ab, from: (\d{4}-\d{2}-\d{2})")
 
 _MEANINGS: Final = {
-    "facts": "a conversation and its outcomes",
+    "facts": "one row per conversation and variation",
     "fallback_contaminated": "another model answered",
-    "crossover": "the unit saw both variations",
-    "route_drift": "the route differs from the plan",
+    "crossover": "the conversation got both variations",
+    "route_drift": "model or prompt differs from the flag file",
     "variation_mismatch": "an outcome names another variation",
     "excluded_unit": "should not have been in the test",
-    "assignment_unit_mismatch": "assigned by user",
-    "by_unit": "from the ticket system, which does not know the flag",
+    "assignment_unit_mismatch": "randomized by user, not by conversation",
+    "by_unit": "has no flag key; matched by conversation ID",
     "duplicate": "published twice, counted once",
-    "no_exposure": "of a unit that was never exposed",
-    "late": "arrived after its window was closed",
-    "outside_window": "happened after its window",
-    "rerouted": "copied to the partition of its unit",
+    "no_exposure": "its conversation has no exposure",
+    "late": "arrived after its join window had closed",
+    "outside_window": "happened after its join window had ended",
+    "rerouted": "in the wrong partition; its copy counts",
     "schema_violation": "a field is missing or has a wrong type",
-    "not_json": "cut off",
+    "not_json": "truncated JSON",
     "unknown_flag": "no flag file has its key",
     "unknown_variation": "the flag has no such variation",
     "future_timestamp": "from a clock that is a year ahead",
@@ -193,7 +193,7 @@ def _show_readout(home: Path, flag_key: str, now: datetime) -> None:
     console = Console(highlight=False, width=120)
     console.print()
     console.print(render_readout(result, console.width))
-    console.print(f"\nThe same as a page: {file}", soft_wrap=True)
+    console.print(f"\nHTML report: {file}", soft_wrap=True)
 
 
 def _run_parts(home: Path, parts: Sequence[_TrafficPart]) -> None:
@@ -297,33 +297,33 @@ def render(report: DemoReport, lake: Path) -> None:
     planted = report.planted
     variations = ("control", "candidate")
     console.print(
-        f"{planted.records.total():,} records of a release, many of them faulty, went through Kafka and a worker: "
-        f"employees,\na canary of {CANARY.share:.0%}, then an A/B test that ramped from {TEST.share:.0%} to "
-        f"{RAMP.share:.0%}.\n"
+        f"{planted.records.total():,} simulated records, some with injected faults, went through Kafka and a worker.\n"
+        f"They cover one release: internal traffic, a canary of {CANARY.share:.0%}, and an A/B test that ramped "
+        f"from {TEST.share:.0%} to {RAMP.share:.0%}.\n"
     )
     print_line("Resolved conversations", variations, style="bold")
-    print_line("  true share", (f"{RESOLVED[name]:.1%}" for name in variations))
+    print_line("  true rate (simulated)", (f"{RESOLVED[name]:.1%}" for name in variations))
     assigned_shares, clean_shares = zip(*(report.resolved[name] for name in variations), strict=True)
-    print_line("  all units, as assigned", (f"{share:.1%}" for share in assigned_shares))
-    print_line("  clean units only", (f"{share:.1%}" for share in clean_shares), "misleading")
+    print_line("  all conversations", (f"{share:.1%}" for share in assigned_shares), "intention to treat")
+    print_line("  without fallback or fault", (f"{share:.1%}" for share in clean_shares), "selection bias")
     console.print(
-        "\nThe candidate's model times out on hard conversations, and control's model answers. These units are\n"
-        "not clean. Without them the worse variation seems to win, so compare all units as they were assigned.\n"
+        "\nThe candidate times out on hard conversations, and falls back to control's model. Without those\n"
+        "conversations, the worse variation seems to win. So the readout compares all conversations.\n"
     )
-    print_line("Facts", (*variations, "planted"), style="bold")
+    print_line("Facts", (*variations, "expected"), style="bold")
     for mark in [mark for mark in _MEANINGS if ("candidate", mark) in planted.facts]:
         actual = [report.actual.facts[name, mark] for name in variations]
         print_counts(mark, actual, sum(planted.facts[name, mark] for name in variations), _MEANINGS[mark])
-    print_line("\nRecords", ("found", "planted"), style="bold")
+    print_line("\nRecords", ("found", "expected"), style="bold")
     for fate, name in sorted(planted.records, key=lambda key: (key[0], -planted.records[key])):  # by fate, then size
         number = planted.records[fate, name]
         note = _MEANINGS.get("by_unit" if fate == "by_unit" else name, "")
         print_counts(f"{fate.replace('_', ' '):<9} {name}", [report.actual.records[fate, name]], number, note)
     console.print(f'\nQuery the lake:\n  export EVIDENCE_LAKE={lake}\n  {_command_path()} query "{_QUERY}"\n')
     if report.mismatches:
-        console.print("[bold red]✗ Some counts are not as planted[/]")
+        console.print("[bold red]✗ Some counts are not as expected[/]")
     else:
-        console.print("[bold green]✓ All records have the fate that was planted[/]")
+        console.print("[bold green]✓ All records were handled as expected[/]")
 
 
 def _command_path() -> Path:

@@ -9,7 +9,7 @@ from contracts.events import HEARTBEAT_EVENT
 from contracts.flag_files.model_names import model_name_fix
 from contracts.flags import ContractBook, Metric
 from contracts.records import Record
-from contracts.text.formatting import count_of
+from contracts.text.formatting import count_of, noun_for
 from contracts.times import to_microseconds
 from contracts.wire.columns import Kind
 from pipeline.decode.decoder import BatchDecoder
@@ -89,7 +89,8 @@ class EventLog:
         fields.update(dict(event["values"] or ()))
         metrics_with_value = [metric.name for metric in readers if metric.read(fields) is not None]
         lacking = dict.fromkeys(f"the field {metric.field}" for metric in readers if metric.read(fields) is None)
-        line = f"{subject}, read by {join_names(metrics_with_value or ['no metric'])}."
+        named = f"the {noun_for(len(metrics_with_value), 'metric')} {join_names(metrics_with_value)}"
+        line = f"{subject}, read by {named if metrics_with_value else 'no metric'}."
         return f"{line} It lacks {join_names(lacking)}." if lacking else line
 
     def _metrics_of(self, flag_key: str) -> Iterator[Metric]:

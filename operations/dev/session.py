@@ -112,7 +112,7 @@ class DevSession:
                 return settings
         self.show(f"Publish to  {broker}")
         self.show(f"Open        {pages_url}{page}")
-        self.show(f"Flag files  {flags}; edits apply at once")
+        self.show(f"Flag files  {flags} (reloaded when edited)")
         self.show(f"Lake        {settings.lake}")
         self.show("In another terminal:")
         folders = f"EVIDENCE_LAKE={shlex.quote(settings.lake)} EVIDENCE_FLAGS={shlex.quote(str(flags.absolute()))}"

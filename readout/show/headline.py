@@ -35,7 +35,9 @@ def headline(readout: BaseReadout) -> str:
 
     verdict = health_verdict(readout)
     has_news = readout.next_step or is_stopped(readout) or explanation.decided_release(readout)
-    return verdict.headline if verdict and not has_news else explanation.headline(readout)
+    has_baseline = readout.model_health and readout.model_health.usual
+    is_new_flag = explanation.first_stage_ready(readout) and not has_baseline
+    return verdict.headline if verdict and not (has_news or is_new_flag) else explanation.headline(readout)
 
 
 def step_headline(readout: BaseReadout) -> str:

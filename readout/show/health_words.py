@@ -7,7 +7,7 @@ from contracts.text.formatting import share
 from readout.decide.explain.explanation import manual_stop, unapproved_traffic
 from readout.decide.explain.rollbacks import leading_rollback, stopped_variations
 from readout.format import join_names
-from readout.live_result import RequestSummary
+from readout.live_result import ModelHealth, RequestSummary
 from readout.result import BaseReadout
 from readout.show.live_words import format_cost, format_latency
 from signals.signal import HarmKind
@@ -72,9 +72,17 @@ def health_verdict(readout: BaseReadout) -> HealthVerdict | None:
         return HealthVerdict("unusual", f"{name} is {join_names(complaints)} than usual", "")
 
     if reason := _why_unknown(readout):
-        return HealthVerdict("unknown", f"Not known whether {name} works as usual", reason)
-
+        return HealthVerdict("unknown", f"The health of {name} is unknown", reason)
     last_hour = readout.right_now.variations[health.variation] if readout.right_now else None
+    return _compare_with_baseline(name, health, last_hour)
+
+
+def _compare_with_baseline(name: str, health: ModelHealth, last_hour: RequestSummary | None) -> HealthVerdict:
+    if not health.usual:
+        # The baseline leaves out the current and the previous hour.
+        reason = f"Its normal error rate, latency and cost are known after about {MIN_HOURS + 2} hours of traffic."
+        return HealthVerdict("unknown", f"Collecting a baseline for {name}", reason)
+
     above = [
         kind for kind, usual in health.usual.items() if last_hour and (MEASURES[kind].of(last_hour) or 0) > usual.limit
     ]
@@ -89,9 +97,7 @@ def _why_unknown(readout: BaseReadout) -> str:
     if readout.pipeline_problem:
         return f"{readout.pipeline_problem.title}."
     if health is None or health.rule is None:
-        return "Add the rule gross_harm to rollbackWhen, so that workers learn what is usual."
-    if not health.usual:
-        return f"{health.rule} cannot fire yet: it needs {MIN_HOURS} hours of requests, besides the last two."
+        return "Add the rule gross_harm to rollbackWhen, so that workers collect a baseline."
     if not readout.right_now or health.variation not in readout.right_now.variations:
         return "It has had no request in the last hour."
     return ""

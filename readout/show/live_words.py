@@ -50,14 +50,16 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     if protection.rule_error:
         return f"A rollback rule cannot be evaluated: {protection.rule_error}."
     if protection.inactive_rules and not protection.is_evaluated:
-        inactive = f"Not active: {shortlist(protection.inactive_rules)}. No running worker has just evaluated them."
+        inactive = f"These rules are off, because no worker is evaluating them: {shortlist(protection.inactive_rules)}."
         return " ".join([inactive, *_blind_spots(protection)])
 
     notes = []
     if protection.learning_rules:
-        notes.append(f"{join_names(protection.learning_rules)} cannot fire yet, because it has too little history.")
+        notes.append(
+            f"{join_names(protection.learning_rules)} cannot fire until there is a baseline or a control group."
+        )
     if waiting := [name for name in protection.inactive_rules if name not in protection.learning_rules]:
-        notes.append(f"{join_names(waiting)} cannot fire until users are split at random with control.")
+        notes.append(f"{join_names(waiting)} cannot fire until users are split between control and a candidate.")
     if not protection.rules:
         remedy = f". {' '.join(notes)}" if notes else ": add rollbackWhen."
         return f"No rule watches this flag, so nothing would stop failed requests or other harm{remedy}"
@@ -129,7 +131,7 @@ def source_hints(readout: BaseReadout) -> list[str]:
 def _hints(source: SourceStatus) -> Iterator[str]:
     """Say which events did arrive if a metric's event never has, and which fields if its field never has."""
     if source.other_events:
-        yield f"No event named {source.name!r} has come. Events that did come: {join_names(source.other_events)}."
+        yield f"No event named {source.name!r} has arrived. Events that did arrive: {join_names(source.other_events)}."
     if source.other_fields is not None:
         yield f"No {source.name!r} event has the field {source.field!r}. Its fields: {join_names(source.other_fields)}."
 
@@ -138,7 +140,7 @@ def describe_span(activity: RecentActivity, now: datetime) -> str:
     """Say which time the totals of an hour's activity cover."""
     if activity.since is None:
         return "The last hour"
-    cause = "the split changed" if activity.change == "split" else "faults, latency or cost changed"
+    cause = "the split changed" if activity.change == "split" else "the error rate, latency or cost changed"
     return f"Since {clock_time(activity.since, now)} UTC, when {cause}"
 
 

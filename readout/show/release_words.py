@@ -41,14 +41,12 @@ STATUSES: Final[Mapping[StepStatus, str]] = {
 STEP_COLUMNS: Final = ("step", "time (UTC)", "candidate for", "approved by", "status")
 
 _TRAFFIC_VERDICTS: Final = {
-    "shown": "That fits the split.",
-    "too_few": "That is too little to verify the split.",
-    "differs": "That does not fit the split.",
+    "shown": "This matches the planned split.",
+    "too_few": "Too little traffic to verify the split.",
+    "differs": "This does not match the planned split.",
 }
 
-_NO_RECOVERY: Final = (
-    "A rollback itself ends its signal, so that shows no recovery. Check that the cause is gone before you go on."
-)
+_NO_RECOVERY: Final = "First check that the cause is fixed: a signal also ends when a rollback stops the traffic."
 
 
 class PathStop(NamedTuple):
@@ -108,7 +106,8 @@ def _describe_share_and_start(step: Step) -> str:
 
 def describe_split(split: Split, candidate: str, article: str = "the") -> str:
     """Say who gets the candidate. It is named, since in a later release control may have the name `candidate`."""
-    return f"{article} candidate for {split}" if candidate == "candidate" else f"{candidate} for {split}"
+    name = f"{article} candidate" if candidate == "candidate" else candidate
+    return f"{name} for {split if split.serves_candidate else '0% of users'}"
 
 
 def step_cells(step: Step, position: int) -> list[str]:
@@ -187,9 +186,9 @@ def _describe_schedule(progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
         pauses = [f"{moment(outage.since)} (incident {outage.incident_id[:8]})" for outage in progress.outages]
         yield "Pauses", f"For failures on {join_names(pauses)}."
     if progress.deadline and progress.stage == "ab":
-        yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows with the last values."
+        yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows the last metric window."
     elif progress.deadline:
-        yield "Ends", f"When it has passed. If it has not by {moment(progress.deadline)} UTC, you are asked."
+        yield "Ends", f"When its checks pass. After {moment(progress.deadline)} UTC, you are asked to decide."
 
 
 def describe_next(progress: ReleaseProgress) -> str:
@@ -211,7 +210,7 @@ def describe_next(progress: ReleaseProgress) -> str:
         return f"{step.waits_for} After that: {action}"
     if progress.problems and step.kind in STAGES:
         return f"{action} It waits until the problem is solved."
-    return f"{action} {'It is automatic.' if step.is_automatic else 'It waits for approval.'}"
+    return f"{action} {'This step is automatic.' if step.is_automatic else 'This step needs approval.'}"
 
 
 def _describe_ending(progress: ReleaseProgress) -> str:

@@ -35,7 +35,7 @@ CHECKS: Final = {
     "variation_mismatch": "Have an outcome that names another variation",
     "refused": "Records rejected",
     "unexposed": "Units with outcomes before any exposure",
-    "accounted": "Records without a fate",
+    "accounted": "Records unaccounted for",
 }
 PROOFS: Final = {"shown": "no problem found", "not_shown": "not known yet", "broken": "problem"}
 PROOF_NAMES: Final = {

@@ -115,7 +115,7 @@ def requests_to_act(situation: ReleaseSituation, problems: Sequence[ReleaseProbl
     if progress and step and not step.is_automatic and (step.kind in REDUCTIONS or not problems):
         lines = [
             *filter(None, [step.because]),
-            f"{words.describe_action(progress, step)} It waits for approval.",
+            f"{words.describe_action(progress, step)} This step needs approval.",
             f"The flag is unchanged; {file.owner or 'a person'} decides:",
             words.approval_command(file.flag_key, step),
         ]

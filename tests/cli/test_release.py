@@ -70,7 +70,7 @@ def test_the_status_has_each_step_with_its_approver_and_reason(release):
     status = " ".join(run(release, "status").split())
     assert "[Canary] → A/B test → All users" in status
     assert "20% of users, except plan enterprise ada Applied. Reason: [bold]their contract" in status
-    assert "plan enterprise: 0 of 80 units (0%). That fits the split." in status
+    assert "plan enterprise: 0 of 80 units (0%). This matches the planned split." in status
     assert re.search(r"Next +Continue the canary\.", status)
     assert [step["kind"] for step in json.loads(run(release, "status", "--json"))["steps"]] == ["canary", "exclude"]
 
@@ -135,7 +135,7 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     def wait(code, *options):
         return run(release, "wait", "--timeout", "0s", *options, exit_code=code)
 
-    assert "waits for approval" in wait(6)
+    assert "needs approval" in wait(6)
     assert "can be finished" in run(release, "finish", "--yes")
     release.flag.set_by_hand(1)
     run(release, "adopt", "--share", "100%", "--why", "the old model ends today", "--yes")
@@ -164,7 +164,7 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
 @pytest.mark.parametrize(
     ("margin", "goal"),
     [
-        ("", "It must be better in a test"),
+        ("", "The candidate must be better in a test"),
         (", margin: 0.03", "or as good on solved, within a margin of 0.03, and better on another metric"),
     ],
 )

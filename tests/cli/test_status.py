@@ -183,7 +183,7 @@ def shown(one: PipelineStatus) -> list[str]:
 def test_the_status_of_a_healthy_pipeline_is_a_few_lines(manifest: Manifest) -> None:
     totals = manifest.totals | {"facts": 7_701}
     assert shown(status(state(manifest, topics(exposures=1_002, outcomes=1)), totals=totals)) == [
-        "✓ 1 of 1 partitions are healthy",
+        "✓ 1 of 1 partition is healthy",
         "",
         "waiting           1,000 exposures, 0 outcomes, 0 guardrails",
         "last checkpoint   1 minute ago",
@@ -241,7 +241,7 @@ def test_an_open_severe_signal_is_shown_first_and_makes_the_status_unhealthy(
         "no outcomes",
         "  → evidence signals 2, for 1 minute",
         "",
-        "The pipeline works: 1 of 1 partitions are healthy",
+        "The pipeline works: 1 of 1 partition is healthy",
     ]
 
 

@@ -21,7 +21,7 @@ def test_the_page_follows_a_model_from_too_little_history_to_an_accepted_change(
     for number in range(20):
         play.call(1 + number * MINUTE, f"u{number}", "candidate", latencyMs=800, estimatedCost=0.003)
     result = play.read()
-    assert "gross_harm cannot fire yet" in page(result)
+    assert "Collecting a baseline for" in page(result)
     assert (summarize(result).health, result.protection.rules) == ("unknown", [])
 
     usual = {"unusable": Figures(0, 0, 0), "slow": Figures(800, 800, 900)}

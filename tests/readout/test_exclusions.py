@@ -36,7 +36,7 @@ def test_the_printed_line_lets_the_candidate_go_to_all_others(tmp_path, harmed, 
     play.edit(**read_yaml(result.exclude.line, "line").content)
     result = play.read()
     assert (result.next_step, result.exclude) == ("expand", None)
-    assert f"does not hold for the excluded segments: {segment}." in said(result)
+    assert f"Segments excluded from the analysis: {segment}." in said(result)
 
 
 @pytest.mark.parametrize("close", [True, False], ids=["facts", "open events"])
@@ -58,7 +58,7 @@ def test_an_exclusion_that_matches_nobody_is_reported_and_not_shown_as_in_effect
     play = Play(tmp_path, exclusions=["team", {"plan": "Team"}, {"tier": "team"}])
     publish(play, 0, 1, 50, {"attributes": {"plan": "team"}})
     text = said(play.read())
-    assert "exclusion of team, which no exposure names in segments" in text
+    assert "No exposure is in the excluded segment team" in text
     assert "exclusion of plan Team: exposures have free and team." in text
     assert "exclusion of tier team: no exposure has that attribute." in text
     assert "does not hold" not in text

@@ -124,7 +124,7 @@ def test_the_readout_names_an_excluded_segment(tmp_path):
     with_plans(play, 0, 5, 1_000, enterprise=(0.2, 1), others=(0.8, 1), names="segments")
     result = play.read()
     assert (result.next_step, result.segments) == ("expand", [])
-    assert "The result does not hold for the excluded segments: enterprise." in said(result)
+    assert "Segments excluded from the analysis: enterprise." in said(result)
 
 
 @pytest.mark.slow

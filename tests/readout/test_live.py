@@ -54,7 +54,7 @@ def test_a_misspelt_event_or_field_is_shown_with_the_names_that_arrived(tmp_path
     result = play.read()
     assert "No unit of candidate has a value for solved and cost" in explanation.summary(result)
     assert source_hints(result) == [
-        "No event named 'don' has come. Events that did come: done.",
+        "No event named 'don' has arrived. Events that did arrive: done.",
         "No 'done' event has the field 'price'. Its fields: cost and solved.",
     ]
 

@@ -92,6 +92,16 @@ def summary(readout: BaseReadout) -> str:
     return _explain_next_step(readout)
 
 
+def first_stage_ready(readout: BaseReadout) -> str | None:
+    """Name the first stage of a release plan, if only its approval is missing and nothing is failing."""
+    release = readout.release
+    if not release or release.steps or release.problems or not release.ready:
+        return None
+    if readout.pipeline_problem or (readout.right_now and readout.right_now.outages):
+        return None
+    return "internal traffic" if release.ready.kind == "internal" else "the canary"
+
+
 def is_deleted(readout: BaseReadout) -> bool:
     """Return whether a readout has no result because of retention."""
     if isinstance(readout, FullReadout):
@@ -249,5 +259,8 @@ def _describe_step_without_comparison(readout: BaseReadout) -> str:
         return f"Continue {_CONTINUED[readout.state]}"
     if readout.next_step and readout.next_step in _HEADLINES:
         return _HEADLINES[readout.next_step].format(join_names(readout.next_steps))
+    if stage := first_stage_ready(readout):
+        has_requests = readout.right_now and readout.right_now.variations
+        return f"Events are arriving: {stage} can start" if has_requests else "Waiting for events"
     is_stopped_by_gate = readout.gates and all(result.status != "passed" for result in readout.gates)
     return "The offline gate is not passed" if is_stopped_by_gate else "Nothing to compare yet"

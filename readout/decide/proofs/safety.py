@@ -66,7 +66,9 @@ def _summarise(assessment: CandidateAssessment, *, is_complete: bool) -> str:
     has_warning = any(_blocks(signal, assessment.names.candidate) for signal in assessment.observed.signals)
     signals = "No rollback rule has fired" if has_warning else "No signal is open"
     if not is_complete:
-        why = "too few values count" if assessment.is_comparable else "the variations are not comparable yet"
+        why = (
+            "too few metric windows have ended" if assessment.is_comparable else "the variations are not comparable yet"
+        )
         return f"{signals}. Segments and recent traffic are not compared, because {why}."
 
     places = []

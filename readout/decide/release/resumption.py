@@ -51,8 +51,8 @@ def explain_resumption(flag: PlannedFlag, outage: OutageRecord) -> str:
         won_at = moment(win.since or win.approved_at)
         return f"{flag.candidate} got all users on {won_at} UTC, and {cause}, so it needs no new test."
     return (
-        f"{flag.candidate} {cause}, so the earlier users keep counting. The pause since {moment(outage.since)} UTC is "
-        "left out, and the deadline moves by its length."
+        f"{flag.candidate} {cause}, so the data so far still counts. The pause since {moment(outage.since)} UTC is "
+        "left out of the analysis, and extends the deadline."
     )
 
 

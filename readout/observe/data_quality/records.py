@@ -131,8 +131,8 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
     if history.covered != ALL_TIME:  # only some of those calls were read
         del calls_by_place["in another experiment"]
     if calls_by_place:
-        places = join_names(f"{count:,} {place}" for place, count in calls_by_place.items())
-        yield f"Exposures so far: {places}."
+        places = join_names(f"{count_of(count, 'exposure')} {place}" for place, count in calls_by_place.items())
+        yield f"Not counted: {places}."
 
     reasons = Counter[str]()
     for (_, reason), letters in read_refused(population.reader, history.contract.flag_key, [ALL_TIME]).items():

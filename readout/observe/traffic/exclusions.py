@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from contracts.flag_files.exclusions import AttributeValue
+from contracts.text.formatting import noun_for
 from readout.format import join_names, shortlist
 from readout.observe.metrics.segments import most_frequent
 from unit_metrics.history.history import ExperimentHistory
@@ -42,10 +43,10 @@ def describe_exclusions(reader: SnapshotReader, history: ExperimentHistory) -> I
     unmatched = [exclusion for exclusion in exclusions if exclusion not in matched]
 
     if matched:
-        yield f"The result does not hold for the excluded segments: {join_names(map(str, matched))}."
+        yield f"Segments excluded from the analysis: {join_names(map(str, matched))}."
     if names := [exclusion for exclusion in unmatched if isinstance(exclusion, str)]:
         yield (
-            f"Nobody is left out by the exclusion of {join_names(names)}, which no exposure names in segments. "
+            f"No exposure is in the excluded {noun_for(len(names), 'segment')} {join_names(names)}. "
             "To exclude by an attribute, write {attribute: value}."
         )
     for exclusion in (exclusion for exclusion in unmatched if isinstance(exclusion, AttributeValue)):
@@ -55,4 +56,4 @@ def describe_exclusions(reader: SnapshotReader, history: ExperimentHistory) -> I
 
 def _explain_unmatched(exclusion: AttributeValue, values: list[str]) -> str:
     seen = f"exposures have {shortlist(values)}" if values else "no exposure has that attribute"
-    return f"Nobody is left out by the exclusion of {exclusion}: {seen}."
+    return f"The exclusion {exclusion} matches no exposure: {seen}."

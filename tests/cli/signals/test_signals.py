@@ -176,7 +176,7 @@ def test_the_readout_shows_signals_before_the_first_metric_window_has_closed(tmp
     SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": CONTRACT.flag_key, "time": BEGIN}))
     shown = page(readout(observe(lake, CONTRACT.flag_key, now)))
     assert SIGNAL.summary in shown
-    assert "1 of 1 need a decision" in overview(lake)
+    assert "1 of 1 needs a decision" in overview(lake)
 
 
 @pytest.mark.slow

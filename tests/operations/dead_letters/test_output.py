@@ -74,13 +74,13 @@ def test_a_letter_is_shown_field_by_field() -> None:
     )
     assert printed(output.letter_table(shown)) == [
         "record       outcomes/0/7",
-        "reason       schema_violation: variation: Field required (and 1 more)",
+        "reason       schema_violation",
         "  variation  Field required",
         "  a.0        Extra inputs are not permitted",
         "flag         route",
         "variation    -",
         "published    2026-06-07T12:00:00.000Z",
-        "rejected     2026-06-07T12:01:00.000Z by group evidence, version 1",
+        "rejected     2026-06-07T12:01:00.000Z by consumer group evidence, version 1",
         "replays      0",
         "key          k",
         r"header       trace: 7\x07",

@@ -16,8 +16,8 @@ PLANTED = PlantedCounts(
 @pytest.mark.parametrize(
     ("found", "last"),
     [
-        pytest.param(20, "✓ All records have the fate that was planted", id="as planted"),
-        pytest.param(19, "✗ Some counts are not as planted", id="a record lost"),
+        pytest.param(20, "✓ All records were handled as expected", id="as planted"),
+        pytest.param(19, "✗ Some counts are not as expected", id="a record lost"),
     ],
 )
 def test_the_report_ends_with_the_verdict(capsys: pytest.CaptureFixture[str], found: int, last: str) -> None:

@@ -74,8 +74,8 @@ def test_the_printed_code_gives_every_metric_a_value(contract, monkeypatch):
     exec(STARTER.snippet("python"), {"unit_id": "u", "variation": "candidate", "messages": []})  # noqa: S102
     assert options == {"timeout": 30, "max_retries": 0}  # with retries, the call would take 92 s
     assert describe(contract, "outcome", *(json.dumps(event).encode() for event in published.outcomes)) == [
-        "route: outcome ai_model_call, read by latency, cost and total_cost.",
-        "route: outcome task_done, read by solved and solved_at_first.",
+        "route: outcome ai_model_call, read by the metrics latency, cost and total_cost.",
+        "route: outcome task_done, read by the metrics solved and solved_at_first.",
     ]
 
 

@@ -110,7 +110,7 @@ def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
         ),
         pytest.param(
             to("outcome", lambda s: late(3 * HOUR)(s).but(at=s.at + 3 * HOUR)),
-            "latency: all 784 outcomes with latencyMs come after its window has ended",
+            "latency: all 784 outcomes with latencyMs came after its window had ended",
             id="after the window",
         ),
         pytest.param(

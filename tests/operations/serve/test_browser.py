@@ -55,7 +55,7 @@ def test_the_signal_page_shows_the_action_and_links_to_units_and_the_readout(pho
         phone.wait_for_selector("svg .harmed")
         assert "a fallback" in follow(phone, "a[href*='?unit=']")
         assert "Updated " in follow(phone, f"a:text('{CONTRACT.flag_key}')")
-        assert "1 of 1 need a decision" in follow(phone, "text=All experiments")
+        assert "1 of 1 needs a decision" in follow(phone, "text=All experiments")
         assert "EvidenceRollbackSignal" in follow(phone, "text=Runbooks")
 
         readout = json.loads(get(f"{address}api/readouts/{CONTRACT.flag_key}", login("secret")).text)

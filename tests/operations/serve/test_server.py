@@ -180,7 +180,7 @@ def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, mo
         readouts.calls.clear()
         monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
         for key in readouts.durations:
-            until(lambda key=key: "Computing an update" in get(address + key).text, 30, "the note")
+            until(lambda key=key: "Refreshing, started" in get(address + key).text, 30, "the note")
         until(lambda: "The last hour</a> is live" in get(address + "large").text, 30, "the last hour")
         until(lambda: len(readouts.calls) == at_once, 30, "the computations")
         if at_once == 1:
@@ -265,9 +265,9 @@ def test_a_new_signal_refreshes_its_readout(lake: Path, readouts: Readouts, monk
         readouts.may_finish.clear()
         SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": "answers"}))
         until(lambda: len(readouts.calls) == 2, 30, "a refresh")
-        assert "predates a" in get(address + "answers").text
+        assert "does not show the newest" in get(address + "answers").text
         readouts.may_finish.set()
-        until(lambda: "predates a" not in get(address + "answers").text, 30, "the new page")
+        until(lambda: "does not show the newest" not in get(address + "answers").text, 30, "the new page")
         assert json.loads(get(address + "api/overview").text)["flags"][0]["signals"][0]["id"] == SIGNAL.id
 
 

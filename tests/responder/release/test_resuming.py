@@ -157,7 +157,7 @@ def test_a_resumed_test_keeps_its_users_and_its_final_analysis(real):
     stopped = real.readout()
     assert "worse" in [reason.rule for reason in stopped.reasons]  # only because of the outage
     assert "Resume the A/B test" in words.describe_next(stopped.release)
-    assert "shows no recovery" in words.describe_action(stopped.release, stopped.release.next)
+    assert "check that the cause is fixed" in words.describe_action(stopped.release, stopped.release.next)
     assert "discards the evidence of 1,0" in words.describe_action(stopped.release, stopped.release.restart)
 
     resume(real)
