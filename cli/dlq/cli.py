@@ -82,7 +82,7 @@ def ls(  # noqa: PLR0913, PLR0917 - the options of one command
     field: Fields = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Count dead letters by topic, reason, flag, variation and wrong field, except the settled ones."""
+    """Count unresolved dead letters by topic, reason, flag, variation and invalid field."""
     now = Clock().now()
     letter_filter = _build_filter(reason, flag, at, since, until, field)
     settings = load()
@@ -109,7 +109,7 @@ def show(
     ],
     as_json: JsonOption = False,
 ) -> None:
-    """Show one dead letter: its field errors, headers and value, and the command that settles it."""
+    """Show one dead letter: its field errors, headers and value, and the command that resolves it."""
     from operations.dead_letters.exposures import find_exposure_gap
 
     settings = load()

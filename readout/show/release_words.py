@@ -184,7 +184,7 @@ def _describe_schedule(progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
     """Yield the titles and texts about the pauses of a release, and about the end of its stage."""
     if progress.outages:
         pauses = [f"{moment(outage.since)} (incident {outage.incident_id[:8]})" for outage in progress.outages]
-        yield "Pauses", f"For failures on {join_names(pauses)}."
+        yield "Pauses", f"Rolled back for failures on {join_names(pauses)}."
     if progress.deadline and progress.stage == "ab":
         yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows the last metric window."
     elif progress.deadline:

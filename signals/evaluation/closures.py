@@ -63,5 +63,5 @@ class ClosureKeeper:
         except FileNotFoundError:
             return Closures()
         except msgspec.DecodeError:
-            log.warning("%s is damaged, so the flag's closing times are learned again", name)
+            log.warning("%s is damaged, so the flag's quiet hours are learned again", name)
             return Closures()

@@ -1,0 +1,24 @@
+"""Before the first step of a release, the headline says whether that step can be taken."""
+
+import pytest
+
+from readout.show.headline import headline
+from readout.show.web.page import page
+from tests.support.flag_services.splits import FLAGS
+from tests.support.rehearsal import Rehearsal
+
+
+@pytest.mark.slow
+def test_the_canary_can_start_once_events_arrive_and_not_during_an_outage(tmp_path):
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag)
+        release.work()
+        assert headline(release.readout()) == "Waiting for events"
+
+        release.serve(hours=0.01, users=1)
+        assert "<h1>Events are arriving: the canary can start</h1>" in page(release.readout())
+
+        release.expose(range(2, 30), "control", failed=True)
+        release.work()
+        assert "is failing" in headline(release.readout())
+        assert "can start" not in page(release.readout())
