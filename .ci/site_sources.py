@@ -19,6 +19,7 @@ _TEXT: Final = re.compile(r"^```text\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ALIGNED_LINE: Final = re.compile(r"\S {2,}\S")
 _EXCHANGE: Final = re.compile(r"^(?P<commands>(?:[$>] .*\n)+)(?P<output>(?:(?!\$ ).*\n)*)", re.MULTILINE)
 _FENCE_OR_INDENT: Final = re.compile(r"(?P<fence>^```.*?^```$)|^ {2,3}(?=- )", re.MULTILINE | re.DOTALL)
+_MAX_COLUMNS: Final = 140
 _PICTURES: Final = (".png", ".svg")
 _NOT_SEARCHED: Final = "---\nsearch: {exclude: true}\n---\n"
 _INDEXES: Final = (ROOT / "CHANGELOG.md", ROOT / "benchmarks" / "README.md", ROOT / "docs" / "README.md")
@@ -49,7 +50,10 @@ def collect() -> None:
 
     for picture in ROOT.glob("docs/*.png"):  # pages name these in HTML
         shutil.copy(picture, SOURCES / "docs")
-    shutil.copy(ROOT / ".ci" / "site.css", SOURCES)
+
+    # A fenced block can have classes, but no style.
+    widths = "".join(f".columns-{count} {{ --columns: {count}; }}\n" for count in range(_MAX_COLUMNS + 1))
+    (SOURCES / "site.css").write_text((ROOT / ".ci" / "site.css").read_text("utf-8") + widths, "utf-8")
 
 
 def _for_the_site(markdown: str) -> str:
@@ -80,7 +84,7 @@ def _text_block(text: str, classes: str = "") -> str:
     """Return a block of plain text. A table or a diagram must not wrap, so it tells the style sheet its width."""
     if _ALIGNED_LINE.search(text):
         columns = max(map(len, text.splitlines()))
-        classes += f' .aligned style="--columns: {columns}"'
+        classes += f" .aligned .columns-{min(columns, _MAX_COLUMNS)}"
     return _fenced(text, language=f"{{.text {classes}}}")
 
 

@@ -207,9 +207,7 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
             case GrossHarmRule():
                 call_event = flag.contract.flag.call_event or rule.event
                 if flag.first_exposures and call_event not in outcome_names:
-                    yield NotChecked(
-                        f"{name}, which may miss unusable answers because no outcome is named {call_event}"
-                    )
+                    yield NotChecked(f"the rule {name} may miss unusable answers: no outcome is named {call_event}")
                 yield from _unmeasured_by_guard(name, flag)
             case GuardrailRule():
                 for event in sorted(only_without_flag.intersection(rule.guardrails)):
@@ -226,4 +224,4 @@ def _unmeasured_by_guard(rule_name: str, flag: FlagSample) -> Iterator[NotChecke
     for field, harm in ((LATENCY_FIELD, "slow"), (COST_FIELD, "expensive")):
         measured = {outcome.variation for outcome in flag.outcomes if find_number(outcome.values, field) is not None}
         if unmeasured := ", ".join(sorted(answered - measured)):
-            yield NotChecked(f"{rule_name}, which misses {harm} answers of {unmeasured} because no outcome has {field}")
+            yield NotChecked(f"the rule {rule_name} misses {harm} answers of {unmeasured}: no outcome has {field}")

@@ -130,7 +130,7 @@ def _check_exposures(flag: FlagSample) -> CheckResult:
         shares = likely_shares
         summary = "the variations differ in how many units with outcomes have no exposure."
     elif total.total:
-        return PassedCheck(f"{total.complement} units with outcomes have an exposure")
+        return PassedCheck(f"{total.complement.of('unit')} with outcomes had an exposure")
     else:
         last_sent_at = max(event.record_time for event in flag.outcomes)
         command = flag.topics.command_to_read(last_sent_at - 2 * flag.contract.window_us)
@@ -202,7 +202,7 @@ def _check_switches(flag: FlagSample) -> CheckResult:
     mismatched = {event.unit: event.position for event in flag.outcomes if event.is_mismatched}
     switched = SampleShare(len(crossed | mismatched), len(flag.first_exposures))
     if not switched.is_substantial:
-        return PassedCheck(f"{switched.complement} units keep their variation")
+        return PassedCheck(f"{switched.complement.of('unit', 'stay')} in one variation")
     examples_by_problem = {
         "were exposed to two variations": crossed,
         "have an outcome that names another variation": mismatched,
@@ -212,7 +212,7 @@ def _check_switches(flag: FlagSample) -> CheckResult:
         for problem, units in examples_by_problem.items()
         if units
     ]
-    return DoctorFinding("switched_variation", f"{switched} units change their variation.", details)
+    return DoctorFinding("switched_variation", f"{switched.of('unit', 'switch')} variations.", details)
 
 
 def _check_single_variation(flag: FlagSample) -> CheckResult | None:

@@ -380,5 +380,5 @@ def test_when_nothing_counts_the_readout_says_where_the_records_went(tmp_path):
     play.traffic(0, 1, 30)
     play.traffic(2, 3, 20, ran={"fallbackUsed": "maybe"})
     notes = " ".join(play.read().notes)
-    assert "30 before the first state" in notes
+    assert "30 exposures before the first state" in notes
     assert "20 schema violation" in notes
