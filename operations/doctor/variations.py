@@ -204,11 +204,11 @@ def _check_switches(flag: FlagSample) -> CheckResult:
     if not switched.is_substantial:
         return PassedCheck(f"{switched.complement.of('unit', 'stay')} in one variation")
     examples_by_problem = {
-        "were exposed to two variations": crossed,
-        "have an outcome that names another variation": mismatched,
+        "got two variations": crossed,
+        "had an outcome that names another variation": mismatched,
     }
     details = [
-        FindingDetail(f"{len(units):,} {problem}", next(iter(units.values())))
+        FindingDetail(f"{count_of(len(units), 'unit')} {problem}", next(iter(units.values())))
         for problem, units in examples_by_problem.items()
         if units
     ]

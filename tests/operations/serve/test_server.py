@@ -265,9 +265,9 @@ def test_a_new_signal_refreshes_its_readout(lake: Path, readouts: Readouts, monk
         readouts.may_finish.clear()
         SignalStore(LocalStorage(lake)).add(SIGNAL.model_copy(update={"flag_key": "answers"}))
         until(lambda: len(readouts.calls) == 2, 30, "a refresh")
-        assert "does not show the newest" in get(address + "answers").text
+        assert "lacks the newest" in get(address + "answers").text
         readouts.may_finish.set()
-        until(lambda: "does not show the newest" not in get(address + "answers").text, 30, "the new page")
+        until(lambda: "lacks the newest" not in get(address + "answers").text, 30, "the new page")
         assert json.loads(get(address + "api/overview").text)["flags"][0]["signals"][0]["id"] == SIGNAL.id
 
 
