@@ -153,7 +153,7 @@ class FlagdFile:
         # Keep the earlier edit time, so that our own change does not count as someone else's restart.
         self._versions[key] = _FlagVersion(_canonical_definition(flag, document), edited_at)
         if serves_only_target:
-            return f"Set the flag to {rollback.target_title} in {self._path.name}"
+            return f"Switched the flag to {rollback.target_title} in {self._path.name}"
         served = rollback.target_title if rollback.may_restart else target
         return f"Replaced {' and '.join(sorted(harmful))} by {served} in {self._path.name}"
 

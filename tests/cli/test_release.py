@@ -125,7 +125,7 @@ def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
     release.flag.file.write_text("{")
     assert "not taken effect" in run(release, "stop", exit_code=4)
     release.flag.file.write_text(flags)
-    assert "Set the flag to control in flagd.json" in run(release, "stop")
+    assert "Switched the flag to control in flagd.json" in run(release, "stop")
 
     release.now += 600_000_000
     assert "No responder has answered" in run(release, "stop", exit_code=4)

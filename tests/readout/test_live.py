@@ -97,7 +97,7 @@ def test_an_outage_shows_one_failure_rate_and_its_rollback_is_the_headline_until
         changed_at=at(1.5 * MINUTE),
         status="rolled_back",
         status_at=at(2.5 * MINUTE),
-        detail="Set the flag to control.",
+        detail="Switched the flag to control.",
     )
     play.storage.create_once(record.file_name, msgspec.json.encode(record))
 

@@ -297,9 +297,15 @@ def test_dead_letters_without_a_known_flag_are_counted_and_listed(tmp_path: Path
         every, own = (get(f"{address}dead-letters/{flag}").text for flag in ("", "route"))
     assert all(
         text in every
-        for text in ("8 dead letters", "not_json", "&lt;i&gt;typo", "unknown_flag: flagKey", "schema_violation: failed")
+        for text in (
+            "8 dead letters",
+            "not_json",
+            "&lt;i&gt;typo",
+            "unknown_flag in field flagKey",
+            "schema_violation in field failed",
+        )
     )
-    assert all(text in own for text in ("1 dead letter<", "schema_violation: failed"))
+    assert all(text in own for text in ("1 dead letter<", "schema_violation in field failed"))
 
 
 def test_every_page_warns_of_a_dead_worker_and_one_page_shows_the_pipeline(tmp_path: Path) -> None:

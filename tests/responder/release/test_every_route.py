@@ -124,7 +124,9 @@ def test_messages_of_a_second_release_name_the_model_and_the_role(release):
     release.respond()
     release.stop()
     release.respond(1)
-    assert release.desk.read().history.stop.detail.startswith("Set the flag to the control new (variation candidate)")
+    assert release.desk.read().history.stop.detail.startswith(
+        "Switched the flag to the control new (variation candidate)"
+    )
 
 
 def test_the_split_of_a_reverted_plan_is_reported_and_can_be_stopped(release):
