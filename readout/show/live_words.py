@@ -56,7 +56,7 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     notes = []
     if protection.learning_rules:
         notes.append(
-            f"{join_names(protection.learning_rules)} cannot fire until there is a baseline or a control group."
+            f"{join_names(protection.learning_rules)} cannot fire until there is a baseline or a running test."
         )
     if waiting := [name for name in protection.inactive_rules if name not in protection.learning_rules]:
         notes.append(f"{join_names(waiting)} cannot fire until users are split between control and a candidate.")

@@ -59,6 +59,6 @@ def test_an_exclusion_that_matches_nobody_is_reported_and_not_shown_as_in_effect
     publish(play, 0, 1, 50, {"attributes": {"plan": "team"}})
     text = said(play.read())
     assert "No exposure is in the excluded segment team" in text
-    assert "exclusion of plan Team: exposures have free and team." in text
-    assert "exclusion of tier team: no exposure has that attribute." in text
+    assert "exclusion plan Team matches no exposure: exposures have free and team." in text
+    assert "exclusion tier team matches no exposure: no exposure has that attribute." in text
     assert "does not hold" not in text
