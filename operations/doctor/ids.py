@@ -29,10 +29,11 @@ MIN_DOUBTED_SHARE: Final = 0.5
 
 def check_event_ids(sample: TopicsSample) -> Iterator[CheckResult]:
     """Report events that the join drops as duplicates because of their ID, although they are different events."""
+    text_fields = sorted({name for contract in sample.book for name in contract.named_fields})
     details = []
     for topic in sample.topics:
         events = [event for event in topic.accepted if event.event_id is not None]
-        different = _find_different(events)
+        different = _find_different(events, text_fields)
         if (share := SampleShare(len(different), len(events))).is_substantial:
             example = different[0]
             text = (
@@ -86,19 +87,33 @@ def _are_most(flag: FlagSample, doubted_requests: Iterable[SampledEvent]) -> boo
     return doubted >= max(MIN_FAULTY_RECORDS, MIN_DOUBTED_SHARE * requests)
 
 
-def _find_different(events: Sequence[SampledEvent]) -> list[SampledEvent]:
-    """Return the duplicates that are events of their own. The relay's corrections differ on purpose."""
+def _find_different(events: Sequence[SampledEvent], text_fields: Sequence[str]) -> list[SampledEvent]:
+    """Return the duplicates that are events of their own. Versions of an outcome differ on purpose."""
     repeated_keys = {_copy_key(event) for event in events if event.is_duplicate}
-    repeated_keys -= {_copy_key(event) for event in events if VERSION_MARKER in event.values}
-    copies = [event for event in events if _copy_key(event) in repeated_keys]
+    copies = _newest_versions([event for event in events if _copy_key(event) in repeated_keys])
     columns = EventCopies(
         key=np.array([hash(_copy_key(event)) for event in copies], np.int64),
         time=np.array([event.time for event in copies], np.int64),
         checksum=np.array([event.checksum for event in copies], np.int64),
-        content=np.array([hash(_content(event)) for event in copies], np.int64),
+        content=np.array([hash(_content(event, text_fields)) for event in copies], np.int64),
         is_duplicate=np.array([event.is_duplicate for event in copies], bool),
     )
     return [copies[row] for row in np.flatnonzero(columns.find_different())]
+
+
+def _newest_versions(copies: Sequence[SampledEvent]) -> list[SampledEvent]:
+    """Return the copies that no version replaces. The join ignores versions, so this marks their duplicates anew."""
+    versioned = (event for event in copies if VERSION_MARKER in event.values)
+    newest = {_copy_key(event): event for event in sorted(versioned, key=lambda event: event.values[VERSION_MARKER])}
+
+    remaining = []
+    for event in copies:
+        counted = newest.get(_copy_key(event))
+        if counted is None:
+            remaining.append(event)
+        elif event.flag and event.values.get(VERSION_MARKER) == counted.values[VERSION_MARKER]:
+            remaining.append(event._replace(is_duplicate=event is not counted))  # without a flag, the last copy counts
+    return remaining
 
 
 def _copy_key(event: SampledEvent) -> tuple[str | None, ...]:
@@ -106,9 +121,10 @@ def _copy_key(event: SampledEvent) -> tuple[str | None, ...]:
     return event.flag, event.unit, event.event_id, None if event.flag else event.name
 
 
-def _content(event: SampledEvent) -> tuple[object, ...]:
+def _content(event: SampledEvent, text_fields: Sequence[str]) -> tuple[object, ...]:
     ending = bool(event.failed), bool(event.cancelled), bool(event.fallback)
-    return event.name, event.variation, event.model, _request_id(event), ending, frozenset(event.values.items())
+    fields = frozenset(event.values.items()), *map(event.attributes.get, text_fields)
+    return event.name, event.variation, event.model, _request_id(event), ending, fields
 
 
 def _request_id(exposure: SampledEvent) -> str | None:

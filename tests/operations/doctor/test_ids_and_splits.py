@@ -1,6 +1,7 @@
 """The doctor finds repeated request IDs, flags whose assignments depend on each other, and filters that fail."""
 
 import random
+import tomllib
 
 import pytest
 
@@ -9,6 +10,8 @@ from contracts.flags import load_contract
 from contracts.times import format_time
 from contracts.wire.markers import VERSION_MARKER
 from operations.doctor.findings import NotChecked, PassedCheck
+from readout.decide.objections import CAUSES
+from tests.support import ROOT
 from tests.support.doctor_traffic import BEGIN, HOUR, Sent, examined, topics_of
 
 FLAG = "flag: {key: KEY, type: string, variations: {control: a, candidate: b}}"
@@ -80,6 +83,20 @@ def test_another_value_under_one_event_id_is_a_finding_unless_it_is_a_correction
     sent += [one.with_body(latencyMs=1, **version) for one in sent if one.kind == "outcome"]
     seen = details_of("reused_event_id", sent)
     assert [".call' of 'u" in text for text in seen] == [True] * details
+
+
+@pytest.mark.parametrize(("version", "details"), [(1, 1), (2, 0)])
+def test_a_second_correction_needs_a_higher_version(version, details):
+    sent = calls(lambda *_: {}, seconds=[0])
+    outcomes = [one for one in sent if one.kind == "outcome"]
+    sent += [one.with_body(latencyMs=1, **{VERSION_MARKER: 1}) for one in outcomes]
+    sent += [one.with_body(latencyMs=2, **{VERSION_MARKER: version}) for one in outcomes]
+    assert len(details_of("reused_event_id", sent)) == details
+
+
+def test_the_readout_names_the_same_fix_for_differing_copies():
+    advice = tomllib.loads((ROOT / "operations/doctor/findings.toml").read_text())["reused_event_id"]
+    assert advice["fix"].startswith(CAUSES["shared_event_id"].remedy.removesuffix("{restart}."))
 
 
 def assigned(rules, units=600):
