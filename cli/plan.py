@@ -139,7 +139,7 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
     from rich.console import Group  # noqa: PLC0415 - takes 40 ms
     from rich.text import Text  # noqa: PLC0415
 
-    from readout.format import join_names, label, metric_label, unit_name  # noqa: PLC0415
+    from readout.format import count_units, join_names, label, metric_label, unit_name  # noqa: PLC0415
     from readout.show.terminal_tables import make_table  # noqa: PLC0415
 
     units = unit_name(contract.assignment_unit)
@@ -177,7 +177,9 @@ def _render(result: "SampleSizePlan", contract: Contract) -> "RenderableType":
         lines.append("MDE today is the minimum detectable effect with the units so far.")
     if not result.units_a_day:
         lines.append("For the number of days, add --units-a-day.")
-    head = Text.assemble((result.flag_key, "bold"), f"  {result.units:,} {units} so far{rate}\n")
+    head = Text.assemble(
+        (result.flag_key, "bold"), f"  {count_units(result.units, contract.assignment_unit)} so far{rate}\n"
+    )
     return Group(head, table, Text("\n" + "\n".join(lines)))
 
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from contracts.flags import Metric, RatioMetric, unit_kind
-from contracts.text.formatting import amount, in_unit, plural
+from contracts.text.formatting import amount, count_of, in_unit, plural
 from readout.live_result import ProvisionalMetric
 from readout.result import EffectRow
 
@@ -47,6 +47,11 @@ def sentence(clause: str) -> str:
 def unit_name(unit: str | None) -> str:
     """Return the assignment unit as a plural noun: `user_id` gives `users`, and None gives `units`."""
     return plural(unit_kind(unit or "unit").replace("_", " "))
+
+
+def count_units(number: int, unit: str | None) -> str:
+    """Return a number with the assignment unit: `1 user`, `1,200 users`."""
+    return count_of(number, unit_kind(unit or "unit").replace("_", " "))
 
 
 def is_percentage(row: EffectRow | ProvisionalMetric) -> bool:

@@ -31,7 +31,11 @@ STATE_POLICIES: Final[Mapping[State | None, StatePolicy]] = {
         "Does the route run, and does every metric receive values?", _HEALTH, "start_canary", "continue", "resume"
     ),
     "canary": StatePolicy(
-        "Is the canary healthy, and how much harm could still be hiding?", _HEALTH, "start_test", "continue", "resume"
+        "Is the canary healthy, and how much harm could still be undetected?",
+        _HEALTH,
+        "start_test",
+        "continue",
+        "resume",
     ),
     "ab": StatePolicy("Does the candidate improve the primary metric?", _ALL, "expand", "continue", "resume"),
     "decision": StatePolicy("What is the result?", _ALL, "make_default", "continue", "keep_control"),

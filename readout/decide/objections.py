@@ -192,7 +192,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     "unusable_source": CauseWording("coverage", "No figures for {metrics}: {problem}."),
     "no_value_yet": CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
     "values_pending": CauseWording(
-        "coverage", "The values for {metrics} are provisional, and count from {time:moment} UTC."
+        "coverage", "The values for {metrics} are provisional; the first metric windows end on {time:moment} UTC."
     ),
     "values_uncounted": CauseWording("coverage", "Values for {metrics} have come, but none of them counts yet."),
     "silent_source": CauseWording(
@@ -333,7 +333,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     # Before the test
     "small_canary": CauseWording(
         "canary",
-        "{candidate} has {units} of the {minimum} {unit} it needs; after {days} days, {later_minimum} suffice.",
+        "{candidate} has {units} of the {minimum} {unit} it needs ({later_minimum} after {days} days of canary).",
     ),
     "tolerable_canary": CauseWording(
         "canary", "The canary is worse on {changes}, but not shown to be beyond the margin."

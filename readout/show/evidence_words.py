@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from contracts.releases.summaries import ReleaseSummary
+from contracts.text.formatting import count_of
 from readout.format import change, format_value, interval, label, metric_label, moment
 from readout.result import FullReadout, MetricRow
 from readout.show import metric_words
@@ -62,7 +63,8 @@ def overview(releases: Sequence[ReleaseSummary], readouts: Sequence[FullReadout 
 def describe_source(readout: FullReadout) -> str:
     """Return a line such as "From the A/B test with 4,310 units, as read on 6 January 14:05 UTC"."""
     units = sum(readout.units.values())
-    return f"From {_STAGES[readout.compared_state]} with {units:,} units, as read on {moment(readout.as_of)} UTC:"
+    stage = _STAGES[readout.compared_state]
+    return f"From {stage} with {count_of(units, 'unit')}, as read on {moment(readout.as_of)} UTC:"
 
 
 def metric_cells(readout: FullReadout, row: MetricRow) -> list[str]:

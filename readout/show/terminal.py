@@ -8,6 +8,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
+from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text, shorten
 from readout.decide.explain import gate_words, rollbacks, undecided
 from readout.format import clock_time, day, format_value, metric_label, moment, plain, shortlist, trace_address
@@ -51,7 +52,7 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
 
 def render_gate(result: GateResult, width: int) -> RenderableType:
     """Return the result of an offline gate for a rich console of this width: its verdict, scores and worst cases."""
-    title = Text.assemble((result.flag_key, "bold"), f"  {result.cases:,} cases\n")
+    title = Text.assemble((result.flag_key, "bold"), f"  {count_of(result.cases, 'case')}\n")
     verdict = Text(gate_words.headline(result), "bold underline")
     summary = Text(safe_text(gate_words.summary(result)))
     inputs = [Text(safe_text(line), "dim") for line in gate_words.describe_inputs(result)]
@@ -246,12 +247,12 @@ def _footer(readout: BaseReadout) -> Table:
     rows["State"] = Text(" → ", "dim").join(states) if states else Text("the flag file has no states")
     if readout.release:
         rows["Release"] = safe_text(release_words.describe_next(readout.release))
-    rows["Decides"] = (decision.owner or "nobody named") + deadline
+    rows["Owner"] = (decision.owner or "nobody named") + deadline
     rows["To stop"] = decision.stop or "not written in the flag file (rollbackAction.immediate)"
     if verdict := health_verdict(readout):
         rows["Health"] = safe_text(f"{verdict.headline}. {verdict.reason}")
     if readout.protection:
-        rows["Watched"] = safe_text(
+        rows["Rules"] = safe_text(
             live_words.describe_protection(readout.protection, readout.now, readout.pipeline_problem)
         )
     if readout.gates:

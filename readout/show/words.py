@@ -14,11 +14,11 @@ from readout.decide.explain.explanation import (
 from readout.decide.explain.reasons import shared_reasons, variation_reasons
 from readout.decide.explain.rollbacks import leading_rollback, stopped_variations
 from readout.format import (
+    count_units,
     day,
     join_names,
     label,
     moment,
-    unit_name,
 )
 from readout.result import BaseReadout, FullReadout, SignalRow
 from readout.show.incidents import ongoing_incidents
@@ -48,7 +48,7 @@ PROOF_NAMES: Final = {
 
 def extent(readout: BaseReadout) -> str:
     """Say how many units are compared and when they entered, as in "4,000 users, 1 June to 14 June"."""
-    units = f"{sum(readout.units.values()):,} {unit_name(readout.unit)}"
+    units = count_units(sum(readout.units.values()), readout.unit)
     if not isinstance(readout, FullReadout):
         return units
     first = day(readout.from_)

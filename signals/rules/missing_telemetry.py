@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flag_files.fields import State, TelemetryRule
-from contracts.text.formatting import duration
+from contracts.text.formatting import count_of, duration
 from signals.rules.detector import ChartScale, Detector, RuleSeries, SignalNumbers, TimeRange, published_at
 from signals.rules.queries import signal_events_sql
 from signals.signal import Signal
@@ -148,14 +148,15 @@ class MissingTelemetryDetector(Detector[TelemetryRule]):
         if not unread:
             return signal
         signal = signal.with_evidence(numbers={**signal.evidence.numbers, "relay_unread": unread})
-        summary = f"{signal.summary}; the relay is behind by {unread:,} records, see: evidence status"
+        summary = f"{signal.summary}; the relay is behind by {count_of(unread, 'record')}, see: evidence status"
         return signal.model_copy(update={"summary": summary})
 
     def summary(self, signal: Signal) -> str:
         numbers = signal.evidence.numbers
         span = duration(signal.time - signal.evidence.since)
         if "unread" in numbers:
-            where = f"{numbers['unread']:,.0f} records in {numbers['partitions']:,.0f} partitions"
+            records = count_of(round(numbers["unread"]), "record")
+            where = f"{records} in {count_of(round(numbers['partitions']), 'partition')}"
             return f"the pipeline has stopped: {where} were not read for {span}"
         if _SERVED in numbers:
             return f"no exposures of {signal.variation} for {span}, although it is served and users keep coming"

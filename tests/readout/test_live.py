@@ -42,7 +42,7 @@ def test_provisional_values_are_shown_before_they_count_for_verdicts(tmp_path, s
     assert {name: value.value for name, value in solved.variations.items()} == {"control": 0, "candidate": 1}
     assert (solved.counts_from, solved.sources[0].last_seen) == (at(60 * MINUTE), result.as_of)
     assert (row(result).value, result.next_step) == (None, "continue")
-    assert "are provisional, and count from 8 June 01:00 UTC" in explanation.summary(result)
+    assert "are provisional; the first metric windows end on 8 June 01:00 UTC" in explanation.summary(result)
     assert [sum(step.calls.values()) for step in result.timeline.days] == [40] * 10
     assert "curve c1 dashed" in page(result)
 

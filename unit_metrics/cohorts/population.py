@@ -138,8 +138,8 @@ class ExperimentPopulation:
         state = history.contract.state_at(time) if history.contract.states else "ab"
         if not history.span.since <= time < history.span.until:
             return "in another experiment"
-        if state is None:
-            return "before the first state"
+        if state in {None, "offline"}:
+            return "while the test was not running" if state else "before the first state"
         if state != self.phase:
             return f"in the state {state}, while the readout compares the state {self.phase}"
         if time < (start := min(self.candidates.values(), default=0)):

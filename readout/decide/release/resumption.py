@@ -10,7 +10,7 @@ from contracts.releases.history import last_stage_step
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import OutageRecord, Split, Step
 from contracts.times import to_datetime
-from readout.format import moment, unit_name
+from readout.format import count_units, moment
 from readout.result import BaseReadout, FullReadout
 from signals.rules.harms import is_about_failures
 from signals.signal import Signal
@@ -61,7 +61,7 @@ def describe_evidence(flag: PlannedFlag, readout: BaseReadout, replaced_units: i
     units = replaced_units or sum(readout.units.values())
     if isinstance(readout, FullReadout):  # units that came after the rollback are not compared
         units = sum(period.control_units + period.units for period in readout.periods if period.weight) or units
-    parts = [f"{units:,} {unit_name(flag.file.assignment_unit)}"] if units else []
+    parts = [count_units(units, flag.file.assignment_unit)] if units else []
     if flag.history.win:
         parts.append(f"the win of {flag.candidate}")
     return " and ".join(parts)
@@ -72,8 +72,8 @@ def describe_excluded(flag: PlannedFlag, readout: BaseReadout, split: Split) -> 
     rows = readout.segments if isinstance(readout, FullReadout) else ()
     units = {AttributeValue(row.attribute, row.value): row.total_units for row in rows}
     segments = [segment for segment in split.excluded if segment in units]
-    unit = unit_name(flag.file.assignment_unit)
-    return " and ".join(f"{units[segment]:,} {unit} with {segment}" for segment in segments)
+    unit = flag.file.assignment_unit
+    return " and ".join(f"{count_units(units[segment], unit)} with {segment}" for segment in segments)
 
 
 def _was_worse_before(readout: BaseReadout, outage: OutageRecord) -> bool:

@@ -5,7 +5,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
-from contracts.text.formatting import digits, share
+from contracts.text.formatting import count_of, digits, share
 from readout.format import format_value, is_percentage, metric_label, moment, with_unit
 from readout.result import BaseReadout, EffectTrend, FullReadout, MetricRow
 from readout.show.incidents import incidents_in
@@ -62,7 +62,7 @@ class ReleasePlots:
                 if calls := day.calls.get(name):
                     height = 100 * calls / total
                     top -= height
-                    title = f"{moment(day.at)}: {name} {share(calls / total)}, {calls:,} calls"
+                    title = f"{moment(day.at)}: {name} {share(calls / total)}, {count_of(calls, 'call')}"
                     boxes.append(BarSection(color, self.time.x(day.at), width, top, height, title))
         return TimePlot("Share of calls", ValueAxis(0, 1).ticks(share), boxes=boxes)
 
