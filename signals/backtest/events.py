@@ -18,6 +18,7 @@ from signals.route_histories import RouteHistories
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector, OutageDetector, columns_of_all
 from signals.rules.excluded_customers import watchers_of_exclusions
+from signals.rules.metric_threshold import MetricThresholdDetector
 from signals.statistics.closures import Closures
 from signals.statistics.windows import STEP
 from signals.store import SignalStore
@@ -29,6 +30,7 @@ from sinks.formats.arrays import to_microseconds
 from sinks.snapshot import list_snapshot, take_snapshot
 from sinks.storage import location_of, open_storage
 from sinks.time_selection import TimeSelection
+from unit_metrics.history.stored_fields import find_stored_since
 from unit_metrics.kernel.arrays import hash_texts
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.batches import filter_batch
@@ -36,8 +38,9 @@ from unit_metrics.lake.connection import translated_errors
 from unit_metrics.lake.record_selection import RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.retries import retry_on_compaction
+from unit_metrics.tasks.engine import LocalEngine
 from unit_metrics.tasks.progress import Progress, no_progress
-from unit_metrics.tasks.reader import LakePart
+from unit_metrics.tasks.reader import LakePart, SnapshotReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +96,7 @@ def read_history(  # noqa: PLR0913 - what to read, and where to report
     def read() -> BacktestEvents:
         files = LakePart(location, list_snapshot(storage, flag_key)).select(TimeSelection([(since, until)]))
         with translated_errors(location), closing(files.open()) as records:
-            return _observe(records, detectors, TimeSpan(since, until), progress)
+            return _observe(records, detectors, TimeSpan(since, until), _find_starts(files, detectors), progress)
 
     events = retry_on_compaction(read)
     known_until = {
@@ -106,8 +109,21 @@ def read_history(  # noqa: PLR0913 - what to read, and where to report
     return replace(events, until=max(events.until, min(evaluated, until)), known_until=known_until)
 
 
+def _find_starts(files: LakePart, detectors: Sequence[Detector[Any]]) -> dict[str, Instant]:
+    """Return by rule since when the lake has all fields of its metric. Earlier events would seem to lack them."""
+    rules = [rule for rule in detectors if isinstance(rule, MetricThresholdDetector | ControlComparisonDetector)]
+    metrics = {part.name: part for rule in rules for part in rule.metric.parts}
+    with SnapshotReader.open(files, LocalEngine) as reader:
+        stored_since = find_stored_since(reader, files.snapshot.contracts, metrics)
+    return {rule.key: max(stored_since.get(part.name, 0) for part in rule.metric.parts) for rule in rules}
+
+
 def _observe(
-    records: LakeRecords, detectors: Sequence[Detector[Any]], span: TimeSpan, progress: Progress
+    records: LakeRecords,
+    detectors: Sequence[Detector[Any]],
+    span: TimeSpan,
+    starts: Mapping[str, Instant],
+    progress: Progress,
 ) -> BacktestEvents:
     store = ObservationStore({detector.key: detector.observe_nothing() for detector in detectors})
     groups = defaultdict[object, list[Detector[Any]]](list)  # rules on requests observe all events alike
@@ -123,7 +139,9 @@ def _observe(
         last = max(last, int(times.max()))
         count += len(events)
         for group in groups.values():
-            store.add([detector.key for detector in group], group[0].observe(events))
+            observed = group[0].observe(events)
+            is_known = observed.time >= starts.get(group[0].key, 0)
+            store.add([detector.key for detector in group], observed.at(is_known))
         progress("Reading events", count / records.snapshot.rows)
 
     readers = [detector for detector in detectors if detector.reads_tables]

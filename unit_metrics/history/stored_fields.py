@@ -7,8 +7,8 @@ day 5. Only the units that enter from then on have a value.
 Numbers and attributes are stored anyway. If an earlier event has the field in such a form, the metric lacks nothing.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from contracts.durations import Instant
 from contracts.flags import Contract, Metric
@@ -17,6 +17,13 @@ from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.conditions import in_entries, number_sql
 from unit_metrics.lake.templates import render
 from unit_metrics.tasks.reader import SnapshotReader
+
+_VERSION_SPANS: Final = """
+    SELECT contract_version, epoch_us(min(event_time)), epoch_us(max(event_time)) + 1
+    FROM source.records
+    WHERE flag_key = $flag_key AND kind = 'exposure' AND contract_version IS NOT NULL
+    GROUP BY ALL
+"""
 
 
 class UnstoredField(NamedTuple):
@@ -46,6 +53,19 @@ def find_unstored_field(
     """Return the field of a metric that the lake lacks for longest. `used` has the span of each version's exposures."""
     fields = (_check_field(reader, metric, field, used) for field in find_added_fields(metric, used))
     return max(filter(None, fields), default=None)
+
+
+def find_stored_since(
+    reader: SnapshotReader, versions: Sequence[Contract], metrics: Mapping[str, Metric]
+) -> dict[str, Instant]:
+    """Return from when on metrics have values, if workers did not store one of their fields before."""
+    if not any(find_added_fields(metric, versions) for metric in metrics.values()):
+        return {}
+    rows = reader.undivided.query(_VERSION_SPANS, {"flag_key": versions[-1].flag_key})
+    by_version = {contract.version: contract for contract in versions}
+    used = {by_version[version]: TimeSpan(since, until) for version, since, until in rows}
+    fields = {name: find_unstored_field(reader, metric, used) for name, metric in metrics.items()}
+    return {name: field.until for name, field in fields.items() if field}
 
 
 def _list_fields(metric: Metric, versions: list[Contract]) -> Iterator[AddedField]:

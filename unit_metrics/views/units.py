@@ -23,7 +23,7 @@ from unit_metrics.entries.epoch_entries import EpochTask
 from unit_metrics.entries.epoch_rows import EpochConverter, spans_of_tests
 from unit_metrics.entries.profiles import decode_attributes
 from unit_metrics.entries.reading_rows import ReadingConverter
-from unit_metrics.history.stored_fields import find_added_fields, find_unstored_field
+from unit_metrics.history.stored_fields import find_stored_since
 from unit_metrics.history.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.connection import connect_to_snapshot
@@ -53,12 +53,6 @@ _LAST_COLUMNS: Final = {
 _FLAGLESS_EVENT_NAMES: Final = (
     "SELECT DISTINCT kind, CASE kind WHEN 'guardrail' THEN guardrail ELSE event END FROM unit_events"
 )
-_VERSION_SPANS: Final = """
-    SELECT contract_version, epoch_us(min(event_time)), epoch_us(max(event_time)) + 1
-    FROM source.records
-    WHERE flag_key = $flag_key AND kind = 'exposure' AND contract_version IS NOT NULL
-    GROUP BY ALL
-"""
 _TABLE_END: Final = "SELECT coalesce(epoch_us(max(event_time)), 0) FROM {} WHERE event_time <= now()"
 
 
@@ -95,7 +89,7 @@ class _UnitView:
             metrics = {title: metric for title, metric in self._metrics.items() if title in names}
             sources = group_by_source(metrics, self.versions, self._flagless_events(reader))
             task = self._plan_task(reader, sources, tests, names)
-            stored_since = self._find_stored_since(reader, metrics)
+            stored_since = find_stored_since(reader, self.versions, metrics)
             table_ends = _read_table_ends(reader.whole, sources)
 
             for part in report_each(reader.stream(task), len(reader.parts), self.progress, "Reading events"):
@@ -142,16 +136,6 @@ class _UnitView:
         if self.lake.checkpoints is None:
             names.update(reader.metadata.sql(_FLAGLESS_EVENT_NAMES).fetchall())
         return names
-
-    def _find_stored_since(self, reader: SnapshotReader, metrics: Mapping[str, Metric]) -> dict[str, Instant]:
-        """Return from which entry time on metrics have a value, if workers did not store one of their fields before."""
-        if not any(find_added_fields(metric, self.versions) for metric in metrics.values()):
-            return {}
-        rows = reader.undivided.query(_VERSION_SPANS, {"flag_key": self.flag_key})
-        by_version = {contract.version: contract for contract in self.versions}
-        used = {by_version[version]: TimeSpan(since, until) for version, since, until in rows}
-        fields = {title: find_unstored_field(reader, metric, used) for title, metric in metrics.items()}
-        return {title: field.until for title, field in fields.items() if field}
 
     def _plan_task(
         self,
