@@ -80,10 +80,7 @@ class UnitValues:
         if not is_known.any():
             return math.nan
         if self.metric.quantile is not None:
-            unit, values = self.compared_values()
-            if self.metric.shares_unit_weight:
-                return self.quantile(unit, values, self.metric.quantile)
-            return float(np.quantile(values, self.metric.quantile))  # interpolated, as in a signal's SQL
+            return self.quantile(*self.compared_values(), self.metric.quantile)
         with np.errstate(divide="ignore", invalid="ignore"):
             return float(self.total[is_known].sum() / self.size[is_known].sum())
 

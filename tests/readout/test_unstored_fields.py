@@ -4,6 +4,7 @@
 import pytest
 
 from contracts.times import to_microseconds
+from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.kinds import detectors_of
 from sinks.committing.lineage import newest_manifests
@@ -75,6 +76,11 @@ def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
     play.work()
 
     detectors = detectors_of(play.contract())
-    observed = RecentEvents(play.storage).read(newest_manifests(play.storage), detectors, to_microseconds(at(0)))
-    units = {detector.name: len(detector.units(observed[detector], 0).arrivals) for detector in detectors}
-    assert units == {"negated": 400, "flagless": 400, "number": 800}
+    start, end = (to_microseconds(at(day)) for day in (0, 10))
+    in_worker = RecentEvents(play.storage).read(newest_manifests(play.storage), detectors, start)
+    history = read_history(play.root, detectors, play.contract().version, start, end)
+    in_backtest = {detector: history.observations[detector.key] for detector in detectors}
+
+    for observed in (in_worker, in_backtest):
+        units = {detector.name: len(detector.units(observed[detector], 0).arrivals) for detector in detectors}
+        assert units == {"negated": 400, "flagless": 400, "number": 800}
