@@ -43,6 +43,7 @@ from sinks.formats.arrays import (
     Booleans,
     DictionaryColumn,
     Integers,
+    id_lookup,
     map_entries,
     map_lookup,
     meet_conditions,
@@ -165,7 +166,7 @@ def _observe_exposures(
     rows = observe_rows(contract, events)
     is_exposure &= rows.variation >= 0
     if metric.unit:
-        owners = map_lookup(events["attributes"], metric.unit)
+        owners = id_lookup(events["attributes"], metric.unit)
         is_exposure &= np.asarray(owners.is_valid())
         rows.unit = truncate_unit_hashes(hash_texts(owners))
     if any(part.table and part.table.traces_of for part in metric.parts):

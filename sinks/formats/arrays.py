@@ -213,6 +213,13 @@ def map_lookup(maps: pa.ChunkedArray | pa.Array, key: str) -> pa.Array:
     return values.take(pa.array(entry_of_row, mask=entry_of_row < 0))
 
 
+def id_lookup(attributes: pa.ChunkedArray | pa.Array, name: str) -> pa.Array:
+    """Return an attribute such as `customer_id`. An empty text is no ID: Go and Protobuf write it for a guest."""
+    ids = map_lookup(attributes, name)
+    is_empty = pc.equal(ids, "")
+    return pc.if_else(is_empty, None, ids.cast(pa.string())) if is_empty.true_count else ids
+
+
 def number_lookup(values: pa.ChunkedArray | pa.Array, field: str) -> pa.Array:
     """Return a field among each event's values, in any accepted spelling; null if the event lacks the field."""
     numbers = map_lookup(values, field)

@@ -14,11 +14,11 @@ def shop(root, **fields):
     return Play(root, metrics=metrics, primaryMetric="revenue", guardrailMetrics=[], **fields)
 
 
-def visit(play, units, *, control, candidate, delay=MINUTE, spent=30):
+def visit(play, units, *, control, candidate, delay=MINUTE, spent=30, **guest):
     """Let these shares of the users sign up after a delay. An account of control spends about 20."""
     for day, unit, variation in units:
         share, amount = (candidate, spent) if variation == "candidate" else (control, 20)
-        play.expose(day, unit, variation)
+        play.expose(day, unit, variation, **guest)
         if play.rng.random() < share:
             play.expose(day + delay, unit, variation, attributes={"account": f"of {unit}"})
             for buyer in (unit, f"of {unit}"):
@@ -32,6 +32,15 @@ def test_no_gain_per_account_wins_if_the_candidate_changes_who_signs_up(tmp_path
     result = play.read()
     assert result.next_step != "expand"
     assert row(result, "revenue").verdict == "unfit"
+
+
+@pytest.mark.parametrize(("candidate", "verdict"), [(0.6, "better"), (0.2, "unfit")])
+def test_an_empty_id_is_no_account(tmp_path, candidate, verdict):
+    play = shop(tmp_path)
+    visit(play, play.units(0, 8, 600), control=0.6, candidate=candidate, attributes={"account": ""})
+    revenue = row(play.read(), "revenue")
+    assert (revenue.control_value, revenue.value) == pytest.approx((20, 30), abs=0.5)
+    assert revenue.verdict == verdict
 
 
 def test_the_named_metric_answers_the_question(tmp_path):

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from contracts.durations import Instant
 from contracts.flags import Contract
-from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_lookup, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, id_lookup, map_lookup, to_microseconds
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.profiles import encode_attributes, encode_segments
 from unit_metrics.entries.routes import CallClassifier
@@ -42,7 +42,7 @@ class _Owners(NamedTuple):
     first_values: pa.Array
 
     def of_exposures(self, exposures: pa.RecordBatch) -> pa.Array:
-        owners = map_lookup(exposures["attributes"], self.attribute).cast(pa.string())
+        owners = id_lookup(exposures["attributes"], self.attribute).cast(pa.string())
         if not len(self.incomplete_units):
             return owners
         units = hash_ids(exposures["unit_id"])
@@ -176,7 +176,7 @@ class CallConverter:
         for number, name in enumerate(query.attributes):
             columns[f"attribute_{number}"] = map_lookup(exposures["attributes"], name).cast(pa.string())
         for number, name in enumerate(query.ids):
-            columns[f"id_{number}"] = hash_ids(map_lookup(exposures["attributes"], name))
+            columns[f"id_{number}"] = hash_ids(id_lookup(exposures["attributes"], name))
         return pa.RecordBatch.from_pydict(columns, self.schema)
 
     def _hash_key(self, exposures: pa.RecordBatch, column: str) -> Integers:

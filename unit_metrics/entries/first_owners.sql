@@ -8,7 +8,7 @@ WITH exposures AS (
     SELECT unit_id, event_time, attributes FROM ({% include "entries/fact_exposures.sql" %})
 )
 SELECT unit, arg_min(owner, event_time) AS first_owner
-FROM (SELECT hash(unit_id) AS unit, event_time, source.value_of(attributes, {{ attribute | literal }}) AS owner FROM exposures)
+FROM (SELECT hash(unit_id) AS unit, event_time, nullif(source.value_of(attributes, {{ attribute | literal }}), '') AS owner FROM exposures)
 GROUP BY unit
 HAVING count(owner) BETWEEN 1 AND count(*) - 1 AND {{ slice.contains_sql("first_owner") }}
 ORDER BY unit

@@ -2,7 +2,7 @@
 {% macro span(microseconds) %}INTERVAL ({{ microseconds // 1000 }}) MILLISECOND{% endmacro %}
 {% set is_in_span = "event_time >= '" ~ time(question.since) ~ "' AND event_time < '" ~ time(question.until) ~ "'" %}
 WITH exposures AS (
-  SELECT {{ "source.value_of(attributes, " ~ metric.unit | literal ~ ") AS " if metric.unit }}unit_id, variation, event_time, attributes, assignment_unit,
+  SELECT {{ "nullif(source.value_of(attributes, " ~ metric.unit | literal ~ "), '') AS " if metric.unit }}unit_id, variation, event_time, attributes, assignment_unit,
     {{ is_excluded }} AS is_excluded,
     {{ is_offline }} AS is_offline
   FROM source.records
