@@ -12,6 +12,7 @@ from contracts.flags import ContractBook
 from contracts.text.formatting import count_of
 from contracts.text.lookalikes import closest_name
 from contracts.text.one_line import safe_bytes, shorten
+from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.partitioners import crc32_partition, fnv1a_partition, murmur2_partition
 from operations.doctor.clocks import wrong_time_unit
 from operations.doctor.findings import (
@@ -244,7 +245,7 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
     metric_fields = {
         metric.field for flag in sample.flags for metric in flag.contract.plain_metrics if metric.table is None
     }
-    details: list[FindingDetail] = []
+    details = [*_find_versions_without_id(sample.outcomes)]
     custom_fields: list[str] = []
     for topic in sample.topics:
         counts = Counter(odd_field for event in topic.accepted for odd_field in event.odd_fields)
@@ -256,7 +257,7 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
                 yield NotChecked(f"whether calls fall back: {share.of('exposure', 'lack')} {_FALLBACK}")
             # `check_metrics` reports the fields that metrics read.
             elif share.is_substantial and not (topic.kind == "outcome" and odd_field.name in metric_fields):
-                is_standard = odd_field.name.partition(".")[0] in standard_fields
+                is_standard = odd_field.name.partition(".")[0] in standard_fields or odd_field.name == VERSION_MARKER
                 similar_name = None if is_standard else closest_name(odd_field.name, absent)
                 if similar_name or is_standard:
                     hint = f"; did you mean {similar_name}?" if similar_name else ""
@@ -273,6 +274,15 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
         yield PassedCheck(
             f"fields of your own are accepted, and ignored until a metric's where condition names them: {listed}"
         )
+
+
+def _find_versions_without_id(topic: SampledTopic) -> Iterator[FindingDetail]:
+    """Report corrections that replace nothing, and so count in addition to the wrong outcome."""
+    versioned = [event for event in topic.accepted if VERSION_MARKER in event.values]
+    without_id = [event for event in versioned if event.event_id is None]
+    if (share := SampleShare(len(without_id), len(versioned))).is_substantial:
+        text = f"{share.of('correction', 'lack')} an eventId, so {VERSION_MARKER} replaces no outcome"
+        yield FindingDetail(f"{topic.name}: {text}", without_id[0].position)
 
 
 def _absent_fields(topic: SampledTopic) -> set[str]:

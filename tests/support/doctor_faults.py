@@ -4,6 +4,7 @@ import json
 import random
 
 from contracts.times import format_time
+from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.partitioners import crc32_partition, fnv1a_partition
 from tests.support.doctor_traffic import (
     BEGIN,
@@ -130,6 +131,8 @@ FAULTS: dict[str, tuple[str, Fault]] = {
     "a guardrail has another name": ("unfit_rules", to("guardrail", lambda s: s.with_body(guardrail="unsafeAnswer"))),
     "a clock stands still": ("clock_skew", to("exposure", lambda s: s.with_body(timestamp=format_time(BEGIN)))),
     "segments have another name": ("ignored_fields", to("exposure", lambda s: s.with_body(segments=..., segment="a"))),
+    "a version is a date": ("ignored_fields", to("outcome", lambda s: s.with_body(**{VERSION_MARKER: "2026-06-07"}))),
+    "a version has no ID": ("ignored_fields", to("outcome", lambda s: s.with_body(eventId=..., **{VERSION_MARKER: 1}))),
     "a metric has another name": ("metrics_without_values", renamed("resolvedWithoutEscalation", "Resolved")),
     "all exposures are of one variation": ("uneven_split", to("", lost, "candidate")),
     "one variation loses units": ("uneven_split", to("", lost, "candidate", share=0.4)),
