@@ -132,7 +132,9 @@ def _expected_in_running_test(readout: FullReadout, row: MetricRow) -> str:
     if row.ready_at:
         return future_day(row.ready_at, readout.as_of)
     if not row.units or not row.control_units:  # a variation has no unit whose metric window has ended
-        return f"after {day(readout.from_ + timedelta(seconds=row.window))}"
+        first_due = readout.from_ + timedelta(seconds=row.window)
+        is_past = first_due.date() < readout.as_of.date()  # for example, the metric's data begins with an edit
+        return "once units have values" if is_past else f"after {day(first_due)}"
     if row.contrast < MIN_CONTRAST:
         return "never: too diluted"
     if not row.allowed.amount:  # no number of units can show that a loss is below a margin of 0

@@ -4,6 +4,7 @@
 import pytest
 
 from contracts.times import to_microseconds
+from readout.show.undecided_words import undecided_metrics
 from signals.backtest import read_history
 from signals.evaluation.recent import RecentEvents
 from signals.rules.kinds import detectors_of
@@ -55,6 +56,7 @@ def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_
     assert result.next_step == "continue"
     assert [name for name in UNSTORED | STORED if row(result, name).value is None] == [*UNSTORED]
     assert "UTC: the field status was not stored" in said(result)
+    assert [undecided.known for undecided in undecided_metrics(result)] == ["once units have values"]
 
     serve(play, 2, mapped=False)
     result = play.read()
@@ -65,6 +67,17 @@ def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_
 
     for view in ("units_route", "comparison_route"):
         assert play.ask(f"SELECT count(negated), count(number) FROM {view} WHERE unit_id LIKE '0-%'") == [(0, 400)]
+
+
+def test_a_stored_number_does_not_make_unstored_texts_null(tmp_path):
+    play = Play(tmp_path)
+    serve(play, 0, error=429)
+    serve(play, 2)
+    play.edit(metrics={"solved": SOLVED, "absent": UNSTORED["absent"]}, guardrailMetrics=["absent"])
+    serve(play, 4)
+    result = play.read()
+    assert row(result, "absent").value == pytest.approx(0.5, abs=0.02)
+    assert "the field error was not stored" in said(result)
 
 
 def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):

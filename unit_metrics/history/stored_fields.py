@@ -5,6 +5,7 @@ neither `not`, `null` nor `default` may take it for absent. For example, `where:
 day 5. Only the units that enter from then on have a value.
 
 Numbers and attributes are stored anyway. If an earlier event has the field in such a form, the metric lacks nothing.
+The exception is `null` on a field that also has texts: an earlier `"error": 429` was stored, but "timeout" was not.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -40,6 +41,8 @@ class AddedField(NamedTuple):
     may_be_number: bool
     unaware: list[Contract]
     """These versions."""
+    needs_any_text: bool = False
+    """Whether every text would count differently than an absent field, as with `null`."""
 
 
 def find_added_fields(metric: Metric, versions: Iterable[Contract]) -> list[AddedField]:
@@ -72,7 +75,7 @@ def _list_fields(metric: Metric, versions: list[Contract]) -> Iterator[AddedFiel
     for condition in custom_conditions(metric):
         unaware = [version for version in versions if condition.field not in version.named_fields]
         may_be_number = len(condition.quoted_numbers) == len(condition.texts)
-        yield AddedField(condition.field, may_be_number, unaware)
+        yield AddedField(condition.field, may_be_number, unaware, needs_any_text=condition.has_null)
 
     if metric.field and metric.default is not None:
         unaware = [version for version in versions if not _reads_field(version, metric)]
@@ -99,7 +102,7 @@ def _check_field(
         edited_by=max(until, next_exposure),
     )
 
-    parts = reader.query(query)
-    is_stored = any(has_proof for has_proof, _ in parts)
-    is_ever_absent = any(is_absent for _, is_absent in parts)
-    return UnstoredField(until, field.name) if is_ever_absent and not is_stored else None
+    forms = {form for (form,) in reader.query(query)}
+    is_number = "number" in forms and field.may_be_number and "later text" not in forms
+    is_stored = is_number or "attribute" in forms
+    return UnstoredField(until, field.name) if "absent" in forms and not is_stored else None

@@ -1,20 +1,26 @@
--- Whether any event from before the flag file named a field proves that it was stored, and whether any lacks it.
-WITH earlier AS (
+-- A row is a form that a field had before the flag file named it, or 'later text' if that matters to the metric.
+WITH all_events AS (
     SELECT kind, event, guardrail, "values", attributes,
+        contract_version IN {{ field.unaware | map(attribute="version") | list | texts }} AS is_earlier,
         contract_version IN {{ keeping | map(attribute="version") | list | texts }} AS keeps_attribute
     FROM source.records
-    WHERE contract_version IN {{ field.unaware | map(attribute="version") | list | texts }}
+    WHERE flag_key = {{ field.unaware[0].flag_key | literal }}
     UNION ALL
     -- A text of an event without a flag proves nothing: another flag may have named it, or the event came after the edit.
-    SELECT kind, event, guardrail, map_entries("values"), map_entries(attributes), false
+    SELECT kind, event, guardrail, map_entries("values"), map_entries(attributes), epoch_us(event_time) < {{ edited_by }}, false
     FROM source.current_unit_events
-    WHERE epoch_us(event_time) < {{ edited_by }}
 ),
 forms AS (
-    SELECT keeps_attribute, {{ number }} IS NOT NULL AS is_number,
+    SELECT is_earlier, keeps_attribute, {{ number }} IS NOT NULL AS is_number,
         source.value_of(attributes, {{ field.name | literal }}) IS NOT NULL AS is_text
-    FROM earlier
+    FROM all_events
     WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) = {{ metric.event | literal }}
+        AND (is_earlier OR {{ field.needs_any_text }})
 )
-SELECT bool_or((is_number AND {{ field.may_be_number }}) OR (is_text AND keeps_attribute)), bool_or(NOT is_number AND NOT is_text)
+SELECT DISTINCT CASE
+    WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'later text', NULL)
+    WHEN is_text AND keeps_attribute THEN 'attribute'
+    WHEN is_number THEN 'number'
+    WHEN NOT is_text THEN 'absent'
+END
 FROM forms
