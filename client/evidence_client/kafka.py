@@ -246,7 +246,8 @@ class KafkaPublisher(Publisher):
     def _report_stuck_events(self) -> None:
         """Log the events that the sender has not purged in time, for example because `on_loss` hangs."""
         if queued := self.counts().queued:
-            log.error("%d events lost: unsent (the thread that sends them is blocked)", queued)
+            noun = "event" if queued == 1 else "events"
+            log.error("%d %s lost: unsent (the thread that sends them is blocked)", queued, noun)
 
     def _start(self) -> None:
         if self._thread is not None:
