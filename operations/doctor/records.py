@@ -189,11 +189,12 @@ def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
             details.append(FindingDetail(f"and {count_of(len(own_causes) - _MAX_SHOWN, 'more cause')}"))
         share = SampleShare(sum(cause.records for cause in own_causes), total)
         yield DoctorFinding(finding_id, template.format(share.of("record")), details)
-    if total and not causes:
+    if sample.resolved:
+        resolved = SampleShare(len(sample.resolved), total).of("record", "were")
+        yield DoctorNote(f"{resolved} rejected, and already replayed or dismissed; make sure that the cause is fixed")
+    elif total and not causes:
         accepted = SampleShare(sum(len(topic.accepted) for topic in sample.topics), total)
         yield PassedCheck(f"{accepted.of('record', 'are')} accepted by workers")
-    if sample.resolved:
-        yield DoctorNote(f"{count_of(len(sample.resolved), 'rejected record', 'were')} already replayed or dismissed")
 
 
 def _refusal_causes(

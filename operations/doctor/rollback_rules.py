@@ -224,4 +224,4 @@ def _unmeasured_by_guard(rule_name: str, flag: FlagSample) -> Iterator[NotChecke
     for field, harm in ((LATENCY_FIELD, "slow"), (COST_FIELD, "expensive")):
         measured = {outcome.variation for outcome in flag.outcomes if find_number(outcome.values, field) is not None}
         if unmeasured := ", ".join(sorted(answered - measured)):
-            yield NotChecked(f"the rule {rule_name} misses {harm} answers of {unmeasured}: no outcome has {field}")
+            yield NotChecked(f"the rule {rule_name} cannot see {harm} answers of {unmeasured}: no outcome has {field}")

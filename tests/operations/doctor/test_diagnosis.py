@@ -79,6 +79,7 @@ def test_only_unresolved_dead_letters_are_a_finding(tmp_path, generation, unreso
 
     assert [finding.id for finding in report.findings] == findings
     assert ("already replayed or dismissed" in str(report.as_json()["notes"])) == (generation == 1)
+    assert "accepted by workers" not in str(report.as_json()["ok"])
 
 
 def test_nouns_and_verbs_agree_with_a_share() -> None:
