@@ -196,6 +196,12 @@ class ReleaseProgress(Struct, frozen=True, kw_only=True):
         return next(step for step in reversed(self.steps) if step.kind == "stop") if self.is_stopped else None
 
     @property
+    def awaiting_approval(self) -> ProposedStep | None:
+        """The step that is ready and waits for a person, because the plan does not take it automatically."""
+        step = self.ready or (None if self.pending else self.finish)
+        return step if step and step.status == "ready" and not step.is_automatic else None
+
+    @property
     def ready(self) -> ProposedStep | None:
         """The next step, if only its approval is missing. An exclusion or a stop need not wait for a pending stage."""
         step = self.next

@@ -175,8 +175,7 @@ def summary(flag_key: str, progress: ReleaseProgress) -> Iterator[tuple[str, str
         yield "Problem", f"{problem.text} {problem.fix}"
     yield from _describe_schedule(progress)
     yield "Next", describe_next(progress)
-    step = progress.ready or (None if progress.pending else progress.finish)
-    if step and step.status == "ready" and not step.is_automatic:
+    if step := progress.awaiting_approval:
         yield "Approve", approval_command(flag_key, step)
 
 
@@ -184,7 +183,7 @@ def _describe_schedule(progress: ReleaseProgress) -> Iterator[tuple[str, str]]:
     """Yield the titles and texts about the pauses of a release, and about the end of its stage."""
     if progress.outages:
         pauses = [f"{moment(outage.since)} (incident {outage.incident_id[:8]})" for outage in progress.outages]
-        yield "Pauses", f"Rolled back for failures on {join_names(pauses)}."
+        yield "Pauses", f"Rolled back for failures that began on {join_names(pauses)}."
     if progress.deadline and progress.stage == "ab":
         yield "Ends", f"On {moment(progress.deadline)} UTC at the latest; the verdict follows the last metric window."
     elif progress.deadline:

@@ -3,6 +3,7 @@
 import pytest
 
 from readout.show.headline import headline
+from readout.show.web.overview import summarize
 from readout.show.web.page import page
 from tests.support.flag_services.splits import FLAGS
 from tests.support.rehearsal import Rehearsal
@@ -22,3 +23,12 @@ def test_the_canary_can_start_once_events_arrive_and_not_during_an_outage(tmp_pa
         release.work()
         assert "is failing" in headline(release.readout())
         assert "can start" not in page(release.readout())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("automatic", "needs_decision"), [("ab", True), ("canary", False)])
+def test_the_overview_counts_a_first_step_that_waits_for_a_person(tmp_path, automatic, needs_decision):
+    with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
+        release = Rehearsal(tmp_path, flag, f"canary: 5%, test: 14d, automatic: [{automatic}]")
+        release.serve(hours=0.01, users=1)
+        assert summarize(release.readout()).needs_decision == needs_decision

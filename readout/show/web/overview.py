@@ -77,6 +77,8 @@ class FlagRow:
     health_headline: str | None = None
     is_harmful: bool = False
     """Whether the headline reports harm that goes on."""
+    awaits_approval: bool = False
+    """Whether a step of the release plan waits for a person."""
 
     @property
     def has_unstopped_harm(self) -> bool:
@@ -92,7 +94,7 @@ class FlagRow:
     def needs_decision(self) -> bool:
         """Whether a person should look at the flag: it shows harm, cannot be read, or has a step other than waiting."""
         shows_harm = bool(self.signals or self.incidents or self.rollback or self.far_worse or self.is_harmful)
-        has_step = (self.proposal or self.next_step) not in {"continue", None}
+        has_step = self.awaits_approval or (self.proposal or self.next_step) not in {"continue", None}
         return shows_harm or has_step or self.status == "unreadable"
 
 
@@ -118,6 +120,7 @@ def summarize(readout: BaseReadout) -> FlagRow:
         health=verdict.status if verdict else None,
         health_headline=verdict.headline if verdict else None,
         is_harmful=harm is not None,
+        awaits_approval=bool(readout.release and readout.release.awaiting_approval),
     )
 
 
