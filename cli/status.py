@@ -213,7 +213,7 @@ def _progress_table(status: PipelineStatus) -> Table:
         (partition.closed_through for partition in partitions if partition.closed_through is not None), default=None
     )
     rows = {
-        "waiting": ", ".join(f"{count:,} in {safe_text(topic)}" for topic, count in waiting.items()),
+        "consumer lag": ", ".join(f"{count:,} in {safe_text(topic)}" for topic, count in waiting.items()),
         "": f"{held:,} of them in or behind an open transaction" if held else "",
         "relay": _describe_relay(status),
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",

@@ -31,10 +31,10 @@ TEST_LENGTH: Final = timedelta(weeks=4)
 _SPENDING_FIELDS: Final[Mapping[SpendingGuardrail, str]] = {"cost": "estimatedCost", "tokens": "outputTokens"}
 
 _COMMENTS: Final = {
-    "  release:": "`evidence release advance` takes each step, unless you add automatic: [canary, ab, expand, finish].",
+    "  release:": "Approve each step with `evidence release advance`, or add automatic: [canary, ab, expand, finish].",
     "  allocation:": "The traffic split in your flag service. Any other split is reported as a sample ratio mismatch.",
     "    solved:": "Your outcome: the share of tasks that were solved. Rename the metric, its event and its field.",
-    "    solved_at_first:": "The same without later visits, so that a rollback rule need not wait for them.",
+    "    solved_at_first:": "The same in a short window, so that a rollback rule can judge it early.",
     "    latency:": "The p95 of requests, from the clients' ai_model_call. The margin is the allowed increase.",
     "    tokens:": "Stands in for the cost. If your calls have prices, use the field estimatedCost.",
     "  rollbackWhen:": "If a rule fires, `evidence respond` rolls the flag back. Missing telemetry only warns.",

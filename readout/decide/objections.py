@@ -333,7 +333,7 @@ CAUSES: Final[Mapping[str, CauseWording]] = {
     # Before the test
     "small_canary": CauseWording(
         "canary",
-        "{candidate} has {units} of the {minimum} {unit} it needs ({later_minimum} after {days} days of canary).",
+        "{candidate} has {units} of the {minimum} {unit} it needs; after {days} days, {later_minimum} are enough.",
     ),
     "tolerable_canary": CauseWording(
         "canary", "The canary is worse on {changes}, but not shown to be beyond the margin."

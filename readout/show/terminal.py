@@ -233,17 +233,23 @@ def _with_note(figure: str, note: str) -> Text:
     return Text.assemble(figure, (f" ({note})" if note else "", "dim"))
 
 
+def _state_label(state: str, *, is_current: bool) -> Text:
+    if not is_current:
+        return Text(state, "dim")
+    return Text("offline (now: no live test)" if state == "offline" else f"{state} (now)", "bold")
+
+
 def _footer(readout: BaseReadout) -> Table:
     """Return the last lines of a readout: harmed segments, the split, the state, who decides, and how to stop."""
     decision = readout.decision
-    states = [Text(f"{row.state} (now)", "bold") if row.current else Text(row.state, "dim") for row in readout.states]
+    states = [_state_label(row.state, is_current=row.current) for row in readout.states]
     rows: dict[str, str | Text] = {}
     if isinstance(readout, FullReadout) and words.has_segments(readout):
         rows["Segments"] = safe_text(words.describe_segments(readout))
 
     rows["Split"] = safe_text(lineup.in_one_line(readout))
 
-    deadline = f", by {day(decision.date)}" if decision.date else ""
+    deadline = f", decides by {day(decision.date)}" if decision.date else ""
     rows["State"] = Text(" → ", "dim").join(states) if states else Text("the flag file has no states")
     if readout.release:
         rows["Release"] = safe_text(release_words.describe_next(readout.release))

@@ -78,7 +78,7 @@ def worst_cases(readout: FullReadout) -> list[str]:
         interval_end = _format_worsened_value(row, _loss_at_interval_end(row))
         if _format_worst_case(row) != interval_end:
             sentences.append(
-                f"The interval of {name_in_sentence(readout, row)} ends at {interval_end}; "
+                f"The confidence interval of {name_in_sentence(readout, row)} ends at {interval_end}; "
                 f"the worst case also allows for {join_names(_further_risks(row, readout.control))}."
             )
     return sentences

@@ -215,7 +215,7 @@ class Rollback:
         # Silence alone may be an outage of the service. A harmless route must have answered well after the last harm.
         has_moved = has_stopped and evidence.harmless_answer_at > last_harm_at + policy.quiet // 2
         if has_moved and not self.is_served:
-            return self.verified(f"No exposures for {duration(silence)}", now)
+            return self.verified(f"No exposures to the stopped route for {duration(silence)}", now)
 
         # A readout tolerates stray users and old conversations. After harm, they must have stopped too.
         is_quiet_enough = not self.signals or silence >= policy.quiet

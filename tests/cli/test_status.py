@@ -185,7 +185,7 @@ def test_the_status_of_a_healthy_pipeline_is_a_few_lines(manifest: Manifest) -> 
     assert shown(status(state(manifest, topics(exposures=1_002, outcomes=1)), totals=totals)) == [
         "✓ 1 of 1 partition is healthy",
         "",
-        "waiting           1,000 in exposures, 0 in outcomes, 0 in guardrails",
+        "consumer lag      1,000 in exposures, 0 in outcomes, 0 in guardrails",
         "last checkpoint   1 minute ago",
         "facts             7,701",
         "open events       2",
@@ -198,7 +198,7 @@ def test_status_before_the_first_checkpoint_does_not_assume_a_running_worker() -
         "○ No checkpoint yet; workers save records within EVIDENCE_CHECKPOINT_INTERVAL",
         "  → evidence worker, if no worker is running",
         "",
-        "waiting       5 in exposures, 0 in outcomes, 0 in guardrails",
+        "consumer lag   5 in exposures, 0 in outcomes, 0 in guardrails",
     ]
 
 

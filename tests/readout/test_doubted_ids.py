@@ -115,7 +115,7 @@ def test_events_without_a_flag_are_checked_too(tmp_path):
 def test_dropped_events_that_change_no_verdict_are_reported_and_hold_nothing(tmp_path):
     result = serve(started(tmp_path), repeated_event_id).read()
     assert result.next_step == "expand"
-    assert "records are missing. Different events have the same eventId, such as 'chatcmpl-1'" in evidence(result)
+    assert "rejected or lost. Different events have the same eventId, such as 'chatcmpl-1'" in evidence(result)
 
 
 def test_events_that_only_control_lost_are_not_called_harm(tmp_path):

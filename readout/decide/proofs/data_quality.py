@@ -13,7 +13,7 @@ from contracts.metrics.traits import (
     omitted_false_fix,
     optional_fix,
 )
-from contracts.text.formatting import amount, share
+from contracts.text.formatting import amount, count_of, share
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData
 from readout.decide.objections import ReleaseObjection
@@ -150,7 +150,7 @@ def _describe_missing_records(assessment: CandidateAssessment) -> str:
         return f"{late_start}; {missing:,} more are missing" if missing else late_start
     if losses.expired:
         return f"a gap has lost records, and {missing:,} more are missing" if missing else "a gap has lost records"
-    return {0: "no record is missing", 1: "1 record is missing"}.get(missing, f"{missing:,} records are missing")
+    return f"{count_of(missing, 'record', 'were')} rejected or lost" if missing else "no record is missing"
 
 
 def _metric_objections(

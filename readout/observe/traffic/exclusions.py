@@ -47,7 +47,7 @@ def describe_exclusions(reader: SnapshotReader, history: ExperimentHistory) -> I
     if names := [exclusion for exclusion in unmatched if isinstance(exclusion, str)]:
         yield (
             f"No exposure is in the excluded {noun_for(len(names), 'segment')} {join_names(names)}. "
-            "To exclude by an attribute, write {attribute: value}."
+            "To exclude by an attribute, write {attribute: value} in the flag file."
         )
     for exclusion in (exclusion for exclusion in unmatched if isinstance(exclusion, AttributeValue)):
         value_counts = reader.query(_EXPOSURES + _VALUES, parameters | {"attribute": exclusion.attribute})

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from contracts.durations import MINUTE
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.times import parse_time, to_datetime
 from readout.decide.explain.rollbacks import rollback_headline
 from readout.show import incident_words
@@ -23,14 +23,14 @@ _MAX_LISTED: Final = 100
 class _Chart:
     """What a rule measured around a signal. Coordinates are percentages from the top left corner."""
 
-    since: int
-    until: int
+    since: Instant
+    until: Instant
     top: float
-    interval: int = 0
-    """How long each value holds before its point, in µs."""
+    interval: Duration = 0
+    """How long each value holds before its point."""
 
-    def x(self, time: int) -> float:
-        """Return the distance of a time (µs) from the left."""
+    def x(self, time: Instant) -> float:
+        """Return the distance of a time from the left."""
         return round(100 * (time - self.since) / max(self.until - self.since, 1), 2)
 
     def y(self, value: float) -> float:
@@ -46,7 +46,7 @@ class _Chart:
         )
 
 
-def incidents_page(statuses: Sequence[IncidentStatus], now: int) -> str:
+def incidents_page(statuses: Sequence[IncidentStatus], now: Instant) -> str:
     """Return the page that lists all incidents that need attention, and the newest other incidents."""
     statuses = by_attention(statuses, now)
     urgent = [status for status in statuses if status.needs_attention(now)]
@@ -63,7 +63,7 @@ def incidents_page(statuses: Sequence[IncidentStatus], now: int) -> str:
 
 
 def incident_page(
-    status: IncidentStatus, signal: Signal, now: int, about: Json | str, trace_url: str | None = None
+    status: IncidentStatus, signal: Signal, now: Instant, about: Json | str, trace_url: str | None = None
 ) -> str:
     """Return the page of an incident: what to do, where it is, its signals, and what the rule of `signal` measured.
 

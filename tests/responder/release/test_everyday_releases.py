@@ -128,7 +128,7 @@ def test_a_winner_whose_users_stay_away_is_paused(begin, fewer_visits, step):
 def test_a_small_canary_passes_after_three_days(begin, users_a_day, step):
     release = begin(f"test: 14d, {AUTOMATIC}")
     release.serve(48, 2 * users_a_day, solves(0.7))
-    assert "20 after 3 days of canary" in words(release)
+    assert "after 3 days, 20 are enough" in words(release)
     release.serve(25, users_a_day, solves(0.7))
     assert release.readout().next_step == step
 

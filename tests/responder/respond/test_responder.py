@@ -42,7 +42,7 @@ def test_harm_leads_to_one_change_and_one_notification_without_markup(scene):
     hostile, _, done, link = sent["message"].splitlines()
     assert not [markup for markup in (*"<>@[]*#", "://", "_x_") if markup in hostile]
     assert "snake_case" in hostile
-    assert done == "Posted the signal to the webhook. No exposures for 1 minute."
+    assert done == "Posted the signal to the webhook. No exposures to the stopped route for 1 minute."
     assert link == f"https://evidence.example.com/signals/{SIGNAL.incident_id}"
 
 
