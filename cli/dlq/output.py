@@ -91,7 +91,7 @@ def groups_table(groups: Sequence[LetterGroup], now: Instant) -> Table:
         field = f"\nfield {safe_text(shorten(group.field, 40))}" if group.field else ""
         details = (
             f"newest {safe_text(group.example)} {duration(now - group.last, short=True)} ago, "
-            f"first {duration(now - group.first, short=True)} ago, {group.recent:,} in the last 10 min"
+            f"first {duration(now - group.first, short=True)} ago; last 10m: {group.recent:,}"
         )
         text = Text.assemble("  ".join(safe_text(shorten(name, 40)) for name in names), field, (f"\n{details}", "dim"))
         table.add_row(f"{group.letters:,}", text, style="" if group.recent else "dim")

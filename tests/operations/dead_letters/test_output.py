@@ -124,7 +124,7 @@ def test_letters_are_counted_by_topic_reason_flag_and_variation() -> None:
     assert (second.variation, second.letters) == ("b", 1)
     assert printed(output.groups_table([first], LATER + 5 * MINUTE)) == [
         "3  late               route  control",
-        "   newest outcomes/0/1 5 min ago, first 35 min ago, 2 in the last 10 min",
+        "   newest outcomes/0/1 5 min ago, first 35 min ago; last 10m: 2",
     ]
     assert output.groups_json([first])[0]["newest"] == "outcomes/0/1"
 
