@@ -10,8 +10,7 @@ process.once("exit", () => {
   const count = [...unfinished.queues].reduce((sum, queue) => sum + queue.length, 0);
   if (!count) return;
 
-  const noun = count === 1 ? "event" : "events";
-  const warning = new Error(`${count} ${noun} lost: unsent at exit; check the brokers, and await evidence.close()`);
+  const warning = new Error(`${count} events lost: unsent at exit; check the brokers, and await evidence.close()`);
   warning.name = "EvidenceWarning";
   process.emit("warning", warning); // `emitWarning` would wait for a tick that never comes
 });

@@ -246,8 +246,7 @@ class KafkaPublisher(Publisher):
     def _report_stuck_events(self) -> None:
         """Log the events that the sender has not purged in time, for example because `on_loss` hangs."""
         if queued := self.counts().queued:
-            noun = "event" if queued == 1 else "events"
-            log.error("%d %s lost: unsent (the thread that sends them is blocked)", queued, noun)
+            log.error("%d events lost: unsent (the thread that sends them is blocked)", queued)
 
     def _start(self) -> None:
         if self._thread is not None:

@@ -164,8 +164,7 @@ class DeliveryLedger:
             level = logging.INFO if reason in EXPECTED_SKIPS else logging.WARNING
             log.log(level, "%d not recorded: %s (%s)", count, reason, why)
         for loss in losses:
-            noun = "event" if loss.count == 1 else "events"
-            log.error("%d %s lost: %s (%s)", loss.count, noun, loss.reason, loss.why)
+            log.error("%d events lost: %s (%s)", loss.count, loss.reason, loss.why)
             try:
                 if self._on_loss is not None:
                     self._on_loss(loss)

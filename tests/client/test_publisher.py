@@ -78,7 +78,7 @@ def test_skips_and_losses_are_logged(make: Make, caplog: pytest.LogCaptureFixtur
     publisher.close(5)
     lines = {record.getMessage() for record in caplog.records if record.name == "evidence_client"}
     assert "1 not recorded: not_executed (call run.executed())" in lines
-    assert "1 event lost: internal (RuntimeError)" in lines
+    assert "1 events lost: internal (RuntimeError)" in lines
 
 
 def test_a_missing_assignment_logs_no_warning(make: Make, caplog: pytest.LogCaptureFixture) -> None:

@@ -34,7 +34,7 @@ def reports_every_loss(name: str, state: str) -> None:
     with unavailable_broker(state) as broker, hosted(name, broker, UNREAD_TOPICS, exit_timeout=0.5) as host:
         _send(host, REQUESTS)
         host.stop()
-        lost = re.findall(r"(\d+) events? lost", host.log) or re.findall(r"(\d+) will be lost", host.log)
+        lost = re.findall(r"(\d+) events lost", host.log) or re.findall(r"(\d+) will be lost", host.log)
         assert sum(map(int, lost)) == EVENTS
         assert "Traceback" not in host.log
 
