@@ -219,7 +219,7 @@ def _progress_table(status: PipelineStatus) -> Table:
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
         "next close": _describe_waits(status),
-        "guarded through": "nothing guards the flags" if status.is_batch else _describe_guards(status),
+        "flags guarded through": "nothing guards the flags" if status.is_batch else _describe_guards(status),
         "delays": _describe_links(status),
         "facts": f"{status.totals.get('facts', 0):,}",
         "open events": f"{sum(partition.open_events for partition in partitions):,}",

@@ -87,7 +87,8 @@ def _add_running_state(
     health = read_model_health(storage, contract, activity, metadata.reviews, now_us, planned=winner)
     has_control = all(stats.calls.is_running.control for stats in observed.candidates.values())
     is_testing = not contract.states or contract.state_at(now_us) in _TESTING_STATES
-    if health and (winner or not is_testing):
+    is_unused = not activity.variations and not observed.candidates
+    if (health or is_unused) and (winner or not is_testing):
         has_control = False
     traffic = history.traffic if is_testing and not stopped_at else None
     protection = protection_of(

@@ -301,7 +301,7 @@ def test_the_screen_says_through_which_time_each_flag_is_guarded(manifest: Manif
     text = " ".join(text.split())
     assert "The rollback rules of b are not evaluated. Harm since 7 Jun, 11:00 UTC" in text
     assert "A rollback rule fails c cannot evaluate the rule slow of c: a bug" in text
-    assert "guarded through not known yet: c 1 hour ago: b 1 minute ago: a" in text
+    assert "flags guarded through not known yet: c 1 hour ago: b 1 minute ago: a" in text
 
 
 @pytest.mark.parametrize(("free", "is_full"), [(0, True), (20 * 10**6, True), (10**9, False)])

@@ -41,6 +41,9 @@ def test_an_empty_id_is_no_account(tmp_path, candidate, verdict):
     revenue = row(play.read(), "revenue")
     assert (revenue.control_value, revenue.value) == pytest.approx((20, 30), abs=0.5)
     assert revenue.verdict == verdict
+    assert play.ask("SELECT avg(revenue) FROM units_route WHERE variation = 'control'") == [
+        (pytest.approx(20, abs=0.5),)
+    ]
 
 
 def test_the_named_metric_answers_the_question(tmp_path):

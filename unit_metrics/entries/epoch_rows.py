@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.flags import ROUTE_COLUMNS, Contract
-from sinks.formats.arrays import DictionaryColumn, map_lookup, to_microseconds
+from sinks.formats.arrays import DictionaryColumn, id_lookup, map_lookup, to_microseconds
 from unit_metrics.entries.call_rows import bits_of_names
 from unit_metrics.entries.profiles import encode_attributes
 from unit_metrics.kernel.arrays import NEVER, hash_rows
@@ -152,7 +152,7 @@ class EpochConverter:
             "partition": rows["partition"],
             "is_in_test": is_in_test,
             "is_left_out": is_left_out,
-            **{f"owner_{name}": hash_ids(map_lookup(rows["attributes"], name)) for name in self.owners},
+            **{f"owner_{name}": hash_ids(id_lookup(rows["attributes"], name)) for name in self.owners},
         }
         if "unit_id" in self.texts:
             columns["unit_id"] = rows["unit_id"].cast(pa.binary())
