@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -20,10 +20,12 @@ from operations.relay.publisher import TopicTally
 from operations.relay.relay import Relay
 from operations.relay.retry import RelayRetry, dismiss_relay_letters, retire_relay
 from operations.relay.sources import RelaySource
-from operations.relay.trial import SourceTrial, try_sources
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.logs import configure
 from pipeline.runtime.settings import Settings, load
+
+if TYPE_CHECKING:
+    from operations.relay.trial import SourceTrial
 
 _STOP_TIMEOUT_S: Final = 20
 
@@ -155,6 +157,8 @@ def _missing_field_lines(sources: Mapping[str, RelaySource]) -> Iterator[str]:
 
 
 def _preview(settings: Settings, count: int, topics: list[str], *, as_json: bool) -> None:
+    from operations.relay.trial import try_sources  # noqa: PLC0415 - loads DuckDB, which a running relay does not need
+
     trials = try_sources(settings, count, topics)
     if as_json:
         print_result(json.dumps([asdict(trial) for trial in trials]))
@@ -165,7 +169,7 @@ def _preview(settings: Settings, count: int, topics: list[str], *, as_json: bool
         raise typer.Exit(ExitCode.WRONG)
 
 
-def _event_lines(trial: SourceTrial) -> Iterator[str]:
+def _event_lines(trial: "SourceTrial") -> Iterator[str]:
     yield f"{trial.topic}: the newest {count_of(len(trial.records), 'record')}, read by {trial.file}"
     fates = Counter[tuple[str, str]]()
     for record in trial.records:
@@ -189,7 +193,7 @@ def _event_lines(trial: SourceTrial) -> Iterator[str]:
         yield f"! {warning}"
 
 
-def _path_lines(trial: SourceTrial) -> Iterator[str]:
+def _path_lines(trial: "SourceTrial") -> Iterator[str]:
     yield f"{trial.topic} has no source file. Its newest {count_of(len(trial.records), 'record')}, in {trial.format}:"
     rows = [("path", "type", "records")]
     rows += [(safe_text(field.path), " or ".join(field.types), f"{field.records:,}") for field in trial.paths]

@@ -105,7 +105,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     stop = threading.Event()
     stop_on_signals(stop)
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
-    typer.echo(f"Watching the topic {settings.signals_topic}; {mode}.", err=True)
+    typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
     children = ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=interval is None)
     refreshing = ReadoutProcesses(1, settings.readout_disk_limit)

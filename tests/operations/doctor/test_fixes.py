@@ -376,7 +376,7 @@ FIXES = {
     "one event ID": Fix(
         "reused_event_id",
         planted("the event ID is the unit ID"),
-        r"Make a new (\w+) for each event",
+        r"give each event its own (\w+)",
         lambda site, name: site.sending(setting("exposure", name, lambda sent: str(sent.at))),
     ),
     "one request ID": Fix(
