@@ -165,7 +165,7 @@ def test_heavy_users_do_not_delay_the_cost_verdict_in_a_test_on_users(tmp_path):
 
 def test_the_documented_metrics_read_the_events_that_the_client_publishes(tmp_path):
     table = re.findall(r"\| (.*) \| `(\{event.*\})`", (ROOT / "docs" / "defining-metrics.md").read_text())
-    of_requests = [text for title, text in table if re.search("answer|cost|return", title)]
+    of_requests = [text for title, text in table if re.search("answer|latency|cost|return", title)]
     metrics = {f"m{number}": read_yaml(text, "defining-metrics.md").content for number, text in enumerate(of_requests)}
     play = Play(tmp_path, metrics=metrics, primaryMetric="m0", guardrailMetrics=[])
     service = Service(play, "A test on users")
@@ -178,6 +178,6 @@ def test_the_documented_metrics_read_the_events_that_the_client_publishes(tmp_pa
 
     play.work()
     measured = observe(tmp_path, "route", at(play.now)).candidates["candidate"].metrics
-    assert len(measured) == 5
+    assert len(measured) == 4
     for name, stats in measured.items():
         assert all(sample.units_with_rows == sample.units > 0 for sample in stats.overall), metrics[name]
