@@ -11,8 +11,8 @@ MARKER_PREFIX: Final = "evidence."
 VERSION_MARKER: Final = "evidence.version"
 """The version of an outcome, as a number from 0 up. Any producer may send it; the relay sends a time in µs.
 
-Among a unit's outcomes with the same name and ID, the highest version counts. An outcome without a version is the
-oldest.
+Among a unit's outcomes with the same name and ID, the highest version counts, at the time of the lowest. An outcome
+without a version is the oldest.
 """
 
 SEQUENCE_MARKER: Final = "evidence.sequence"
@@ -33,6 +33,12 @@ treated as a different row and is not replaced.
 
 DELETED_MARKER: Final = "evidence.deleted"
 """Marks a deleted row, which does not count as an event. It is also the unit ID of a deletion that names no unit."""
+
+MOVED_MARKER: Final = "evidence.moved"
+"""Marks a version with which `evidence relay --retry` corrects the outcome's time."""
+
+OWN_TIME_MARKERS: Final = (SEQUENCE_MARKER, DELETED_MARKER, MOVED_MARKER)
+"""A version with one of these markers keeps its own time."""
 
 UNREADABLE_PREFIX: Final = "evidence.unreadable."
 """Precedes the name of a field whose value was not a number."""

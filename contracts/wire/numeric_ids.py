@@ -1,7 +1,8 @@
 """Makes an event's ID of a number in another spelling of `eventId`, such as `"event_id": 7`.
 
 That number may count events, or name something else, such as a concert. So the ID also has a hash of the record's
-content: the same record counts once if it is sent twice, and different records are never duplicates.
+content: the same record counts once if it is sent twice, and different records are never duplicates. A correction
+finds its original by the number alone.
 """
 
 import hashlib
@@ -10,7 +11,10 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-_GUESSED_ID: Final = re.compile(r"[-+.e0-9]+~[0-9a-f]{16}")
+CONTENT_SUFFIX: Final = "~[0-9a-f]{16}$"
+"""The pattern of what follows the number."""
+
+_GUESSED_ID: Final = re.compile(f"[-+.e0-9]+{CONTENT_SUFFIX}")
 _MAX_DIGITS: Final = 64
 _encode: Final = json.JSONEncoder(sort_keys=True, default=str).encode
 

@@ -15,7 +15,7 @@ from confluent_kafka import Message
 
 from contracts.durations import Instant
 from contracts.wire.columns import KINDS, Kind
-from contracts.wire.markers import DELETED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
+from contracts.wire.markers import DELETED_MARKER, MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from operations.source_files.mapping import MappedEvent
 from pipeline.runtime.kafka.ranges import read_ranges
 from pipeline.runtime.kafka.topics import offsets_since, topic_offsets
@@ -134,10 +134,14 @@ class RetryCorrections:
         is_row_change = SEQUENCE_MARKER in fields  # it already has a version, from its source record
         if is_row_change or fields == earlier:
             return
+
+        is_moved = fields.get("timestamp") != earlier.get("timestamp")
         if event.kind == "outcome":
             event.fields[VERSION_MARKER] = self._now
+            if is_moved or MOVED_MARKER in earlier:
+                event.fields[MOVED_MARKER] = True
         # Events with a flag are deduplicated only within one fact window.
-        may_change_window = event.flag and fields["timestamp"] != earlier.get("timestamp")
+        may_change_window = event.flag and is_moved
         if event.kind != "outcome" or may_change_window:
             self.uncorrected += 1
 

@@ -51,7 +51,9 @@ class EventArrays(EventRows):
     rank: Integers = field(default_factory=lambda: np.empty(0, np.int64))
     """Orders the copies of an event. It is the checksum, or the order of arrival for an event without a flag."""
     version: Integers = field(default_factory=lambda: np.empty(0, np.int64))
-    """The version of a relayed event. The highest version counts, whatever its rank."""
+    """The version of an outcome. The highest version counts, whatever its rank."""
+    subject: Integers = field(default_factory=lambda: np.empty(0, np.int64))
+    """A hash shared by an outcome and its corrections; 0 for a change from the relay."""
 
     def __post_init__(self) -> None:
         for name, column in vars(self).items():

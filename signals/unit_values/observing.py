@@ -15,6 +15,7 @@ For example, for a metric on the field `cost` of the outcome `answered`, in a fl
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import numpy as np
@@ -52,7 +53,8 @@ from sinks.formats.arrays import (
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS
-from unit_metrics.kernel.duplicates import rank_versions
+from unit_metrics.kernel.corrections import has_own_time, hash_subjects
+from unit_metrics.kernel.duplicates import OFFSET_BITS, rank_versions
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
 from unit_metrics.kernel.event_readings import read_field
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
@@ -61,8 +63,6 @@ RANDOMISED_STATES: Final = frozenset({"canary", "ab", "decision"})
 """The states in which units get their variation at random."""
 
 BASIC_COLUMNS: Final = frozenset({"kind", "event_time", "unit_id", "variation"})
-
-_GENERATION_SHIFT: Final = 48  # more bits than any offset has
 
 
 def required_columns(metric: Metric | RatioMetric) -> set[str]:
@@ -211,7 +211,10 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
 
     # Adding `has_flag` keeps an event with a flag from being a duplicate of an event without a flag.
     rows.key = hash_rows(rows.unit, _duplicate_keys(events) + has_flag)
-    rows.version = rank_versions(np.asarray(map_lookup(events["values"], VERSION_MARKER), np.float64))
+    rows.subject = hash_subjects(events["event_id"], hash_rows(rows.unit) + has_flag)
+    rows.version = rank_versions(_read_marker(events, VERSION_MARKER))
+    if rows.version.any():
+        rows.subject[has_own_time(partial(_read_marker, events))] = 0
 
     if has_flag:
         rows.rank = _integers(events["checksum"])
@@ -219,7 +222,7 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
             rows = observe_steps(rows, events)
         return rows.at(rows.variation >= 0)
 
-    rows.rank = _integers(events["generation"]) << _GENERATION_SHIFT | _integers(events["offset"])
+    rows.rank = _integers(events["generation"]) << OFFSET_BITS | _integers(events["offset"])
     return _rank_latest_version_first(rows, events) if rows.version.any() else rows
 
 
@@ -273,6 +276,10 @@ def _read_values(metric: Metric, events: pa.Table) -> Floats:
         else:
             meets_conditions &= meet_conditions([condition], events)
     return np.where(meets_conditions, values, IGNORED)
+
+
+def _read_marker(events: pa.Table, marker: str) -> Floats:
+    return np.asarray(map_lookup(events["values"], marker), np.float64)
 
 
 def _has_flag(events: pa.Table) -> bool:

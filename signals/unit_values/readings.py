@@ -14,6 +14,7 @@ from signals.unit_values.observations import UNREADABLE_VALUE, EventArrays
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted
 from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, list_ranges, unit_time_keys
+from unit_metrics.kernel.corrections import Versions
 from unit_metrics.kernel.duplicates import find_duplicates
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.tasks.distribution import WeightedDistribution
@@ -150,8 +151,10 @@ def deduplicate_readings(readings: EventArrays, within: Duration) -> EventArrays
     """Return the readings without duplicates, in order of unit, time and checksum.
 
     Among the copies of an event, the highest version counts. In a tie, the earliest copy counts, or the copy with the
-    lowest rank if the event has no flag. A versioned event without a flag replaces its copies at any distance in time.
+    lowest rank if the event has no flag. The relay's change of such an event replaces it at any distance in time.
     """
+    if readings.version.any():
+        readings = _apply_corrections(readings, within)
     has_key = readings.key != 0
     events = readings.at(has_key)
     has_flag = events.variation != ANY_VARIATION
@@ -159,7 +162,7 @@ def deduplicate_readings(readings: EventArrays, within: Duration) -> EventArrays
     def order(rows: Integers) -> list[Integers]:
         return [-events.version[rows], events.time[rows] * has_flag[rows], events.rank[rows], -rows]
 
-    max_distance = np.where((events.version > 0) & ~has_flag, NEVER, within)
+    max_distance = np.where((events.version > 0) & (events.subject == 0) & ~has_flag, NEVER, within)
     is_original = ~has_key
     is_original[has_key] = ~find_duplicates(events.key, events.time, order, max_distance)
     return _break_ties(readings.at(is_original).by_unit())
@@ -171,6 +174,12 @@ def follows_within(events: EventArrays, length: Duration) -> Booleans:
     The events must be in order of unit and time.
     """
     return ~is_run_start(events.unit) & (np.diff(events.time, prepend=0) < length)
+
+
+def _apply_corrections(readings: EventArrays, within: Duration) -> EventArrays:
+    has_flag = readings.variation != ANY_VARIATION
+    corrected = Versions(readings.subject, readings.version, readings.key, readings.time, has_flag).correct(within)
+    return replace(readings, key=corrected.copy, time=corrected.time).at(corrected.counts)
 
 
 def _break_ties(readings: EventArrays) -> EventArrays:

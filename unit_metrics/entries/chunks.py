@@ -95,6 +95,10 @@ def estimate_bytes(schema: pa.Schema, row_count: int) -> int:
     return row_count * row_bits // 8
 
 
+def as_dropped(rows: pa.RecordBatch) -> pa.RecordBatch:
+    return rows.set_column(rows.column_names.index("is_dropped"), "is_dropped", pa.array(np.ones(len(rows), bool)))
+
+
 def mark_duplicates(rows: pa.Table, order: Sequence[str], within: Duration) -> Booleans:
     """Return which rows are duplicates. Among rows with the same `copy`, the first row by the `order` columns is kept.
 

@@ -19,7 +19,7 @@ from contracts.errors import StorageUnavailable
 from contracts.metrics.windows import MetricWindow
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
-from unit_metrics.entries.chunks import CALLS_PER_CHUNK, estimate_bytes
+from unit_metrics.entries.chunks import CALLS_PER_CHUNK, as_dropped, estimate_bytes
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.measuring import combine_steps, measure
@@ -77,7 +77,7 @@ class EntryTask:
             for selection, rows in read(self.calls.selection, self.readings.selection):
                 is_exposure = "exposure" in selection.kinds
                 converted = convert_exposures(rows) if is_exposure else self.readings.convert_events(rows, units)
-                yield _as_dropped(converted) if is_dropped else converted
+                yield as_dropped(converted) if is_dropped else converted
 
         yield from map(convert_exposures, self.calls.read_facts(records))
         yield from self.readings.read_other_sources(records, units)
@@ -94,7 +94,8 @@ class EntryTask:
     def _compute_entries(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
         """Return the entries of some units, given all their rows."""
         calls = CheckedEvents.of_calls(all_calls, self._longest_window)
-        readings = CheckedEvents.of_readings(all_readings, self._longest_window)
+        corrected = self.readings.correct(all_readings, self._longest_window)
+        readings = CheckedEvents.of_readings(corrected, self._longest_window)
         if not self.layout.query.is_recount:
             return pa.table(self._describe_entries(calls.count_once(), readings.count_once(), checks=[calls, readings]))
 
@@ -229,7 +230,3 @@ class EntryPlan:
     def _windows(self) -> list[MetricWindow]:
         metric_windows = (column.metric.window for source in self._sources for column in source.columns)
         return sorted({self.history.contract.window, *metric_windows})
-
-
-def _as_dropped(rows: pa.RecordBatch) -> pa.RecordBatch:
-    return rows.set_column(rows.column_names.index("is_dropped"), "is_dropped", pa.array(np.ones(len(rows), bool)))

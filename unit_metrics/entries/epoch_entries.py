@@ -17,7 +17,7 @@ from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import as_attempts, find_steps
-from unit_metrics.entries.chunks import CALL_ORDER, CALLS_PER_CHUNK, estimate_bytes, mark_duplicates
+from unit_metrics.entries.chunks import CALL_ORDER, CALLS_PER_CHUNK, as_dropped, estimate_bytes, mark_duplicates
 from unit_metrics.entries.epoch_rows import CALL_MARKS, EXPOSURE_COLUMNS, EpochConverter
 from unit_metrics.entries.measuring import UNNAMED, combine_steps, measure_means
 from unit_metrics.entries.passes import ChunkPasses
@@ -53,7 +53,7 @@ class EpochTask:
     def measure_owners(self, entries: pa.Table, converter: ReadingConverter, records: LakeRecords) -> pa.Table:
         """Add the metrics of customers or similar units to all entries. Only a customer's first entry has values."""
         rows = pa.Table.from_batches(converter.read_other_sources(records, UnitSlice(0, 1)), converter.schema)
-        counted = CheckedEvents.of_readings(rows, self.longest_window).count_once()
+        counted = self._count_once(rows, converter)
         owners = {
             "unit": entries[f"owner_{converter.sources[0].unit}"],
             "time": entries["time"],
@@ -69,6 +69,10 @@ class EpochTask:
             entries = entries.append_column(name, pa.array(column))
         return entries
 
+    def _count_once(self, readings: pa.Table, converter: ReadingConverter) -> pa.Table:
+        corrected = converter.correct(readings, self.longest_window)
+        return CheckedEvents.of_readings(corrected, self.longest_window).count_once()
+
     def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         def in_slice(calls: pa.RecordBatch) -> pa.RecordBatch:
             return filter_batch(calls, units.contains(calls["unit"].to_numpy()))
@@ -80,6 +84,8 @@ class EpochTask:
                 yield in_slice(self.calls.convert_exposures(rows))
             else:
                 yield self.readings.convert_events(rows, units)
+        for _, rows in records.read_duplicates(self.readings.selection):  # a correction's original may be among them
+            yield as_dropped(self.readings.convert_events(rows, units))
         for facts in combine_batches(records.read_facts(flag_key, self.calls.fact_columns)):
             yield in_slice(self.calls.convert_facts(facts))
         yield from self.readings.read_other_sources(records, units)
@@ -87,7 +93,7 @@ class EpochTask:
     def _compute_entries(self, all_calls: pa.Table, all_readings: pa.Table) -> pa.Table:
         is_fact = all_calls["is_fact"]
         is_duplicate = mark_duplicates(all_calls.append_column("is_dropped", is_fact), CALL_ORDER, self.longest_window)
-        counted = CheckedEvents.of_readings(all_readings, self.longest_window).count_once()
+        counted = self._count_once(all_readings, self.readings)
         calls, readings = sort_by_unit(all_calls, counted)
         calls = calls.without(is_duplicate[calls.rows] & ~calls["is_fact"])
 

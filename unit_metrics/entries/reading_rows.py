@@ -8,7 +8,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import Instant
+from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.wire.markers import VERSION_MARKER
@@ -16,9 +16,10 @@ from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
 from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
-from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
-from unit_metrics.kernel.duplicates import rank_versions
+from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects
+from unit_metrics.kernel.duplicates import OFFSET_BITS, rank_versions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.batches import filter_batch
@@ -27,6 +28,9 @@ from unit_metrics.lake.metrics import MetricGroup
 from unit_metrics.lake.record_selection import OUTCOME_KINDS, RecordSelection
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.lake.templates import render
+
+UNMATCHED: Final = NEVER
+"""The `arrival` of a correction whose original is uncertain."""
 
 _EVENT_COLUMNS: Final = ("unit_id", "variation", "event_time", "event_id", "copy", "checksum", "values", *NAME_COLUMNS)
 _CONDITION_COLUMNS: Final = ("attributes", *GUARDRAIL_CONDITION_FIELDS)
@@ -61,9 +65,11 @@ class ReadingConverter:
                 "time": pa.int64(),
                 "copy": pa.uint64(),
                 "arrival": pa.int64(),  # lowest for the copy that counts; negative for a version
+                "subject": pa.int64(),  # this and the next column are as in `Versions`
+                "version": pa.int64(),
                 "checksum": pa.int32(),
                 "bytes": pa.int32(),  # equal for records with the same bytes
-                "is_dropped": pa.bool_(),  # whether the join has found it to be a duplicate
+                "is_dropped": pa.bool_(),  # a duplicate that the join has found, or an unmatched correction
                 **(_RECOUNT_COLUMNS if self.is_recount else {}),
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
@@ -94,6 +100,13 @@ class ReadingConverter:
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
             columns |= {name: pa.repeat(0, len(rows)).cast(kind) for name, kind in OUTCOME_COLUMNS.items()}
             columns |= {"name": pa.repeat(0, len(rows)), "position": rows["arrival"]}
+            version = rank_versions(rows["version"].to_numpy(zero_copy_only=False))
+            arrival = rows["arrival"].to_numpy()
+            columns |= {
+                "version": version,
+                "arrival": np.where(version > 0, -arrival, arrival),  # the last copy of a version counts
+                "is_correctable": is_set(rows["event"].is_valid()) & ~is_set(rows["has_own_time"]),
+            }
             yield self._convert(columns, units)
 
     def convert_events(self, rows: pa.RecordBatch, units: UnitSlice) -> pa.RecordBatch:
@@ -101,8 +114,11 @@ class ReadingConverter:
         if not units.is_whole_part:  # converting the events of all other units would take most of the time
             rows = filter_batch(rows, units.contains(hash_ids(rows["unit_id"])))
         events = NamedEvents(rows)
-        columns = {name: rows[name] for name in ("unit_id", "event_time", "copy", "event_id")} | {
-            "arrival": _order_of_copies(events),
+        version = rank_versions(events.numbers(VERSION_MARKER))
+        columns = {name: rows[name] for name in ("unit_id", "event_time", "copy", "event", "event_id")} | {
+            "version": version,
+            "arrival": np.where(version > 0, -version, to_microseconds(rows["event_time"])),
+            "is_correctable": events.is_outcome & ~has_own_time(events.numbers),
             "checksum": _checksums(rows),
             "bytes": rows["checksum"].fill_null(0),
             "named": rows["variation"],
@@ -118,8 +134,15 @@ class ReadingConverter:
                 columns[f"{column.name}_unreadable"] = events.is_read_by(column.metric) & has_mark
         return self._convert(columns, units)
 
+    def correct(self, readings: pa.Table, within: Duration) -> pa.Table:
+        """Apply the corrections among all readings of some units, and then leave out the state `offline`."""
+        if readings["version"].to_numpy().any():
+            readings = _apply_corrections(readings, within)
+        is_offline = is_during(self.offline, readings["time"].to_numpy())
+        return readings.filter(pa.array(~is_offline)) if is_offline.any() else readings
+
     def _convert(self, columns: dict[str, Any], units: UnitSlice) -> pa.RecordBatch:
-        """Convert the columns of `readings` in `metrics.sql` to numbers, and keep the readings that can count.
+        """Convert the columns of `readings` in `metrics.sql` to numbers, and keep the readings of some units.
 
         The columns of other sources' metrics are null. Duplicates stay.
         """
@@ -127,24 +150,34 @@ class ReadingConverter:
         time = to_microseconds(columns["event_time"])
         numbers = {name: number for number, name in enumerate(self.variations)} | {None: UNNAMED}
         named = DictionaryColumn.encode(columns["named"])
+        scope = hash_rows(hashes, hash_texts(columns["event"]) + is_set(columns["named"].is_valid()))
         columns |= {
             "unit": hashes,
+            "subject": hash_subjects(columns["event_id"], scope) * columns["is_correctable"],
             "time": time,
             "is_dropped": np.zeros(len(time), bool),
             "copy": hash_rows(hashes, columns["copy"].to_numpy()).view(np.uint64),
             "named": named.map_to_integers(lambda name: numbers.get(name, len(self.variations)), np.int16),
         }
-        if self.is_recount and "event_id" in columns:
+        if self.is_recount:
             columns["event_id"] = columns["event_id"].cast(pa.string())
         absent = {field.name: pa.nulls(len(time), field.type) for field in self.schema if field.name not in columns}
         readings = pa.RecordBatch.from_pydict(columns | absent, self.schema)
-        return filter_batch(readings, units.contains(hashes) & ~is_during(self.offline, time))
+        return filter_batch(readings, units.contains(hashes))
 
 
-def _order_of_copies(events: NamedEvents) -> Integers:
-    """Return a number that is lowest for the copy that counts: the highest version, or else the earliest copy."""
-    versions = rank_versions(events.numbers(VERSION_MARKER))
-    return np.where(versions > 0, -versions, to_microseconds(events.rows["event_time"]))
+def _apply_corrections(readings: pa.Table, within: Duration) -> pa.Table:
+    """Drop the replaced readings. An unmatched correction becomes a dropped copy, which a recount can restore."""
+    columns = {name: readings[name].to_numpy().view(np.int64) for name in ("subject", "version", "copy", "time")}
+    corrected = Versions(**columns, has_flag=readings["named"].to_numpy() != UNNAMED).correct(within)
+    changed = {
+        "copy": corrected.copy.view(np.uint64),
+        "time": corrected.time,
+        "arrival": np.where(corrected.is_unmatched, UNMATCHED, readings["arrival"]),
+        "is_dropped": is_set(readings["is_dropped"]) | corrected.is_unmatched,
+    }
+    rows = pa.table({name: changed.get(name, readings[name]) for name in readings.column_names})
+    return rows.filter(pa.array(~corrected.is_replaced))
 
 
 def _describe_copies(events: pa.RecordBatch) -> dict[str, Integers]:
@@ -152,7 +185,7 @@ def _describe_copies(events: pa.RecordBatch) -> dict[str, Integers]:
     generation = events["generation"].fill_null(1).to_numpy().astype(np.int64)
     return {
         "name": hash_rows(hash_ids(events["event"]), hash_ids(events["guardrail"])),
-        "position": (generation << 48) + events["offset"].to_numpy(),
+        "position": (generation << OFFSET_BITS) + events["offset"].to_numpy(),
     }
 
 

@@ -5,7 +5,8 @@ entries again, as a *recount*: different events with one `eventId` all count, an
 split. A recount decides nothing by itself. It shows whether a verdict rests on these IDs.
 
 Differing copies may also be corrections without a version. So a recount has two further scopes, `COPY_SCOPES`, in which
-each outcome counts once: as it was first published, and as it was last published.
+each outcome counts once: as it was first published, and as it was last published. A correction whose original is
+uncertain is recounted as a copy of the nearest original.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,6 +23,7 @@ from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.entries.call_counts import as_attempts, as_outcomes
 from unit_metrics.entries.chunks import CALL_ORDER, mark_duplicates
+from unit_metrics.entries.reading_rows import UNMATCHED
 from unit_metrics.kernel.arrays import hash_rows, is_set, min_by_group
 from unit_metrics.kernel.call_outcomes import OutcomePreference
 from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark
@@ -31,7 +33,7 @@ from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, first_rows
 from unit_metrics.kernel.request_ids import IdForms, RequestDoubts
 
-IdField = Literal["eventId", "userRequestId", "traceId"]
+IdField = Literal["eventId", "userRequestId", "traceId", "version"]
 ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)
 
 COPY_SCOPES: Final = ("first copies", "last copies")
@@ -60,6 +62,7 @@ class CheckedEvents:
         checked = cls._of(readings, is_duplicate, [*_READING_CONTENT, *values])
         if checked.is_different.any():
             checked.is_different[_find_replaced(readings)] = False
+        checked.is_different[readings["arrival"].to_numpy() == UNMATCHED] = True
         return checked
 
     @classmethod
@@ -118,6 +121,7 @@ class CheckedEvents:
             chosen = np.arange(len(self.rows))
             chosen[copies[starts_event]] = copies[first_rows(event, len(copies), rank)]
             rows = _with_column(self.rows.take(chosen), "time", self.rows["time"].to_numpy())
+            rows = _fill_unknown(rows, self.rows)
             is_restored = rows["bytes"].to_numpy() != self.rows["bytes"].to_numpy()
             yield rows.append_column("is_restored", pa.array(is_restored)).filter(pa.array(~self.is_duplicate))
 
@@ -201,12 +205,14 @@ def count_doubted_ids(
 
     calls = requests.calls
     exposure_counts, exposure_ids = count(calls, calls["is_restored"], "event_id")
-    outcome_counts, outcome_ids = count(readings, readings["is_restored"], "event_id")
+    is_unmatched = readings["arrival"] == UNMATCHED
+    outcome_counts, outcome_ids = count(readings, readings["is_restored"] & ~is_unmatched, "event_id")
     has_request_id = calls["request_key"] & IS_REQUEST_ID > 0
     doubts = {
         "eventId": (exposure_counts + outcome_counts, pc.coalesce(exposure_ids, outcome_ids)),
         "userRequestId": count(calls, requests.is_doubted & has_request_id, "request_id"),
         "traceId": count(calls, requests.is_doubted & ~has_request_id, "request_id"),
+        "version": count(readings, is_unmatched, "event_id"),
     }
 
     columns: dict[str, Any] = {}
@@ -235,7 +241,16 @@ def _find_replaced(readings: pa.Table) -> Integers:
     rows = _find_copies(readings, arrival < 0)
     _, event = np.unique(readings["copy"].to_numpy()[rows], return_inverse=True)
     is_replaced: Booleans = arrival[rows] > min_by_group(arrival[rows], event, len(rows))[event]
-    return rows[is_replaced]
+    return rows[is_replaced & (arrival[rows] != UNMATCHED)]
+
+
+def _fill_unknown(readings: pa.Table, counted: pa.Table) -> pa.Table:
+    """Keep the counted copy's value where another copy lacks a field: such a follow-up contradicts nothing."""
+    for index, field in enumerate(readings.schema):
+        if field.type == pa.float64():
+            is_unknown = pc.is_nan(readings[index]).fill_null(fill_value=False)
+            readings = readings.set_column(index, field, pc.if_else(is_unknown, counted[index], readings[index]))
+    return readings
 
 
 def _as_integers(column: pa.ChunkedArray) -> Integers:

@@ -39,6 +39,7 @@ from unit_metrics.kernel.calls import (
     read_request_keys,
     routes_with_model,
 )
+from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import find_duplicates, rank_versions
 from unit_metrics.kernel.event_readings import NamedEvents
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows
@@ -58,7 +59,8 @@ class CallEvents(Attempts, CallOutcomes):
     name: Codes
     """A hash of `event`."""
     version: Integers
-    """The version of a relayed outcome. The highest version counts."""
+    subject: Integers
+    """These two columns are as in `Versions`."""
     model: npt.NDArray[np.object_]
     """The model that an exposure names, or None. Rows share their texts."""
 
@@ -74,6 +76,8 @@ class CallEvents(Attempts, CallOutcomes):
             content = hash_rows(rows.time, checksum.astype(np.int64), is_exposure.astype(np.int64))
             columns["call_id"] = np.where(columns["call_id"] == 0, content, columns["call_id"])
 
+        names = named.names.map_to_integers(lambda name: crc32((name or "").encode()), np.uint32)
+        is_correctable = named.is_outcome & ~has_own_time(named.numbers)
         models = DictionaryColumn.encode(events["model_route"])
         return cls(
             **vars(rows),
@@ -84,7 +88,8 @@ class CallEvents(Attempts, CallOutcomes):
             checksum=checksum,
             is_exposure=is_exposure,
             model=np.array(models.values, object)[models.codes],
-            name=named.names.map_to_integers(lambda name: crc32((name or "").encode()), np.uint32),
+            name=names,
+            subject=hash_subjects(events["event_id"], rows.unit << 32 | names) * is_correctable,
             version=rank_versions(named.numbers(VERSION_MARKER)),
         )
 
@@ -128,13 +133,22 @@ class CallEvents(Attempts, CallOutcomes):
         read_since = self._first_step_time(since)
         attempt_rows, attempts = self.attempts(read_since)
         rows = np.empty(0, np.int64)
+        outcomes = self._with_corrections() if self.version.any() else self
         if needs_outcomes or len(find_shared_keys(attempts)):
-            rows = np.flatnonzero(~self.is_exposure & self.is_needed & (self.time >= read_since))
-            rows = self._without_duplicates(
-                rows[self.time[rows] - durations(self.latency[rows]) >= read_since - ALLOWED_EARLINESS]
-            )
-        requests = Requests.of(attempts, CallOutcomes.select(self, rows))
+            rows = outcomes._find_outcomes(read_since)  # noqa: SLF001 - of the same class
+        requests = Requests.of(attempts, CallOutcomes.select(outcomes, rows))
         return replace(requests, last_attempt=attempt_rows[requests.last_attempt]).at(requests.start >= since)
+
+    def _with_corrections(self) -> Self:
+        versions = Versions(self.subject, self.version, self.call_id, self.time, has_flag=np.ones(len(self), bool))
+        corrected = versions.correct(NEVER)
+        return replace(self, call_id=corrected.copy, time=corrected.time).at(corrected.counts)
+
+    def _find_outcomes(self, since: Instant) -> Integers:
+        """Return one row for each outcome of the calls from a time on."""
+        rows = np.flatnonzero(~self.is_exposure & self.is_needed & (self.time >= since))
+        call_start = self.time[rows] - durations(self.latency[rows])
+        return self._without_duplicates(rows[call_start >= since - ALLOWED_EARLINESS])
 
     def _first_step_time(self, since: Instant) -> Instant:
         """Return when the first request began that is known by its ID to have an attempt at or after `since`."""

@@ -1,12 +1,16 @@
 """Decides which rows are copies of one event, for readouts and rollback rules."""
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
 
 from contracts.durations import Duration
 from sinks.formats.arrays import Booleans, Integers, equals_neighbour
+
+OFFSET_BITS: Final = 48
+"""More bits than any offset has. Records arrived in the order of `generation << OFFSET_BITS | offset`."""
 
 
 def find_duplicates(

@@ -5,6 +5,8 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
+from unit_metrics.kernel.duplicates import OFFSET_BITS
+
 COPY_ORDER: Final = """
     source.value_of("values", 'evidence.version') DESC NULLS LAST, event_time, checksum, generation, "offset"
 """.strip()
@@ -18,7 +20,7 @@ UNIT_EVENT_KEY: Final = """
 """
 """The duplicate key of events without a flag. They bypass the join, so readers deduplicate them."""
 
-UNIT_EVENT_ORDER: Final = '''(generation::BIGINT << 48) + "offset"'''
+UNIT_EVENT_ORDER: Final = f'''(generation::BIGINT << {OFFSET_BITS}) + "offset"'''
 """Among a unit's events with the same `UNIT_EVENT_KEY`, the first to arrive counts: it has the lowest number."""
 
 _IS_DUPLICATE: Final = f"""

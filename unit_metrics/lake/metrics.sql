@@ -58,10 +58,11 @@ unit_id, variation, kind = 'outcome', event_time, copy, coalesce(checksum, (copy
 {#
 A query in which a row is an event, or a row of a table. It has a `reading` for each metric of the source.
 
-`named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event; `once_within` keeps
-only the copy that counts. `checksum` orders events of the same time. Events before `since` were deleted.
+`named` is the variation that the event names, if any. Rows of a unit with the same `copy` are one event; `once_within` applies
+corrections, and keeps only the copy that counts. `checksum` orders events of the same time. Events before `since` were deleted.
 `with_records=false` leaves out the events with a flag, which readouts read as arrays; see event_readings.py. It adds
-`arrival`, `event_id`, and `bytes` in place of a checksum of the record. An event without a timestamp has the time of its record.
+what a readout needs to choose among copies, with `bytes` in place of a checksum of the record.
+An event without a timestamp has the time of its record.
 #}
 {% macro readings(source, flag_key, since, with_records=true, once_within=none) %}
 {% if source.table %}
@@ -73,13 +74,16 @@ SELECT
     {% endfor %}
 FROM {{ source.table }}
 {% else %}
+{% if with_records %}
+WITH flag_records AS NOT MATERIALIZED (FROM source.records WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure')
+{% endif %}
 {% if source.step_events and with_records %}
-WITH steps AS MATERIALIZED (  -- the call outcomes of requests with several attempts
+, steps AS MATERIALIZED (  -- the call outcomes of requests with several attempts
 {{ find_steps(flag_key, source.step_events) }}
 )
 {% endif %}
 SELECT
-    unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, {{ UNIT_EVENT_KEY }} AS copy,
+    unit_id, NULL::VARCHAR AS named, false AS is_outcome, event_time, copy,
     (hash(unit_id, copy) >> 33)::INTEGER AS checksum
     {% for column in source.columns %}
     , {{ event_reading(column, has_maps=true) }} AS {{ column.name }}
@@ -89,16 +93,19 @@ SELECT
     {% endfor %}
     {% if not with_records %}
     , {{ UNIT_EVENT_ORDER }} AS arrival, event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
+    , "values"['evidence.version'] AS version, event, list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }}) AS has_own_time
     {% endif %}
-{{ flagless_events(source) }}
+FROM {{ corrected("source.unit_records", 'NULL, map_entries("values")', once_within) }}
+WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
+
 {{ keep_first_copy(UNIT_EVENT_ORDER, once_within) if once_within }}
 {% endif %}
 {% if not source.table and not source.unit %}
 {% if with_records %}
 UNION ALL
 SELECT {{ record_columns(source) }}
-FROM source.records {{ "ANTI JOIN steps USING (unit_id, copy)" if source.step_events }}
-WHERE flag_key = {{ flag_key | literal }} AND kind <> 'exposure' {{ "AND dated_at >= " ~ since if since }}
+FROM {{ corrected("flag_records", 'flag_key, "values"', once_within) }} {{ "ANTI JOIN steps USING (unit_id, copy)" if source.step_events }}
+{{ "WHERE dated_at >= " ~ since if since }}
 {{ keep_first_copy(COPY_ORDER, once_within) if once_within }}
 {% if source.step_events %}
 UNION ALL
@@ -117,7 +124,7 @@ SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_st
     {% for column in source.columns %}
     , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
-    {{ ", 0, NULL, 0" if not with_records }}
+    {{ ", 0, NULL, 0, NULL, NULL, NULL" if not with_records }}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}
@@ -129,9 +136,9 @@ WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 QUALIFY (abs(epoch_us(event_time) - epoch_us(lag(event_time) OVER (PARTITION BY unit_id, copy ORDER BY {{ order }}))) < {{ within }}) IS NOT TRUE
 {%- endmacro %}
 
-{# The events without a flag that the metrics of a source read. #}
-{% macro flagless_events(source) -%}
-FROM source.current_unit_events WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
+{# A relation after the macro of corrections.sql; unchanged without `within`. #}
+{% macro corrected(relation, flag_and_entries, within) -%}
+{{ "source.corrected('%s', %s, max_gap := %d)" % (relation, flag_and_entries, within) if within else relation }}
 {%- endmacro %}
 
 {# Whether a fact was computed as the metric is defined today. #}

@@ -11,10 +11,12 @@ SELECT unit_id FROM source.records
 {% macro find_steps(flag_key, call_events) -%}
 WITH units_with_steps AS (
   {{ units_with_steps(flag_key) }}
-), calls AS MATERIALIZED (  -- their exposures and call outcomes, without duplicates
+), call_records AS MATERIALIZED (  -- their exposures and call outcomes
   FROM source.records
   WHERE flag_key = {{ flag_key | literal }} AND unit_id IN (FROM units_with_steps)
     AND (kind = 'exposure' OR kind = 'outcome' AND event IN {{ call_events | texts }})
+), calls AS MATERIALIZED (  -- each of them once
+  FROM source.corrected('call_records', flag_key, "values")
   QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, copy ORDER BY {{ COPY_ORDER }})
 ), found AS (
   SELECT unnest(source.steps(calls), recursive := true) FROM calls

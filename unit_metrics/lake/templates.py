@@ -6,7 +6,10 @@ from typing import Final
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
+from contracts.wire.markers import OWN_TIME_MARKERS
+from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from sinks.sql_text import literal, quote_identifier, string_list
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.duplicates import COPY_ORDER, UNIT_EVENT_KEY, UNIT_EVENT_ORDER
 
 _ENVIRONMENT: Final = Environment(
@@ -21,6 +24,9 @@ _ENVIRONMENT: Final = Environment(
 _ENVIRONMENT.filters |= {"literal": literal, "quoted": quote_identifier, "texts": string_list}
 _ENVIRONMENT.globals |= {
     "EARLINESS": ALLOWED_EARLINESS,
+    "NEVER": NEVER,
+    "CONTENT_SUFFIX": CONTENT_SUFFIX,
+    "OWN_TIME_MARKERS": OWN_TIME_MARKERS,
     "UNIT_EVENT_KEY": UNIT_EVENT_KEY,
     "COPY_ORDER": COPY_ORDER,
     "UNIT_EVENT_ORDER": UNIT_EVENT_ORDER,

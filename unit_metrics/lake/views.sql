@@ -54,6 +54,9 @@ LEFT JOIN source.contracts USING (contract_version);
 CREATE MACRO source.value_of(entries, name) AS
 entries[list_position(list_transform(entries, lambda entry: entry.key), name)].value;
 
+{% include "lake/corrections.sql" %}
+
+
 -- A row is a record that was read and is not decided yet.
 CREATE VIEW open_events WITH (defer_binding) AS
 SELECT * EXCLUDE (record_partition) REPLACE (
@@ -80,10 +83,11 @@ SELECT * REPLACE (map_entries(attributes) AS attributes, map_entries("values") A
 FROM unjoined
 WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND kind IS NOT NULL;
 
--- A row is an event without a flag that no later version replaces or deletes. See contracts/wire/markers.py.
-CREATE VIEW source.current_unit_events WITH (defer_binding) AS
+-- A row is an event without a flag that no change from the relay replaces or deletes. See contracts/wire/markers.py.
+CREATE VIEW source.unit_records WITH (defer_binding) AS
 WITH versions AS NOT MATERIALIZED (
     FROM unit_events WHERE "values"['evidence.version'] IS NOT NULL
+    QUALIFY bool_or(list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }})) OVER (PARTITION BY kind, event, unit_id, event_id)
 ),
 latest AS (
     -- A row is the last version of an event, or of a row of one table.
@@ -108,12 +112,17 @@ with_tables AS (
     ) AS row_table
     FROM latest
 )
+SELECT *, {{ UNIT_EVENT_KEY }} AS copy
 FROM unit_events ANTI JOIN versions USING (kind, event, unit_id, event_id)
 UNION ALL
-SELECT * EXCLUDE (table_hash, id_scope, recency, inserted_unit, row_table)
+SELECT * EXCLUDE (table_hash, id_scope, recency, inserted_unit, row_table), {{ UNIT_EVENT_KEY }}
 FROM with_tables
 QUALIFY "values"['evidence.deleted'] IS NULL
     AND 1 = row_number() OVER (PARTITION BY kind, event, event_id, id_scope, row_table ORDER BY recency DESC);
+
+-- A row is such an event that no correction replaces.
+CREATE VIEW source.current_unit_events WITH (defer_binding) AS
+FROM source.corrected('source.unit_records', NULL, map_entries("values"));
 
 -- Formats 1 and 2 stored no duplicate key. records.py sets this to false if the lake has no events in those formats.
 CREATE MACRO source.may_lack_keys() AS true;
@@ -169,13 +178,14 @@ WITH copies AS (
     WHERE fate <> 'joined'
 ),
 with_flag AS (
+    SELECT * REPLACE (coalesce(corrected_values, "values") AS "values", coalesce(corrected_attributes, attributes) AS attributes)
     FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
-    WHERE is_surplus IS NULL  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
+    WHERE is_surplus IS NOT TRUE  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
 ),
 without_flag AS (
     SELECT *, 'by_unit' AS fate
     FROM source.current_unit_events
-    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, {{ UNIT_EVENT_KEY }} ORDER BY {{ UNIT_EVENT_ORDER }})
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, copy ORDER BY {{ UNIT_EVENT_ORDER }})
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,

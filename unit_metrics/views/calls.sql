@@ -10,6 +10,10 @@ FROM source.records
 WHERE flag_key = {{ flag_key | literal }} AND kind = '{{ kind }}' AND (hash(unit_id) >> 32) % {{ units.of }} = {{ units.number }}
     AND event_time >= make_timestamptz({{ outcomes_since if kind == "outcome" else 0 }});
 
+{% if kind == "outcome" %}
+CREATE OR REPLACE TEMP TABLE flag_outcomes AS FROM source.corrected('flag_outcomes', {{ flag_key | literal }}, "values");
+{% endif %}
+
 -- Keep only the first copy of each event.
 DELETE FROM flag_{{ kind }}s WHERE rowid IN (
     SELECT rowid
@@ -39,7 +43,7 @@ WITH without_flag AS (
     SELECT unit_id, event, event_time, map_entries("values") AS "values"
     FROM source.current_unit_events
     WHERE kind = 'outcome' AND list_contains({{ metric_events | texts }}, event) AND event_time >= make_timestamptz({{ outcomes_since }})
-    QUALIFY row_number() OVER (PARTITION BY unit_id, {{ UNIT_EVENT_KEY }} ORDER BY {{ UNIT_EVENT_ORDER }}) = 1
+    QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY {{ UNIT_EVENT_ORDER }}) = 1
 )
 SELECT without_flag.*, call_starts.variation
 FROM without_flag

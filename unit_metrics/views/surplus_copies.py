@@ -2,6 +2,9 @@
 
 A copy may be on any day, so a query reads the IDs of all events, one part of the lake at a time. It keeps eight bytes
 of each event. Only the few events whose hash repeats are read again and ranked, and only on their days.
+
+If a correction has another time or ID than its original, the original's row stays, and gets the corrected values from
+here. Changing the correction's time instead would keep a query's filter on time from skipping files.
 """
 
 # ruff: noqa: S608 - SQL is composed of numbers, and of texts that `literal` escaped
@@ -19,6 +22,7 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
 from contracts.durations import DAY
+from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import equals_neighbour
 from sinks.query_streams import stream_batches
 from sinks.snapshot import group_partitions
@@ -39,12 +43,21 @@ ROWS_PER_PASS: Final = 50_000_000
 _SCHEMA: Final = pa.schema(
     dict.fromkeys(["flag_key", "unit_id", "topic"], pa.string())
     | {"generation": pa.int32(), "offset": pa.int64(), "is_surplus": pa.bool_()}
+    | {"corrected_values": pa.map_(pa.string(), pa.float64())}
+    | {"corrected_attributes": pa.map_(pa.string(), pa.string())}
 )
 
 _DAY_BITS: Final = 8
 """A key is the hash of an event, followed by this many of the last bits of its day's number."""
 _DAY_MASK: Final = 2**_DAY_BITS - 1
-_HASH: Final = f"hash(flag_key, unit_id, copy) >> {_DAY_BITS}"
+_HASH: Final = f"""
+    hash(flag_key, unit_id, CASE
+        WHEN event_id IS NOT NULL THEN hash(kind, source.sent_id(event_id))
+        WHEN kind = 'outcome' AND getvariable('has_version_without_id') THEN hash(event)
+        ELSE copy
+    END) >> {_DAY_BITS}
+"""
+"""Equal for an event's copies and corrections."""
 
 
 def create_surplus_copies(connection: duckdb.DuckDBPyConnection, lake: LakePart, progress: Progress) -> None:
@@ -75,6 +88,13 @@ def _read(lake: LakePart, progress: Progress, _: Sequence[str], condition: pc.Ex
 
 
 def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iterator[pa.RecordBatch]:
+    connection.execute(f"""
+        SET VARIABLE has_version_without_id = EXISTS (
+            FROM source.records
+            WHERE {condition} AND kind = 'outcome' AND event_id IS NULL
+                AND source.value_of("values", '{VERSION_MARKER}') IS NOT NULL
+        )
+    """)
     hashes, days = _find_repeated(connection, condition)
     if not days:
         return
@@ -84,10 +104,29 @@ def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iter
         f"dated_at >= make_timestamptz({day * DAY}) AND dated_at < make_timestamptz({(day + 1) * DAY})" for day in days
     )
     surplus = connection.sql(f"""
-        SELECT flag_key, unit_id, topic, generation, "offset", true AS is_surplus
-        FROM source.records
-        WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({_HASH}) IN (FROM repeated)
-        QUALIFY 1 < row_number() OVER (PARTITION BY flag_key, unit_id, copy ORDER BY {COPY_ORDER})
+        WITH copies AS MATERIALIZED (
+            SELECT
+                flag_key, unit_id, kind, event, event_id, event_time, copy, checksum, topic, generation, "offset",
+                "values", attributes
+            FROM source.records
+            WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({_HASH}) IN (FROM repeated)
+        ),
+        counted AS (
+            FROM source.corrected('copies', flag_key, "values")
+            QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id, copy ORDER BY {COPY_ORDER})
+        ),
+        judged AS (
+            SELECT
+                flag_key, unit_id, copies.topic, copies.generation, copies."offset",
+                copies.generation = counted.generation AND copies."offset" = counted."offset" AS is_counted,
+                counted.kind IS NULL OR 1 < row_number() OVER (
+                    PARTITION BY flag_key, unit_id, copy ORDER BY is_counted DESC NULLS LAST, copies."offset"
+                ) AS is_surplus,
+                map_from_entries(counted."values") AS corrected_values,
+                map_from_entries(counted.attributes) AS corrected_attributes
+            FROM copies LEFT JOIN counted USING (flag_key, unit_id, copy, event, event_time)
+        )
+        SELECT * EXCLUDE (is_counted) FROM judged WHERE is_surplus OR NOT is_counted
     """)
     yield from (rows.cast(_SCHEMA) for rows in stream_batches(surplus, BATCH_ROWS))
 

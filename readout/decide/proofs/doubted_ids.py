@@ -21,7 +21,12 @@ from readout.statistics import CANARY_HARM_LEVEL
 _MAX_SHOWN_LENGTH: Final = 60  # characters of an ID
 _LENIENT: Final = ComparisonCriteria(CANARY_HARM_LEVEL)
 
-_CAUSES: Final = {"eventId": "shared_event_id", "userRequestId": "shared_request_id", "traceId": "shared_trace"}
+_CAUSES: Final = {
+    "eventId": "shared_event_id",
+    "userRequestId": "shared_request_id",
+    "traceId": "shared_trace",
+    "version": "shared_event_id",
+}
 
 
 class _ChangedResult(NamedTuple):
@@ -94,6 +99,8 @@ def _describe(doubted: DoubtedIds) -> str:
     where = f"{doubted.field}, such as {example!r} of {unit_id!r}"
     if doubted.field == "eventId":
         return f"Different events have the same {where}"
+    if doubted.field == "version":
+        return f"Corrections without a unique eventId are left out, such as one of {unit_id!r}"
     return f"{count_of(doubted.count, 'request')} may be several requests with the same {where}"
 
 

@@ -1,10 +1,17 @@
 -- A row is a record of the unit $unit, from the table that has it.
-WITH counted AS (
-    -- A row is the copy that counts of an event with a flag.
-    SELECT hash(generation, topic, "offset")
-    FROM source.records
-    WHERE unit_id = $unit
+WITH with_flag AS (
+    FROM source.records WHERE unit_id = $unit
+),
+counted AS (
+    -- A row is the copy of an event that counts, with the time at which it counts.
+    SELECT generation, topic, "offset", event_time AS counted_at, checksum AS counted_checksum
+    FROM source.corrected('with_flag', flag_key, "values")
     QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, copy ORDER BY $copy_order)
+    UNION ALL
+    SELECT generation, topic, "offset", event_time, (hash(unit_id, copy) >> 33)::INTEGER
+    FROM source.current_unit_events
+    WHERE unit_id = $unit
+    QUALIFY 1 = row_number() OVER (PARTITION BY copy ORDER BY $unit_event_order)
 ),
 unit_records AS (
     SELECT
@@ -34,16 +41,9 @@ unit_records AS (
     UNION ALL BY NAME
     SELECT
         'by_unit' AS fate, topic, partition, "offset", event_time AS time, kind, event, "values", guardrail, severity,
-        confirmed, attributes,
-        NOT is_current OR row_number() OVER (PARTITION BY is_current, $unit_event_key ORDER BY $unit_event_order) > 1 AS is_copy,
-        (hash(unit_id, $unit_event_key) >> 33)::INTEGER AS flagless_checksum
-    FROM (
-        SELECT *, hash(generation, topic, "offset") IN (
-            SELECT hash(generation, topic, "offset") FROM source.current_unit_events WHERE unit_id = $unit
-        ) AS is_current
-        FROM unit_events
-        WHERE unit_id = $unit
-    )
+        confirmed, attributes, generation
+    FROM unit_events
+    WHERE unit_id = $unit
     UNION ALL BY NAME
     SELECT 'refused' AS fate, reason, topic, partition, "offset", record_time AS time, flag_key, variation
     FROM refused
@@ -52,10 +52,10 @@ unit_records AS (
 judged AS (
     -- Metrics read only the first copy of an event.
     SELECT
-        *,
-        coalesce(checksum, flagless_checksum, 0) AS tiebreak,  -- as in unit_metrics/lake/metrics.sql
-        coalesce(NOT is_copy, hash(generation, topic, "offset") IN (FROM counted)) AS is_counted
-    FROM unit_records
+        unit_records.* REPLACE (coalesce(counted_at, time) AS time),
+        coalesce(checksum, counted_checksum, 0) AS tiebreak,  -- as in unit_metrics/lake/metrics.sql
+        counted_at IS NOT NULL AS is_counted
+    FROM unit_records LEFT JOIN counted USING (generation, topic, "offset")
 )
 SELECT judged.* REPLACE (coalesce(judged.kind, topics.kind) AS kind)
 FROM judged

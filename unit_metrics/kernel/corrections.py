@@ -1,0 +1,127 @@
+"""Matches corrections with their originals, before duplicates are dropped. `lake/corrections.sql` does so in SQL.
+
+A unit's outcomes with one name and ID have one *subject*. Those with its lowest version are *originals*, and the others
+are *corrections*. A correction replaces the latest original up to its own time, and counts at that original's time.
+
+A number in `event_id` may name a concert, and an outcome may have no ID, so a subject can have different originals. A
+correction then needs the time of exactly one of them; a number may also have only one original. Otherwise the
+correction is *unmatched*, and does not count.
+"""
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from contracts.durations import Duration
+from contracts.wire.markers import OWN_TIME_MARKERS
+from contracts.wire.numeric_ids import CONTENT_SUFFIX
+from sinks.formats.arrays import Booleans, Integers, is_run_start
+from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set, min_by_group, unit_time_keys
+
+_HAS_ID: Final = 1
+"""The last bit of a subject."""
+_RANK_OF_ZERO: Final = 1
+"""What `rank_versions` makes of version 0."""
+
+
+class Corrected(NamedTuple):
+    """What each outcome counts as."""
+
+    copy: Integers
+    time: Integers
+    """A correction has both from its original; an unmatched correction from the nearest original."""
+    is_replaced: Booleans
+    is_unmatched: Booleans
+
+    @property
+    def counts(self) -> Booleans:
+        return ~self.is_replaced & ~self.is_unmatched
+
+
+class Versions(NamedTuple):
+    """Outcomes with their copies and corrections."""
+
+    subject: Integers
+    """From `hash_subjects`; 0 for a row that takes no part."""
+    version: Integers
+    """From `rank_versions`."""
+    copy: Integers
+    """Equal for the retries of a record."""
+    time: Integers
+    has_flag: Booleans
+
+    def correct(self, within: Duration) -> Corrected:
+        """Apply the corrections. Copies of an original that are at least `within` µs apart are separate events."""
+        takes_part = np.not_equal(self.subject, 0)
+        versioned_subjects = pa.array(self.subject[takes_part & (self.version > 0)])
+        rows = np.flatnonzero(is_set(pc.is_in(self.subject, versioned_subjects)))
+
+        result = Corrected(self.copy.copy(), self.time.copy(), np.zeros_like(takes_part), np.zeros_like(takes_part))
+        if len(rows):
+            changes = _correct(Versions._make(column[rows] for column in self), within)
+            for column, changed in zip(result, changes, strict=True):
+                column[rows] = changed
+        return result
+
+
+def hash_subjects(event_ids: pa.Array | pa.ChunkedArray, scope: Integers) -> Integers:
+    """Return the subject of each outcome. `scope` is a hash of its unit and name, and of whether it has a flag."""
+    ids = event_ids.cast(pa.string())
+    if pc.any(pc.match_substring(ids, "~")).as_py():
+        ids = pc.replace_substring_regex(ids, CONTENT_SUFFIX, "")
+    return hash_rows(hash_texts(ids), scope) & ~_HAS_ID | is_set(ids.is_valid())
+
+
+def has_own_time(read_marker: Callable[[str], Floats]) -> Booleans:
+    """Return which outcomes are changes from the relay, which take no part."""
+    return np.asarray(np.logical_or.reduce([~np.isnan(read_marker(marker)) for marker in OWN_TIME_MARKERS]))
+
+
+def _correct(rows: Versions, within: Duration) -> Corrected:
+    count = len(rows.time)
+    _, subject = np.unique(rows.subject, return_inverse=True)
+    has_id = rows.subject & _HAS_ID > 0
+    lowest = min_by_group(rows.version, subject, count)[subject]
+    # Without IDs, a service may send the current time as the version of every outcome.
+    is_correction = (rows.version > lowest) & (has_id | (lowest <= _RANK_OF_ZERO))
+
+    originals = np.flatnonzero(~is_correction)
+    originals = originals[np.lexsort([rows.copy[originals], rows.time[originals], subject[originals]])]
+    keys = unit_time_keys(subject[originals], rows.time[originals])
+    wanted = unit_time_keys(subject, rows.time)
+    first = np.searchsorted(subject[originals], subject)
+    nearest_key = keys[np.maximum(np.searchsorted(keys, wanted, side="right") - 1, first)]
+    nearest = np.searchsorted(keys, nearest_key, side="right") - 1
+
+    # The candidates are the originals of the same time, or else all up to the nearest. They must be copies of one.
+    has_same_time = nearest_key == wanted
+    first_candidate = np.where(has_same_time, np.searchsorted(keys, wanted), first)
+    run_of_copies = np.cumsum(is_run_start(rows.copy[originals]))
+    is_certain = (run_of_copies[first_candidate] == run_of_copies[nearest]) & (has_id | has_same_time)
+    is_unmatched = is_correction & ~is_certain
+
+    original = np.where(is_correction, originals[nearest], np.arange(count))
+    event = _find_earliest_copies(rows, originals, within)[original]
+    highest = -min_by_group(-rows.version[~is_unmatched], event[~is_unmatched], count)[event]
+    # Without a flag, the last copy of a version counts, so it needs the first copy's time too.
+    is_moved = is_correction | (~rows.has_flag & (rows.version > 0))
+    return Corrected(
+        copy=rows.copy[event],
+        time=np.where(is_moved, rows.time[event], rows.time),
+        is_replaced=(rows.version < highest) & ~is_unmatched,
+        is_unmatched=is_unmatched,
+    )
+
+
+def _find_earliest_copies(rows: Versions, originals: Integers, within: Duration) -> Integers:
+    """Return at the row of each original the row of its event's earliest copy."""
+    order = originals[np.lexsort([rows.time[originals], rows.copy[originals], rows.subject[originals]])]
+    follows_gap = np.diff(rows.time[order], prepend=0) >= within
+    starts_event = is_run_start(rows.subject[order], rows.copy[order]) | follows_gap
+
+    earliest = np.zeros(len(rows.time), np.int64)
+    earliest[order] = order[starts_event][np.cumsum(starts_event) - 1]
+    return earliest
