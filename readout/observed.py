@@ -258,6 +258,10 @@ class DoubtedIds:
     unit_id: str
     """The unit that has the example."""
 
+    @property
+    def drops_events(self) -> bool:
+        return self.field in {"eventId", "version"}
+
 
 @dataclass(frozen=True, slots=True)
 class CovariateImbalance:

@@ -78,19 +78,19 @@ spec:
             - configMapRef: {name: evidence}
             - secretRef: {name: evidence, optional: true}
           env:
-            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 8GiB} # the cache of the bucket takes up to 4Gi more
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 5GiB} # the cache of the bucket takes up to 4Gi more
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: "1", memory: 2Gi, ephemeral-storage: 13Gi}
+            requests: {cpu: "1", memory: 2Gi, ephemeral-storage: 10Gi}
             limits: {memory: 2Gi}
           volumeMounts:
             - {name: scratch, mountPath: /tmp}
       volumes:
         - name: scratch
-          emptyDir: {sizeLimit: 13Gi}
+          emptyDir: {sizeLimit: 10Gi}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

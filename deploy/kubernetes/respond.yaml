@@ -29,9 +29,9 @@ spec:
           env:
             - name: EVIDENCE_WEB_HOST
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            # At 200 events per second, a readout of four weeks then reads each partition once. A lower limit is slower.
+            # GKE Autopilot allows a pod 10Gi. Elsewhere, 8GiB speeds up a readout of four weeks at 200 events per second.
             # The cache of the bucket takes up to 4Gi more.
-            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 8GiB}
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 5GiB}
           ports:
             - {name: web, containerPort: 6064}
           startupProbe:
@@ -46,7 +46,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 200m, memory: 512Mi, ephemeral-storage: 13Gi}
+            requests: {cpu: 200m, memory: 512Mi, ephemeral-storage: 10Gi}
             limits: {memory: 3Gi} # with less, a readout uses fewer threads; 512Mi without readouts
           volumeMounts:
             - {name: flags, mountPath: /flags}
@@ -55,4 +55,4 @@ spec:
         - name: flags
           configMap: {name: evidence-flags}
         - name: scratch
-          emptyDir: {sizeLimit: 13Gi}
+          emptyDir: {sizeLimit: 10Gi}

@@ -29,7 +29,7 @@ spec:
               valueFrom: {secretKeyRef: {name: evidence-serve, key: password}}
             - {name: EVIDENCE_LOG_FORMAT, value: json}
             # A full volume would evict the pod. It holds two readouts, and up to 4Gi of cache.
-            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 3GiB}
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 2560MiB}
           ports:
             - {name: http, containerPort: 8080}
           livenessProbe:
@@ -44,13 +44,13 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources: # two readouts can run at a time; if memory runs out, the larger is aborted
-            requests: {cpu: 500m, memory: 2Gi, ephemeral-storage: 11Gi}
+            requests: {cpu: 500m, memory: 2Gi, ephemeral-storage: 10Gi}
             limits: {memory: 5Gi}
           volumeMounts:
             - {name: scratch, mountPath: /tmp}
       volumes:
         - name: scratch
-          emptyDir: {sizeLimit: 11Gi}
+          emptyDir: {sizeLimit: 10Gi}
 ---
 apiVersion: v1
 kind: Service

@@ -28,6 +28,7 @@ from pipeline.runtime.kafka.topic_checks import TopicProblem
 from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
+from sinks.formats.arrays import id_lookup
 from sinks.replay_ledger import replayed_or_dismissed
 from sinks.storage import Storage
 from unit_metrics.history.retention_needs import RetentionShortfall
@@ -301,7 +302,7 @@ class FlagSample:
         if metric.unit is None:
             return set(self.first_exposures)
         exposures = self.rows.filter(pc.equal(self.rows["kind"], "exposure"))
-        return set(pc.map_lookup(exposures["attributes"], metric.unit, "first").drop_null().to_pylist())
+        return set(id_lookup(exposures["attributes"], metric.unit).drop_null().to_pylist())
 
     def with_flag(self, metric: Metric) -> Sequence[SampledEvent]:
         """Return the flag's events of the kind that a metric reads."""

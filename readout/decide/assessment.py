@@ -15,6 +15,7 @@ from readout.decide.checks import exposed_unequally, refused_unequally
 from readout.decide.comparison import ComparisonCriteria, compare, has_enough_values
 from readout.decide.forecast import SampleSizeForecast
 from readout.decide.objections import ReleaseObjection
+from readout.decide.omissions import find_events_sent_for_no
 from readout.decide.remedies import suggest_remedy
 from readout.decide.rows import metric_row, segment_row
 from readout.decide.verdicts import MetricVerdict, VerdictContext, judge
@@ -94,8 +95,8 @@ class CandidateAssessment:
 
     @property
     def dropped_events(self) -> int:
-        """How many events were dropped as duplicates, although they differ from the event with their ID."""
-        return sum(doubted.count for doubted in self.stats.doubted_ids if doubted.field == "eventId")
+        """How many different events were dropped as duplicates, or as corrections of an uncertain original."""
+        return sum(doubted.count for doubted in self.stats.doubted_ids if doubted.drops_events)
 
     @property
     def unexposed(self) -> ControlAndCandidate[int]:
@@ -193,6 +194,7 @@ class CandidateAssessment:
             is_comparable=self.is_comparable,
             has_minimum_units=self.unit_deficit is None,
             is_guessed=imported is not None and bool(imported.open_questions),
+            sent_for_no=find_events_sent_for_no(self.contract.all_metrics, self.stats.metrics),
         )
 
     def row(self, metric: Metric | RatioMetric) -> MetricRow:

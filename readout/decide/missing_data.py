@@ -85,6 +85,8 @@ class MissingData:
     shares: DataShares
     bounds: _Bounds
     """For the value of the incomplete variation."""
+    selection_bias: float = math.inf
+    """For `ids`: by how much it may flatter the candidate that other people have an ID."""
 
     @property
     def pauses_release(self) -> bool:
@@ -96,7 +98,7 @@ class MissingData:
     def max_favourable_bias(self, goal: str) -> float:
         """Return by how much the missing data may make the candidate look better than it is."""
         if self.kind == "ids":
-            return math.inf
+            return self.selection_bias
         return self.bounds.down if self._higher_favours_candidate(goal) else self.bounds.up
 
     def max_adverse_bias(self, goal: str) -> float:
@@ -161,14 +163,40 @@ class _CompletenessCheck:
     def _check_ids(self) -> Iterator[MissingData]:
         """Look for assigned units that do not name the metric's unit, such as their customer.
 
-        The variations then compare different kinds of people, so no gain is large enough for a good verdict. For
-        example, a candidate that deters all but the keenest visitors from signing up has more revenue per account.
+        The variations then compare different kinds of people. For example, a candidate that deters all but the keenest
+        visitors from signing up has more revenue per account.
         """
         with_id, units = self.sample.identified
         reference_with_id, reference_units = self.reference.identified
         shares = DataShares(with_id / max(units, 1), reference_with_id / max(reference_units, 1))
         if shares.gap > 0 and proportions_differ([with_id, reference_with_id], [units, reference_units], self.alpha):
-            yield self._report("ids", shares, self._bound_missing_units(shares.missing))
+            missing = self._report("ids", shares, self._bound_missing_units(shares.missing))
+            yield missing if self.is_candidate else replace(missing, selection_bias=self._bound_extra_ids(shares))
+
+    def _bound_extra_ids(self, shares: DataShares) -> float:
+        """Return by how much a candidate may be flattered by having more accounts than control.
+
+        More accounts, each with more revenue, are more revenue per visitor, whoever the additional people are. But they
+        may dilute a cost: with 25% more accounts, a mean of 8 may be 10 among the accounts that control has too.
+        """
+        metric = self.metric
+        control = self.sample
+        candidate = self.reference
+        if not isinstance(metric, Metric) or metric.quantile or metric.per_call:
+            return math.inf
+        if candidate.summary is None or not shares.actual or control.may_be_negative or candidate.may_be_negative:
+            return math.inf
+
+        control_ids, control_visitors = control.identified
+        candidate_ids, candidate_visitors = candidate.identified
+        if metric.goal == "increase":
+            is_total = metric.missing == 0 or aggregate_traits(metric.aggregate).reduction.trend == "rises"
+            has_more_accounts = candidate.units / candidate_visitors >= control.units / control_visitors
+            return 0.0 if is_total and has_more_accounts else math.inf
+
+        relative_error = math.sqrt((1 - shares.actual) / control_ids + (1 - shares.expected) / candidate_ids)
+        max_growth = shares.expected / shares.actual * (1 + WORST_CASE_DEVIATIONS * relative_error)
+        return candidate.summary.value * (max_growth - 1)
 
     def _check_values(self) -> Iterator[MissingData]:
         """Look for units without a value.

@@ -7,7 +7,7 @@ the absent values as 0 would make the candidate worse by more than the margin.
 A service may also leave out the whole event: one that is sent only on a purchase shows 10% and 8% of buyers as 100%.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -19,7 +19,7 @@ from readout.decide.comparison import MetricComparison
 from readout.decide.optional_values import response_rates
 from readout.observed import FieldUse, MetricStats, SamplePair
 from readout.statistics import proportions_differ
-from readout.thresholds import COMPLETE_SHARE, MIN_UNITS_FOR_ABSENCE
+from readout.thresholds import COMPLETE_SHARE, EXPECTED_SHARE, MIN_UNITS_FOR_ABSENCE
 
 _MAX_IGNORED_SHARE: Final = 1 - COMPLETE_SHARE
 _UNITS_OF_TIME: Final = frozenset({"ms", "s", "min", "h"})
@@ -85,13 +85,46 @@ class Omission:
         return loss > comparison.margin.in_unit_of(control)
 
 
-def find_only_answer(metric: Metric | RatioMetric, stats: MetricStats, pair: SamplePair) -> int | None:
+def find_events_sent_for_no(
+    metrics: Iterable[Metric | RatioMetric], stats: Mapping[str, MetricStats]
+) -> frozenset[str | None]:
+    """Return the names of the outcomes from which a metric reads both answers, as `solved` does from `task_done`.
+
+    If few units have the event, that metric must be a success that decides. A purchase with `gift: false` is a yes.
+    """
+    names = set()
+    for metric in metrics:
+        is_deciding_success = metric.role == "primary" or (metric.role == "guardrail" and metric.goal == "increase")
+        pair = stats[metric.name].overall
+        is_common = all(sample.units_with_rows >= EXPECTED_SHARE * sample.units for sample in pair)
+        if (is_deciding_success or is_common) and _reads_both_answers(metric.parts[0], stats[metric.name]):
+            names.add(metric.parts[0].event)
+    return frozenset(names)
+
+
+def _reads_both_answers(metric: Metric, stats: MetricStats) -> bool:
+    if metric.reads != "outcome" or metric.table:
+        return False
+    if uses := stats.field_use.get(metric.name):
+        return any(use.with_zero and use.with_one for use in uses)
+
+    filters_on_answer = any(condition.numbers in {(0,), (1,)} for condition in metric.where)
+    reads_answer = metric.kind == "proportion" if metric.field else filters_on_answer
+    return reads_answer and any(0 < sample.units_with_zero < sample.units_with_rows for sample in stats.overall)
+
+
+def find_only_answer(
+    metric: Metric | RatioMetric, stats: MetricStats, pair: SamplePair, sent_for_no: Collection[str | None]
+) -> int | None:
     """Return 1 if the metric's event seems to be sent only for a yes, and 0 if only for a no, and the metric misses it.
 
     All values are then the same, and units without a failed request have none. A sampled check that always passes
     looks the same, unless the flag file declares it optional. A check that never finds harm is not in doubt.
     """
     part = metric.parts[0]
+    if part.reads == "outcome" and part.event in sent_for_no:
+        return None
+
     is_incomplete = any(
         sample.summary and min(rate, sample.units_with_rows / sample.units) + sample.failed_share < COMPLETE_SHARE
         for sample, rate in zip(pair, response_rates(pair), strict=True)

@@ -64,6 +64,8 @@ class VerdictContext:
     """Whether an import has guessed which variation is control, or what a metric means."""
     has_dropped_events: bool = False
     """Whether different events were dropped as duplicates."""
+    sent_for_no: frozenset[str | None] = frozenset()
+    """The names of the outcomes that are sent for both answers."""
 
 
 class MetricVerdict(NamedTuple):
@@ -226,9 +228,13 @@ class _Analysis:
         """Return `unfit` if one variation lacks so many values that more units would not settle the metric.
 
         `better` and `as_good` are not overruled, because the comparison already assumed the worst case for these
-        values.
+        values. Missing IDs that may flatter the candidate allow only `better`.
         """
         comparison = self._comparison
+        if comparison.finding == "as_good":
+            for missing in comparison.missing_data:
+                if missing.kind == "ids" and missing.max_favourable_bias(self.metric.goal):
+                    return MetricVerdict("unfit", "shortfall", comparison, missing_data=missing)
         if comparison.finding in GOOD_VERDICTS:
             return None
 
@@ -321,7 +327,7 @@ class _Analysis:
 
     @cached_property
     def _only_answer(self) -> int | None:
-        return find_only_answer(self.metric, self.stats, self.pair)
+        return find_only_answer(self.metric, self.stats, self.pair, self.context.sent_for_no)
 
     @cached_property
     def _recount(self) -> MetricComparison | None:

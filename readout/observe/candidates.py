@@ -99,7 +99,7 @@ class CandidateReader:
             return stats
 
         readers = [recount]
-        if any(doubted.field == "eventId" for doubted in doubted_ids):
+        if any(doubted.drops_events for doubted in doubted_ids):
             readers += [replace(recount, scope=scope, _measurements={}) for scope in COPY_SCOPES]
 
         metric_stats = dict(stats.metrics)

@@ -30,7 +30,7 @@ from sinks.formats.arrays import to_microseconds
 from sinks.snapshot import list_snapshot, take_snapshot
 from sinks.storage import location_of, open_storage
 from sinks.time_selection import TimeSelection
-from unit_metrics.history.stored_fields import find_stored_since
+from unit_metrics.history.stored_fields import find_stored_since, has_added_fields
 from unit_metrics.kernel.arrays import hash_texts
 from unit_metrics.kernel.spans import TimeSpan
 from unit_metrics.lake.batches import filter_batch
@@ -113,6 +113,9 @@ def _find_starts(files: LakePart, detectors: Sequence[Detector[Any]]) -> dict[st
     """Return by rule since when the lake has all fields of its metric. Earlier events would seem to lack them."""
     rules = [rule for rule in detectors if isinstance(rule, MetricThresholdDetector | ControlComparisonDetector)]
     metrics = {part.name: part for rule in rules for part in rule.metric.parts}
+    if not has_added_fields(metrics.values(), files.snapshot.contracts):
+        return {}
+
     with SnapshotReader.open(files, LocalEngine) as reader:
         stored_since = find_stored_since(reader, files.snapshot.contracts, metrics)
     return {rule.key: max(stored_since.get(part.name, 0) for part in rule.metric.parts) for rule in rules}

@@ -1,14 +1,14 @@
 """Keeps a rule from judging events whose texts workers did not store.
 
 For example, a new rule counts tickets with `where: {status: {not: solved}}`. All earlier tickets would match, and the
-rule would fire at once. `unit_metrics.history.stored_fields` has the equivalent for readouts.
+rule would fire at once.
 """
 
 from typing import Any
 
 import pyarrow as pa
 
-from contracts.metrics.traits import custom_conditions
+from contracts.metrics.added_fields import find_added_fields
 from signals.rules.against_control import ControlComparisonDetector
 from signals.rules.detector import Detector
 from signals.rules.metric_threshold import MetricThresholdDetector
@@ -23,13 +23,12 @@ def with_stored_texts(detector: Detector[Any], events: pa.Table, contracts: Cont
     """
     if not isinstance(detector, MetricThresholdDetector | ControlComparisonDetector):
         return events
-    conditions = (condition for part in detector.metric.parts for condition in custom_conditions(part))
-    fields = {condition.field for condition in conditions if condition.texts or not condition.numbers}
-    if not fields or "contract_version" not in events.column_names:
+    parts = [part for part in detector.metric.parts if part.where]
+    if not parts or "contract_version" not in events.column_names:
         return events
 
-    def names_fields(version: str) -> bool:
-        contract = contracts.load(version)
-        return fields <= contract.named_fields.union(contract.attributes or ())
+    def stores_fields(version: str) -> bool:
+        versions = [contracts.load(version)]
+        return all(field.is_always_stored for part in parts for field in find_added_fields(part, versions))
 
-    return events.filter(pa.array(DictionaryColumn.encode(events["contract_version"]).where(names_fields)))
+    return events.filter(pa.array(DictionaryColumn.encode(events["contract_version"]).where(stores_fields)))

@@ -47,6 +47,11 @@ def documents(text: str) -> Iterator[dict[str, Any]]:
     yield from yaml.safe_load_all(text)
 
 
+def test_no_pod_asks_for_more_disk_than_gke_autopilot_allows(manifests: Path) -> None:
+    text = "".join(path.read_text() for path in manifests.glob("*.yaml"))
+    assert max(map(int, re.findall(r"(?:ephemeral-storage|sizeLimit): (\d+)Gi", text))) <= 10
+
+
 @pytest.mark.slow
 def test_manifests_are_valid(resources: dict[str, Any]) -> None:
     for resource in resources.values():

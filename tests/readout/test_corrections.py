@@ -22,10 +22,10 @@ class JudgedPlay(Play):
         for task in self.tasks:
             self.expose(*task)
 
-    def score(self, candidate, *, count=None, delay=MINUTE, version=None):
+    def score(self, candidate, *, count=None, delay=MINUTE, version=None, event_id="score"):
         for number, (day, unit, variation) in enumerate(self.tasks[:count]):
             solved = number % 20 < 20 * (candidate if variation == "candidate" else 0.6)
-            fields = {"event": "done", "eventId": "score", "solved": solved, VERSION_MARKER: version}
+            fields = {"event": "done", "eventId": event_id, "solved": solved, VERSION_MARKER: version}
             self.send("outcomes", day + delay, unit, variation if self.has_flag else None, **fields)
 
 
@@ -78,4 +78,24 @@ def test_retries_and_a_few_differing_copies_hold_nothing_back(tmp_path):
     play.score(0.8)
     play.score(0.8)
     play.score(0, count=30)
+    assert play.read().next_step == "expand"
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+def test_a_correction_of_an_uncertain_original_is_left_out_and_holds_a_win(tmp_path, has_flag):
+    play = JudgedPlay(tmp_path, has_flag=has_flag)
+    play.score(0.9, event_id=None)
+    play.score(0.55, event_id=None, version=1, delay=2)
+    result = play.read()
+    assert row(result).value == pytest.approx(0.9, abs=0.03)
+    assert (result.next_step != "expand", row(result).cause) == (True, "doubted_ids")
+    assert "Corrections without a unique eventId are left out" in said(result)
+    assert "no record is missing" not in str(result.proofs)
+
+
+def test_a_follow_up_without_the_field_contradicts_nothing(tmp_path):
+    play = JudgedPlay(tmp_path)
+    play.score(0.8)
+    for day, unit, variation in play.tasks:
+        play.send("outcomes", day + 5 * MINUTE, unit, variation, event="done", eventId="score", archived=True)
     assert play.read().next_step == "expand"

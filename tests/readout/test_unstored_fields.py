@@ -25,7 +25,6 @@ UNSTORED = {
     "mixed": happened(code={"not": "timeout"}),
     "flagless": happened("billed", status={"not": "escalated"}),
     "unlisted": happened(team={"not": "humans"}),
-    "defaulted": metric("mapped", "proportion", "last", "increase", event="closed", default=1),
 }
 STORED = {
     "number": happened(escalated={"not": True}),
@@ -58,7 +57,7 @@ def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_
     assert "UTC: the field status was not stored" in said(result)
     assert [undecided.known for undecided in undecided_metrics(result)] == ["once units have values"]
 
-    serve(play, 2, mapped=False)
+    serve(play, 2)
     result = play.read()
     assert row(result, "negated").verdict == "worse"
     for name in UNSTORED | STORED:
@@ -67,6 +66,21 @@ def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_
 
     for view in ("units_route", "comparison_route"):
         assert play.ask(f"SELECT count(negated), count(number) FROM {view} WHERE unit_id LIKE '0-%'") == [(0, 400)]
+
+
+def test_a_boolean_that_no_earlier_event_has_is_known_unless_it_is_sent_as_text(tmp_path):
+    play = Play(tmp_path)
+    serve(play, 0, reopened="on")
+    added = {
+        "real": happened(synthetic={"not": True}),
+        "defaulted": metric("synthetic", "proportion", "last", "decrease", event="closed", default=0),
+        "worded": happened(reopened={"not": True}),
+    }
+    play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=[])
+    serve(play, 2, synthetic=True, reopened="on")
+    result = play.read()
+    assert [row(result, name).value for name in added] == pytest.approx([0.75, 0.25, 0.5], abs=0.02)
+    assert said(result).count("was not stored") == 1
 
 
 def test_a_stored_number_does_not_make_unstored_texts_null(tmp_path):
@@ -83,8 +97,12 @@ def test_a_stored_number_does_not_make_unstored_texts_null(tmp_path):
 def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
     play = Play(tmp_path)
     serve(play, 0)
-    rules = {name: {"metric": name, "below": 0.5, "window": "1h"} for name in ("negated", "flagless", "number")}
-    play.edit(metrics={"solved": SOLVED} | UNSTORED | STORED, guardrailMetrics=[], rollbackWhen=rules)
+    rules = {name: {"metric": name, "below": 0.5, "window": "1h"} for name in ("negated", "flagless", "number", "real")}
+    play.edit(
+        metrics={"solved": SOLVED, "real": happened(synthetic={"not": True})} | UNSTORED | STORED,
+        guardrailMetrics=[],
+        rollbackWhen=rules,
+    )
     serve(play, 2)
     play.work()
 
@@ -96,4 +114,4 @@ def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
 
     for observed in (in_worker, in_backtest):
         units = {detector.name: len(detector.units(observed[detector], 0).arrivals) for detector in detectors}
-        assert units == {"negated": 400, "flagless": 400, "number": 800}
+        assert units == {"negated": 400, "flagless": 400, "number": 800, "real": 800}

@@ -1,19 +1,20 @@
 """Finds since when the lake has the fields that a metric reads.
 
 Workers store a text only once a flag file names it. So a field that is absent from an earlier event is unknown, and
-neither `not`, `null` nor `default` may take it for absent. For example, `where: {status: {not: escalated}}` is added on
+neither `not` nor `null` may take it for absent. For example, `where: {status: {not: escalated}}` is added on
 day 5. Only the units that enter from then on have a value.
 
-Numbers and attributes are stored anyway. If an earlier event has the field in such a form, the metric lacks nothing.
-The exception is `null` on a field that also has texts: an earlier `"error": 429` was stored, but "timeout" was not.
+`find_added_fields` says which fields are stored anyway, and the lake's events can correct that in both directions. A
+field was stored if an earlier event has it as an attribute or a number. It was not if later events have a text for a
+boolean or for `null`: an earlier `"error": 429` was stored, but "timeout" was not.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from contracts.durations import Instant
 from contracts.flags import Contract, Metric
-from contracts.metrics.traits import custom_conditions
+from contracts.metrics.added_fields import AddedField, find_added_fields
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.conditions import in_entries, number_sql
 from unit_metrics.lake.templates import render
@@ -34,20 +35,8 @@ class UnstoredField(NamedTuple):
     name: str
 
 
-class AddedField(NamedTuple):
-    """A field whose absence from an event matters to a metric, and which some versions of the flag file do not name."""
-
-    name: str
-    may_be_number: bool
-    unaware: list[Contract]
-    """These versions."""
-    needs_any_text: bool = False
-    """Whether every text would count differently than an absent field, as with `null`."""
-
-
-def find_added_fields(metric: Metric, versions: Iterable[Contract]) -> list[AddedField]:
-    """Return the fields of a metric's `where` and `default` that are new to any of these versions."""
-    return [] if metric.table else [field for field in _list_fields(metric, [*versions]) if field.unaware]
+def has_added_fields(metrics: Iterable[Metric], versions: Sequence[Contract]) -> bool:
+    return any(field for metric in metrics for field in find_added_fields(metric, versions))
 
 
 def find_unstored_field(
@@ -62,7 +51,7 @@ def find_stored_since(
     reader: SnapshotReader, versions: Sequence[Contract], metrics: Mapping[str, Metric]
 ) -> dict[str, Instant]:
     """Return from when on metrics have values, if workers did not store one of their fields before."""
-    if not any(find_added_fields(metric, versions) for metric in metrics.values()):
+    if not has_added_fields(metrics.values(), versions):
         return {}
     rows = reader.undivided.query(_VERSION_SPANS, {"flag_key": versions[-1].flag_key})
     by_version = {contract.version: contract for contract in versions}
@@ -71,38 +60,27 @@ def find_stored_since(
     return {name: field.until for name, field in fields.items() if field}
 
 
-def _list_fields(metric: Metric, versions: list[Contract]) -> Iterator[AddedField]:
-    for condition in custom_conditions(metric):
-        unaware = [version for version in versions if condition.field not in version.named_fields]
-        may_be_number = len(condition.quoted_numbers) == len(condition.texts)
-        yield AddedField(condition.field, may_be_number, unaware, needs_any_text=condition.has_null)
-
-    if metric.field and metric.default is not None:
-        unaware = [version for version in versions if not _reads_field(version, metric)]
-        yield AddedField(metric.field, may_be_number=True, unaware=unaware)
-
-
-def _reads_field(version: Contract, metric: Metric) -> bool:
-    return any((other.event, other.field) == (metric.event, metric.field) for other in version.outcome_metrics)
-
-
 def _check_field(
     reader: SnapshotReader, metric: Metric, field: AddedField, used: Mapping[Contract, TimeSpan]
 ) -> UnstoredField | None:
-    """Return until when a field is unknown; None if no earlier event lacks it, or one shows that it was stored."""
+    """Return until when a field is unknown; None if no earlier event lacks it, or if it was stored."""
+    condition = field.condition
+    name = condition.field
     until = max(used[version].until for version in field.unaware)
     next_exposure = min((span.since for span in used.values() if span.until > until), default=ALL_TIME.until)
-    keeping = [version for version in field.unaware if version.attributes is None or field.name in version.attributes]
+    keeping = [version for version in field.unaware if version.attributes is None or name in version.attributes]
     query = render(
         "history/stored_fields.sql",
         metric=metric,
         field=field,
-        number=number_sql(field.name, in_entries),
+        number=number_sql(name, in_entries),
         keeping=keeping,
         edited_by=max(until, next_exposure),
     )
 
     forms = {form for (form,) in reader.query(query)}
-    is_number = "number" in forms and field.may_be_number and "later text" not in forms
-    is_stored = is_number or "attribute" in forms
-    return UnstoredField(until, field.name) if "absent" in forms and not is_stored else None
+    may_be_number = len(condition.quoted_numbers) == len(condition.texts)
+    is_number = field.is_always_stored or ("number" in forms and may_be_number)
+    needs_texts = "later text" in forms and (condition.has_null or "number" not in forms)
+    is_stored = "attribute" in forms or (is_number and not needs_texts)
+    return UnstoredField(until, name) if "absent" in forms and not is_stored else None

@@ -12,10 +12,10 @@ WITH all_events AS (
 ),
 forms AS (
     SELECT is_earlier, keeps_attribute, {{ number }} IS NOT NULL AS is_number,
-        source.value_of(attributes, {{ field.name | literal }}) IS NOT NULL AS is_text
+        source.value_of(attributes, {{ field.condition.field | literal }}) IS NOT NULL AS is_text
     FROM all_events
     WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) = {{ metric.event | literal }}
-        AND (is_earlier OR {{ field.needs_any_text }})
+        AND (is_earlier OR {{ field.condition.has_null or field.is_always_stored }})
 )
 SELECT DISTINCT CASE
     WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'later text', NULL)

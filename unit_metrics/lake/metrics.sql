@@ -93,9 +93,10 @@ SELECT
     {% endfor %}
     {% if not with_records %}
     , {{ UNIT_EVENT_ORDER }} AS arrival, event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
-    , "values"['evidence.version'] AS version, event, list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }}) AS has_own_time
+    , "values"['evidence.version'] AS version, if(kind = 'outcome', event, NULL) AS event
+    , list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }}) AS has_own_time
     {% endif %}
-FROM {{ corrected("source.unit_records", 'NULL, map_entries("values")', once_within) }}
+FROM {{ corrected("source.unit_records", 'NULL, map_entries("values")', once_within or (with_records and NEVER)) }}
 WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
 
 {{ keep_first_copy(UNIT_EVENT_ORDER, once_within) if once_within }}

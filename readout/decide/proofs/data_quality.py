@@ -100,7 +100,7 @@ def describe_omissions(assessment: CandidateAssessment) -> Iterator[str]:
         for omission in omissions:
             yield str(_omission_objection(assessment, omission, stops_rollout=False))
 
-        answer = find_only_answer(metric, stats, verdict.comparison.pair)
+        answer = find_only_answer(metric, stats, verdict.comparison.pair, assessment.subgroup_context.sent_for_no)
         if answer is not None and not omissions and verdict.comparison.has_enough:
             yield str(_only_answer_objection(assessment, metric, answer))
 

@@ -35,7 +35,9 @@ def find_time_before_lake(population: ExperimentPopulation, entered: TimeSpan) -
         return None
 
     created_at = read_creation_time(open_storage(lake.location))
-    if created_at is not None and created_at <= entered.since:  # it has waited for the traffic, as in a late deploy
+    # Workers demand that topics keep records for over a fact window. So a lake would have had the exposures just before
+    # its first one, if it began within that time: the traffic started late.
+    if created_at is not None and created_at <= entered.since + population.history.contract.window_us:
         return None
     return TimeSpan(start, start + max(delays))
 

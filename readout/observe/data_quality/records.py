@@ -116,7 +116,7 @@ def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> t
         start, end = (moment(to_datetime(time)) for time in before_lake)
         notes.append(
             f"The lake began after the test: Kafka had deleted its older records, so those from {start} to {end} UTC "
-            "may be missing. For the whole test, use the earlier lake or its backup."
+            "may be missing, if it had traffic then. For the whole test, use the earlier lake or its backup."
         )
     return replace(losses, expired=min(expired_share, 1.0), is_lake_late=before_lake is not None), notes
 

@@ -103,6 +103,7 @@ class Lab:
     storage: MemoryStorage = field(default_factory=MemoryStorage)
     contracts: tuple[Contract, ...] = field(default_factory=lambda: (contract(),))
     logs: dict[str, list[bytes | None]] = field(default_factory=lambda: {topic: [] for topic in TOPICS})
+    record_times: dict[tuple[str, int], int] = field(default_factory=dict)  # by topic and offset; otherwise NOON
     sent: list[OutgoingRecord] = field(default_factory=list)
     published: list[pa.Table] = field(default_factory=list)  # the facts of each close, once they are committed
     lateness: int = HOUR
@@ -145,7 +146,10 @@ class Lab:
         """Read up to `most` more records of a topic; `at_end` also reports the end of the topic, if it is reached."""
         start = writer.partition.next_offsets[topic]
         values = self.logs[topic][start : start + most]
-        records = [arrived(start + place, value) for place, value in enumerate(values)]
+        records = [
+            arrived(offset, value, self.record_times.get((topic, offset), NOON) // 1000)
+            for offset, value in enumerate(values, start)
+        ]
         writer.read(TOPICS[topic], records, at_end=at_end and start + len(values) == len(self.logs[topic]))
 
     def read_all(self, writer: LocalWorker) -> None:

@@ -1,0 +1,26 @@
+"""Says which fields of a metric workers may not have stored under earlier flag files, for rules and readouts."""
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from contracts.flags import Contract, Metric
+from contracts.metrics.conditions import Condition
+from contracts.metrics.traits import custom_conditions
+
+
+class AddedField(NamedTuple):
+    """A field of a metric's `where` that some versions of the flag file do not name."""
+
+    condition: Condition
+    unaware: list[Contract]
+    """These versions."""
+    is_always_stored: bool
+    """Whether the condition asks only for numbers or booleans of an outcome."""
+
+
+def find_added_fields(metric: Metric, versions: Collection[Contract]) -> Iterator[AddedField]:
+    """Yield the fields of a metric's `where` that are new to any of these versions."""
+    for condition in custom_conditions(metric):
+        if unaware := [version for version in versions if condition.field not in version.named_fields]:
+            needs_texts = bool(condition.texts) or condition.has_null
+            yield AddedField(condition, unaware, is_always_stored=metric.reads == "outcome" and not needs_texts)

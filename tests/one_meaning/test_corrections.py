@@ -1,0 +1,198 @@
+"""Each form of ID, flag, timestamp and version, as in "Correcting an outcome" of docs/publishing.md.
+
+Each cell is a user who pays 1. A second record repeats that payment, corrects it to 10, or is another payment of 100.
+"""
+# ruff: noqa: S608 - our own queries
+
+import json
+from itertools import product
+from typing import NamedTuple
+
+import numpy as np
+import pytest
+
+from contracts.durations import DAY
+from contracts.times import to_microseconds
+from contracts.wire.markers import MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
+from signals.backtest import read_history
+from signals.rules.kinds import detectors_of
+from signals.unit_values.query import UnitSelection, units_sql
+from signals.unit_values.timeline import MetricTimeline
+from tests.support.readout.releases import BEGIN, MINUTE, Play, at, metric, row
+
+pytestmark = pytest.mark.slow
+
+IDS = {  # of the first payment, and of another one
+    "text": ({"eventId": "a"}, {"eventId": "b"}),
+    "number": ({"eventId": 17}, {"eventId": 18}),
+    "row number": ({"event_id": 17}, {"event_id": 18}),
+    "concert": ({"event_id": 17}, {"event_id": 17}),
+    "Go's 0": ({"event_id": 0}, {"event_id": 0}),
+    "none": ({}, {}),
+}
+DELAYS = {"in the window": 0.25, "after the window": 2, "after all windows": 5}
+PAID = metric("amount", "mean", "sum", "increase", "1d", event="paid", missing=0)
+FIELDS = {
+    "metrics": {"paid": PAID, "longest": PAID | {"window": "3d"}},
+    "primaryMetric": "paid",
+    "guardrailMetrics": [],
+    "factWindow": "1d",
+    "rollbackWhen": {"threshold": {"metric": "paid", "above": 9, "window": "1d"}},
+}
+
+
+class Cell(NamedTuple):
+    """A user with two records."""
+
+    id: str
+    has_flag: bool
+    has_timestamp: bool
+    version: int | None
+    """Of the first record."""
+    second: str
+    delay: str
+
+    def records(self):
+        """Return the day of publication and the fields of both records."""
+        own_id, other_id = IDS[self.id]
+        later = DELAYS[self.delay]
+        first = own_id | {"amount": 1, VERSION_MARKER: self.version} | self._dated(MINUTE)
+        changes = {
+            "retry": {},
+            "correction": {"amount": 10, VERSION_MARKER: 1},
+            "another event": other_id | {"amount": 100} | self._dated(later),
+        }
+        return [(MINUTE, first), (later, first | changes[self.second])]
+
+    @property
+    def is_recognised(self):
+        return self.has_timestamp or self.id not in {"Go's 0", "none"}
+
+    @property
+    def paid(self):
+        """The sum of the first day."""
+        is_in_window = self.delay == "in the window"
+        return {
+            "retry": 1 if self.is_recognised else 1 + is_in_window,
+            "correction": 10 if self.is_recognised else 1,
+            "another event": 1 + 100 * is_in_window,
+        }[self.second]
+
+    @property
+    def in_fact(self):
+        """The sums that the fact may have. Facts ignore versions."""
+        if not self.has_flag:
+            return {0}
+        if self.delay != "in the window":
+            return {1}
+        if self.second != "correction":
+            return {self.paid}
+        return {1, 10} if self.id in {"text", "number"} else {11}
+
+    def _dated(self, day):
+        return dated(day) if self.has_timestamp else {}
+
+
+def dated(day):
+    return {"timestamp": at(day).isoformat()}
+
+
+def payment(day, amount, version=None, **fields):
+    return day, {"amount": amount, VERSION_MARKER: version, **(fields or {"eventId": "a"})}
+
+
+BOTH = (True, False)
+CELLS = [*map(Cell._make, product(IDS, BOTH, BOTH, (None, 0), ("retry", "correction", "another event"), DELAYS))]
+TICKETS = [payment(0.1, 1, event_id=7), payment(0.2, 100, event_id=7)]
+STORIES = {  # longer than two records; with the sum of the first day
+    "two corrections, the older last": ([payment(0.1, 1), payment(2, 10, 2), payment(5, 5, 1)], 10),
+    "all is retried": ([payment(0.1, 1), payment(2, 1), payment(2, 10, 1), payment(5, 10, 1)], 10),
+    "the number becomes a text": ([payment(0.1, 1, event_id=7), payment(2, 10, 1, eventId="7")], 10),
+    "a correction is dated too early": ([payment(0.1, 1), payment(2, 10, 1, eventId="a", **dated(-1))], 10),
+    "one of two tickets, by its time": ([*TICKETS, payment(2, 10, 1, event_id=7, **dated(0.1))], 110),
+    "one of two tickets, but which": ([*TICKETS, payment(0.3, 10, 1, event_id=7)], 101),
+    "the time as a version, without IDs": ([payment(day, 1, day, event_id=0) for day in (0.1, 0.2)], 2),
+    "an ID is used again": ([payment(0.1, 1), payment(4, 100)], 1),
+    "the relay corrects a time": ([payment(0.1, 1), payment(2, 1, 1, eventId="a", **{MOVED_MARKER: 1})], 0),
+}
+USERS = {str(cell): (cell.has_flag, cell.records(), cell.paid) for cell in CELLS}
+USERS |= {f"{name}, {has_flag=}": (has_flag, *story) for name, story in STORIES.items() for has_flag in BOTH}
+USERS["a row is updated"] = (False, [payment(day, 1, day, eventId="r", **{SEQUENCE_MARKER: 1}) for day in (0.1, 2)], 0)
+EXPECTED = {user: paid for user, (_, _, paid) in USERS.items()}
+
+
+def publish(play, user, day, fields, *, has_flag):
+    named = {"flagKey": "route", "variation": "candidate"} if has_flag else {}
+    play.lab.record_times["outcomes", len(play.lab.logs["outcomes"])] = to_microseconds(at(day))
+    play.lab.publish("outcomes", json.dumps({"event": "paid", "unitId": user, **named, **fields}).encode())
+
+
+def played(root, users):
+    """Publish the first day, close its windows, and publish the rest."""
+    play = Play(root, **FIELDS)
+    for number, user in enumerate(users):
+        play.expose(number * MINUTE / 1_000, user, "candidate")
+        play.expose(number * MINUTE / 1_000, f"control {number}", "control")
+    for since, until in ((0, 1.5), (1.5, 9)):
+        for user, (has_flag, records, _) in users.items():
+            for day, fields in records:
+                if since <= day < until:
+                    publish(play, user, day, fields, has_flag=has_flag)
+        play.expose(until, "control 0", "control")
+        play.work()
+    return play
+
+
+@pytest.fixture(scope="module")
+def play(tmp_path_factory):
+    return played(tmp_path_factory.mktemp("corrections"), USERS)
+
+
+def read_rule_values(play):
+    """Return the candidate's values in the order of entry, and those of the rule's query by user."""
+    contract = play.contract()
+    [detector] = detectors_of(contract)
+    start = to_microseconds(BEGIN)
+    end = start + 9 * DAY
+    history = read_history(play.root, [detector], contract.version, 0, end)
+    timeline = MetricTimeline(contract, detector.metric, history.observations[detector.key])
+    entries = timeline.exposures.at(timeline.exposures.variation == sorted(contract.variations).index("candidate"))
+    values = timeline.values(entries.unit, entries.time, end).total[np.argsort(entries.time)]
+
+    units = units_sql(contract, detector.metric, UnitSelection("entries", start, end, end))
+    return values.tolist(), dict(play.ask(f"{units} SELECT unit_id, value FROM units WHERE variation = 'candidate'"))
+
+
+def test_facts_ignore_versions(play):
+    facts = dict(play.ask("SELECT unit_id, coalesce(metrics['paid'], 0) FROM facts"))
+    assert [cell for cell in CELLS if facts[str(cell)] not in cell.in_fact] == []
+
+
+def test_events_once(play):
+    first_day = f"""sum("values"['amount']) FILTER (event_time BETWEEN '{at(0)}' AND '{at(1)}')"""
+    query = f"SELECT unit_id, coalesce({first_day}, 0), count(*) FROM events_once WHERE event = 'paid' GROUP BY ALL"
+    rows = play.ask(query)
+    assert {user: paid for user, paid, _ in rows} == EXPECTED
+    assert {count for user, _, count in rows if "second='correction'" in user} == {1}
+
+
+@pytest.mark.parametrize("view", ["units_route", "comparison_route"])
+def test_views_of_units(play, view):
+    assert dict(play.ask(f"SELECT unit_id, paid FROM {view} WHERE variation = 'candidate'")) == EXPECTED
+
+
+def test_rules_and_their_queries(play):
+    values, queried = read_rule_values(play)
+    assert dict(zip(USERS, values, strict=True)) == EXPECTED
+    assert queried == EXPECTED
+
+
+def test_the_readout(play):
+    assert row(play.read(), "paid").value == pytest.approx(np.mean([*EXPECTED.values()]))
+
+
+def test_a_correction_belongs_to_the_latest_use_of_an_id(tmp_path):
+    records = [payment(0.1, 1), payment(4, 100), payment(5, 10, 1)]
+    play = played(tmp_path, {"with": (True, records, 1), "without": (False, records, 1)})
+    assert read_rule_values(play) == ([1, 1], {"with": 1, "without": 1})
+    assert play.ask("SELECT paid FROM comparison_route WHERE variation = 'candidate'") == [(1,), (1,)]

@@ -1,0 +1,58 @@
+"""Healthy tests with a metric that looks suspicious get their verdict. Their unhealthy twins do not."""
+
+import pytest
+
+from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row, said
+
+pytestmark = pytest.mark.slow
+
+
+def serve_better_candidate(play, signups=(0, 0)):
+    """Yield each visitor's time, ID, variation and account. Nine in ten finish their task, always with valid JSON."""
+    for day, unit, variation in play.units(0, 2, 1_600):
+        is_candidate = variation == "candidate"
+        account = f"account of {unit}" if play.rng.random() < signups[is_candidate] else ""
+        play.expose(day, unit, variation)
+        play.expose(day + MINUTE, unit, variation, attributes={"account_id": account})
+        if play.rng.random() < 0.9:
+            solved = bool(play.rng.random() < 0.55 + 0.25 * is_candidate)
+            play.send("outcomes", day + MINUTE, unit, variation, event="done", solved=solved, valid=True)
+        yield day + 2 * MINUTE, unit, variation, account
+
+
+def test_a_check_that_always_passes_and_a_filter_for_future_probes_hold_nothing_back(tmp_path):
+    metrics = {
+        "solved": SOLVED,
+        "valid": metric("valid", "proportion", "all", "increase", margin=0.05),
+        "purchased": metric("purchased", "proportion", "any", "increase", event="purchase"),
+        "gift": metric("gift", "proportion", "last", "increase", event="purchase"),
+    }
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["valid"])
+    for day, unit, variation, _ in [*serve_better_candidate(play)][::5]:
+        play.send("outcomes", day, unit, variation, event="purchase", purchased=True, gift=day < 1)
+    play.edit(metrics=metrics | {"solved": SOLVED | {"where": {"synthetic": {"not": True}}}})
+
+    result = play.read()
+    assert result.next_step == "expand", said(result)
+    assert "not stored" not in said(result)
+    assert row(result, "purchased").cause == "only_yes"
+
+
+@pytest.mark.parametrize(("signups", "is_healthy"), [((0.5, 0.7), True), ((0.7, 0.5), False)], ids=["more", "fewer"])
+def test_signups_hold_only_the_verdicts_that_they_could_explain(tmp_path, signups, is_healthy):
+    factors = {"revenue": 1.3, "saving": 0.4, "diluted": 0.5 / 0.7}
+    per_account = {"event": "billed", "unit": "account_id", "missing": 0, "margin": "30%"}
+    goals = dict.fromkeys(factors, "decrease") | {"revenue": "increase"}
+    metrics = {name: metric(name, "mean", "sum", goal, **per_account) for name, goal in goals.items()}
+    play = Play(tmp_path, metrics={"solved": SOLVED} | metrics, guardrailMetrics=["revenue"])
+    for day, _, variation, account in serve_better_candidate(play, signups):
+        amount = play.rng.uniform(8, 12)
+        amounts = {name: amount * (factor if variation == "candidate" else 1) for name, factor in factors.items()}
+        if account:
+            play.send("outcomes", day, account, None, event="billed", **amounts)
+
+    result = play.read()
+    assert (result.next_step == "expand") == is_healthy, said(result)
+    assert [name for name in factors if row(result, name).verdict == "unfit"] == (
+        ["diluted"] if is_healthy else [*factors]
+    )
