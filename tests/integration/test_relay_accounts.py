@@ -140,6 +140,18 @@ def test_a_retry_reports_the_exposures_that_it_cannot_take_back(shop, edit, unco
     assert retry.corrections.uncorrected == uncorrected
 
 
+def test_a_retry_corrects_the_time_of_an_outcome_without_a_flag(shop):
+    topic = shop.source("orders", ORDERS, 1)
+    shop.publish(topic, [order(0, at="2026-06-07T15:00:00Z", paid_at=AT)])
+    shop.relay_to_end()
+
+    shop.source("orders", ORDERS.replace("timestamp: at", "timestamp: paid_at", 1))
+    for _ in range(2):
+        RelayRetry(shop.settings).since(0)
+    shop.deployment.read_to_end("--close-windows")
+    assert totals(shop, "paid")[0] == 1
+
+
 def test_the_last_version_of_a_row_from_debezium_counts(shop):
     shipped = (ROOT / "examples" / "sources" / "debezium.yaml").read_text().partition("shop.public.orders\n")[2]
     topic = shop.source("orders", shipped, 1)

@@ -9,6 +9,7 @@ from itertools import product
 from typing import NamedTuple
 
 import numpy as np
+import pyarrow as pa
 import pytest
 
 from contracts.durations import DAY
@@ -18,7 +19,9 @@ from signals.backtest import read_history
 from signals.rules.kinds import detectors_of
 from signals.unit_values.query import UnitSelection, units_sql
 from signals.unit_values.timeline import MetricTimeline
+from sinks.views import connect
 from tests.support.readout.releases import BEGIN, MINUTE, Play, at, metric, row
+from unit_metrics.kernel.corrections import Versions, hash_subjects
 
 pytestmark = pytest.mark.slow
 
@@ -196,3 +199,26 @@ def test_a_correction_belongs_to_the_latest_use_of_an_id(tmp_path):
     play = played(tmp_path, {"with": (True, records, 1), "without": (False, records, 1)})
     assert read_rule_values(play) == ([1, 1], {"with": 1, "without": 1})
     assert play.ask("SELECT paid FROM comparison_route WHERE variation = 'candidate'") == [(1,), (1,)]
+
+
+def test_sql_and_the_kernel_agree_on_random_records(play):
+    rng = np.random.default_rng(1)
+    unit, copy, time, rank = (rng.integers(limit, size=4_000) for limit in (500, 4, 8, 4))
+    ids = pa.array([None, "7", "7~" + "a" * 16, "7~" + "b" * 16]).take(copy)
+    corrected = Versions(hash_subjects(ids, unit), rank, copy, time, has_flag=unit >= 0).correct(within=3)
+    offset = np.arange(len(unit))
+    expected = np.column_stack([offset, corrected.copy, corrected.time])[corrected.counts]
+
+    columns = {"unit_id": unit, "copy": copy, "time": time, "rank": rank, "event_id": ids, "offset": offset}
+    with connect(play.root) as connection:
+        connection.register("drawn", pa.table(columns))
+        rows = connection.sql(f"""
+            WITH outcomes AS (
+                SELECT *, 'outcome' AS kind, 'paid' AS event, 1 AS generation, make_timestamptz(time) AS event_time,
+                    [{{key: '{VERSION_MARKER}', value: nullif(rank, 0) - 1}}] AS markers
+                FROM drawn
+            )
+            SELECT "offset", copy, epoch_us(event_time)
+            FROM source.corrected('outcomes', 'route', markers, max_gap := 3) ORDER BY ALL
+        """).fetchall()
+    assert [*map(list, rows)] == expected.tolist()

@@ -70,14 +70,14 @@ def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_
 
 def test_a_boolean_that_no_earlier_event_has_is_known_unless_it_is_sent_as_text(tmp_path):
     play = Play(tmp_path)
-    serve(play, 0, reopened="on")
+    serve(play, 0, reopened="Y")
     added = {
         "real": happened(synthetic={"not": True}),
         "defaulted": metric("synthetic", "proportion", "last", "decrease", event="closed", default=0),
         "worded": happened(reopened={"not": True}),
     }
     play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=[])
-    serve(play, 2, synthetic=True, reopened="on")
+    serve(play, 2, synthetic=True, reopened="Y")
     result = play.read()
     assert [row(result, name).value for name in added] == pytest.approx([0.75, 0.25, 0.5], abs=0.02)
     assert said(result).count("was not stored") == 1
