@@ -1,8 +1,8 @@
 """The views `live_facts` and `open_units`, which have a provisional fact for each fact window that is still open.
 
 A query runs the worker's own join on the open events, one partition at a time, and writes nothing. So a provisional
-fact is the fact that its window gets if no further event arrives. Units are independent, so a query of one unit
-joins only that unit's events.
+fact is the fact that its window gets if no further event arrives. Units and flags are independent, so a query of one
+unit joins only that unit's events, and a query of one flag only the files with that flag.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,6 +14,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.dataset as ds
 
 from contracts.durations import Duration, Instant
 from contracts.wire.columns import TIMESTAMP
@@ -29,7 +30,7 @@ from sinks.storage import open_storage, parallel_map
 from sinks.storage.protocol import StoredFile
 from unit_metrics import views
 from unit_metrics.lake.failures import translated_file_errors
-from unit_metrics.lake.lazy import dataset_by_unit
+from unit_metrics.lake.lazy import LazyDataset, flags_of_query
 from unit_metrics.tasks.reader import LakePart
 
 _SCHEMA: Final = FACTS.append(pa.field("final_at", TIMESTAMP))
@@ -100,18 +101,25 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
 def create_live_facts(connection: duckdb.DuckDBPyConnection, lake: LakePart) -> None:
     """Create both views; pass this function as `add_views`."""
     connection.execute("USE source")
-    connection.from_arrow(dataset_by_unit(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
+    connection.from_arrow(LazyDataset(_SCHEMA, partial(_provisional_facts, lake))).create_view("provisional_facts")
     connection.execute("USE memory.main")
     connection.execute(_VIEWS)
 
 
-def _provisional_facts(lake: LakePart, unit_id: str | None) -> Iterator[pa.RecordBatch]:
+def _provisional_facts(lake: LakePart, _: Sequence[str], condition: pc.Expression) -> Iterator[pa.RecordBatch]:
     settings = load()
+    unit_id = ds.get_partition_keys(condition).get("unit_id")
+    flags = flags_of_query(lake.snapshot, _SCHEMA, condition)
+    is_wanted = pc.field("flag_key").isin([*flags]) & (pc.field("window_start") >= pa.scalar(lake.since, TIMESTAMP))
+
     manifests = lake.snapshot.manifests
     for manifest in manifests if unit_id is None else manifests_of_unit(manifests, unit_id):
-        if manifest.segments:
+        segments = [file for file in manifest.segments if flags.intersection(file.flags)]
+        residue = [file for file in manifest.residue if flags.intersection(file.flags)]
+        if segments:
+            of_flags = manifest.model_copy(update={"segments": segments, "residue": residue})
             with translated_file_errors(lake.location):
-                yield from _join_open_events(lake, manifest, settings, unit_id)
+                yield from (facts.filter(is_wanted) for facts in _join_open_events(lake, of_flags, settings, unit_id))
 
 
 def _join_open_events(
@@ -153,7 +161,7 @@ def _join_open_events(
             batches.extend(facts.cast(_SCHEMA).to_batches())
 
     close(inputs, keep_facts, settings.memory_limit)
-    return batches if flag is None else [rows.filter(pc.equal(rows["flag_key"], flag)) for rows in batches]
+    return batches
 
 
 def _only_unit(sources: Sequence[SegmentReader], unit_id: str, schema: pa.Schema) -> list[SegmentReader]:

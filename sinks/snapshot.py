@@ -1,6 +1,7 @@
 """Selects from the newest manifests the contracts and files that a query reads, for all flags or for one flag."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial, reduce
 from operator import or_
@@ -92,13 +93,15 @@ class LakeSnapshot:
 
     def of_flag(self, flag: str) -> Self:
         """Return one flag's part of the snapshot, with all records that name no flag."""
-        tags = {flag_tag(flag), flag_tag(None), ANY_FLAG}
+        return replace(self.with_files_of({flag}), flag=flag, contracts=self.versions_by_flag[flag])
+
+    def with_files_of(self, flags: AbstractSet[str]) -> Self:
+        """Return the snapshot without the files that have only rows of other flags."""
+        tags = {*map(flag_tag, flags), flag_tag(None), ANY_FLAG}
         return replace(
             self,
-            flag=flag,
-            contracts=self.versions_by_flag[flag],
             files=[file for file in self.files if tags.intersection((file.flag_tags or ANY_FLAG).split())],
-            segments=[(manifest, segment) for manifest, segment in self.segments if flag in segment.flags],
+            segments=[(manifest, file) for manifest, file in self.segments if not flags.isdisjoint(file.flags)],
         )
 
     def during(self, selection: TimeSelection | None) -> Self:

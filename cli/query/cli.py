@@ -13,12 +13,15 @@ import typer
 from cli.console import JsonOption, decode_argument, enable_lossless_output, print_result
 from cli.progress import delayed_progress
 from cli.query.formats import OutputFormat, format_result
+from contracts.durations import Instant
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
 from contracts.text.one_line import safe_text
 from contracts.times import format_time
+from operations.dead_letters.reading import parse_time_or_age
 from operations.live_facts import create_live_facts
 from pipeline.runtime.allocator import retain_freed_memory
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings, load
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.read_only import check_read_only, lock_settings
@@ -29,11 +32,22 @@ from unit_metrics.views import connect
 
 _HINT: Final = "faster: units.parquet of `export results`"
 
+_SINCE_NOTE: Final = (
+    "evidence: leaves out events and facts from before {}, so a later copy of such an event may count.\n"
+    "  The views units_… and comparison_… stay complete, and the view account is not available."
+)
+
 
 def query(
     sql: Annotated[str, typer.Argument(help='One statement, such as "SELECT * FROM facts LIMIT 5".')],
     as_json: JsonOption = False,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV instead of text.")] = False,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME", help="Read only events and facts since 2026-06-07T10:15:30Z, or an age such as 1d."
+        ),
+    ] = None,
 ) -> None:
     """Query the lake with SQL (DuckDB). Prints the first 1,000 rows to a terminal, and all rows to a file or pipe."""
     if as_json and as_csv:
@@ -42,20 +56,26 @@ def query(
         enable_lossless_output()
     width = get_terminal_size().columns if sys.stdout.isatty() else None
     form: OutputFormat = "json" if as_json else "csv" if as_csv else "text"
+    since_time = parse_time_or_age(since, Clock().now()) or 0
+    if since_time:
+        typer.echo(_SINCE_NOTE.format(format_time(since_time)), err=True)
+
     retain_freed_memory()
     with delayed_progress(hint=_HINT) as progress:  # the line is erased before the first row is printed
-        pieces = run_query(load(), decode_argument(sql), form, width, progress)
+        pieces = run_query(load(), decode_argument(sql), form, width, progress, since=since_time)
         first = [*islice(pieces, 1)]
     for piece in chain(first, pieces):
         print_result(piece)
 
 
-def run_query(
+def run_query(  # noqa: PLR0913 - options
     settings: Settings,
     sql: str,
     form: OutputFormat = "text",
     width: int | None = None,
     progress: Progress = no_progress,
+    *,
+    since: Instant = 0,
 ) -> Iterator[str]:
     """Run the SQL statement and yield its formatted result in chunks. The caller adds a newline to each chunk.
 
@@ -66,7 +86,9 @@ def run_query(
     while True:
         printed = False
         try:
-            for piece in _run_once(settings, sql, form, width, progress):
+            connection = connect(settings.lake, records_since=since, add_views=create_live_facts, progress=progress)
+            progress("Running the query", None)
+            for piece in _run_once(connection, settings, sql, form, width, since):
                 printed = True
                 yield piece
         except FilesReplaced as error:
@@ -77,19 +99,25 @@ def run_query(
             return
 
 
-def _run_once(settings: Settings, sql: str, form: OutputFormat, width: int | None, progress: Progress) -> Iterator[str]:
-    with closing(connect(settings.lake, add_views=create_live_facts, progress=progress)) as connection:
+def _run_once(  # noqa: PLR0913, PLR0917 - the options of `run_query`
+    connection: duckdb.DuckDBPyConnection,
+    settings: Settings,
+    sql: str,
+    form: OutputFormat,
+    width: int | None,
+    since: Instant,
+) -> Iterator[str]:
+    with closing(connection):
         try:
             lock_settings(connection)
             check_read_only(connection, sql, settings.lake)
-            progress("Running the query", None)
             pieces = format_result(connection.sql(sql), form, width)
             first = next(pieces, None)
             if first is not None:
                 yield first
                 yield from pieces
             elif form == "text":
-                yield _explain_no_rows(connection, settings)
+                yield "0 rows" if since else _explain_no_rows(connection, settings)
             for problem in table_errors(connection):
                 typer.echo(f"evidence: {safe_text(problem)}; metrics that read it are NULL", err=True)
         except duckdb.CatalogException as error:

@@ -1,23 +1,25 @@
-"""Decides which segments and residue are merged, sorted or dropped after a close.
+"""Decides which segments and residue are merged, sorted or dropped after a close, and which rows share a file.
 
 Segments and residue expire in the same way. Each flag has a cutoff time, up to which no later close needs its rows. A
 file is dropped once the cutoff has passed all its rows, and a merge drops the rows up to the cutoff.
 """
 
 from bisect import bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, groupby
 from typing import Final, NamedTuple, TypeVar
 
+import numpy as np
 import pyarrow as pa
 
-from pipeline.join.open_events import RowIds
+from pipeline.join.open_events import RowIds, rows_where
 from sinks.committing.manifest import (
     ResidueRef,
     SegmentRef,
 )
-from sinks.formats.arrays import DictionaryColumn, to_microseconds
+from sinks.formats import flag_groups
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
 from sinks.formats.segments import (
     SegmentReader,
 )
@@ -104,11 +106,27 @@ def sort_plan(segments: Sequence[ReadSegment], decided: int, unread: int) -> lis
     return chosen[::-1] if total >= _MIN_SORTED_ROWS else []
 
 
-def read_needed_rows(
-    source: SegmentReader, schema: pa.Schema, time: str, past: Mapping[str, int]
-) -> Iterator[pa.Table]:
-    """Yield, in batches, the rows whose column `time` is after their flag's cutoff in `past`."""
-    return (drop_expired(rows, time, past) for rows in source.tables(schema.names))
+def is_worth_sorting(rows: int) -> bool:
+    """Return whether a sort gives this many events a sorted segment. Fewer stay unsorted, and can be merged."""
+    return 10 * rows >= _MIN_SORTED_ROWS
+
+
+def divide_by_flags(sources: Sequence[SegmentReader], is_wanted: Booleans) -> Iterator[Booleans]:
+    """Yield which of the wanted rows belong to each group of flags that shares files."""
+    rows_by_flag = Counter[str]()
+    for _, keys in rows_where(sources, is_wanted, ["flag_key"]):
+        rows_by_flag.update(flag_groups.count_flags(keys))
+
+    groups = flag_groups.group_flags(rows_by_flag, flag_groups.LARGE_IN_SEGMENTS)
+    if len(groups) == 1:
+        yield is_wanted
+        return
+
+    for flags in groups:
+        is_in_group = np.zeros_like(is_wanted)
+        for row_ids, keys in rows_where(sources, is_wanted, ["flag_key"]):
+            is_in_group[row_ids] = flag_groups.is_of_flags(keys, flags)
+        yield is_in_group
 
 
 def drop_expired(rows: pa.Table, time: str, past: Mapping[str, int]) -> pa.Table:

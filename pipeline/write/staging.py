@@ -9,7 +9,7 @@ open events are written to another segment.
 
 Checkpoints write segments quickly, in the order of arrival. Once there are enough of these, a close sorts their open
 events by due time. A sorted segment is compressed more, closes read little of it, and it stays until it expires.
-`segment_plans` says which files are merged, sorted or dropped.
+`segment_plans` says which files are merged, sorted or dropped. At each of these steps, a large flag gets its own files.
 """
 
 from collections import Counter, defaultdict
@@ -28,18 +28,19 @@ from contracts.durations import Duration, Instant
 from contracts.errors import EvidenceError
 from pipeline.join.close import CloseResult, close
 from pipeline.join.due_times import DueTimes
-from pipeline.join.open_events import CloseInput, row_id_spans, rows_where
+from pipeline.join.open_events import CloseInput, count_rows, row_id_spans, rows_where
 from pipeline.join.parts import PART_EVENTS
 from pipeline.join.unit_keys import UnitSet, keys_where
 from pipeline.write.gaps import with_compacted_records
 from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.segment_plans import (
     ReadSegment,
+    divide_by_flags,
     drop_expired,
     has_needed_rows,
     in_groups,
+    is_worth_sorting,
     merge_plan,
-    read_needed_rows,
     small_to_merge,
     sort_plan,
 )
@@ -152,7 +153,9 @@ class StagedCheckpoint:
 
     def write_events(self) -> None:
         """Write the new events as a segment, for a later close."""
-        self._segments += self._write_file(self._write_segment, _as_tables(self._unsaved.events))
+        sources = [*map(in_memory_segment, _as_tables(self._unsaved.events))]
+        for rows in _rows_of_each_file(sources, SEGMENT):
+            self._segments += self._write_file(self._write_segment, rows)
 
     def write_close(self, watermark: Instant, allowed_lateness: Duration, memory: int, *, everything: bool) -> None:
         """Close the windows up to the watermark. Write the decided rows in parts, then the events that stay open."""
@@ -297,22 +300,28 @@ class StagedCheckpoint:
                 retained.append(file.model_copy(update={"awaits_close": False}))
 
         self._segments += self._prune_and_merge(retained, SEGMENT, "event_time", past, self._write_segment)
-        batches = rows_where(inputs.sources, _within(is_open, [*rewritten, *in_memory]), SEGMENT.names)
-        for group in in_groups(batches):
-            self._segments += self._write_file(self._write_segment, group)
+        for is_in_group in divide_by_flags(inputs.sources, _within(is_open, [*rewritten, *in_memory])):
+            for rows in in_groups(rows_where(inputs.sources, is_in_group, SEGMENT.names)):
+                self._segments += self._write_file(self._write_segment, rows)
 
     def _sort(self, inputs: CloseInput, is_wanted: Booleans, past: Mapping[str, int], memory: int) -> list[SegmentRef]:
         """Write the wanted events as sorted segments, without those that have expired according to `past`."""
         residue = [*inputs.residue, *self._open_sources(self._residue)]
         due_times = DueTimes(UnitSet(keys_where(inputs.sources, is_wanted)), inputs, residue, past.__getitem__)
-        batches = rows_where(inputs.sources, is_wanted, SEGMENT.names)
-        needed = (drop_expired(rows, "event_time", past) for _, rows in batches)
+        max_bytes = _memory_for_events(memory)
 
         segments = []
-        for rows in map(pa.Table.combine_chunks, coalesce_tables(needed, _SORTED_ROWS, _memory_for_events(memory))):
-            part = next(self._parts[self._write_segment])
-            segments.append(write_sorted_segment(self._storage, rows, due_times.order(rows), self._stamp, part))
-            del rows  # frees their memory before the next rows are read
+        for is_in_group in divide_by_flags(inputs.sources, is_wanted):
+            batches = rows_where(inputs.sources, is_in_group, SEGMENT.names)
+            needed = (drop_expired(rows, "event_time", past) for _, rows in batches)
+            if not is_worth_sorting(int(np.count_nonzero(is_in_group))):
+                segments += self._write_file(self._write_segment, needed)
+                continue
+
+            for rows in map(pa.Table.combine_chunks, coalesce_tables(needed, _SORTED_ROWS, max_bytes)):
+                part = next(self._parts[self._write_segment])
+                segments.append(write_sorted_segment(self._storage, rows, due_times.order(rows), self._stamp, part))
+                del rows  # frees their memory before the next rows are read
         return segments
 
     def _note_use(self, version: str, validated: Mapping[str, tuple[int, int]]) -> None:
@@ -334,7 +343,8 @@ class StagedCheckpoint:
         self._totals.update(count_by_fate(table, rows))
         if table == "facts":
             windows = with_unit_hashes(rows.select(RESIDUE.names[:-1])).cast(RESIDUE)
-            self._residue += self._write_file(write_residue, [windows])
+            for windows_of_file in _rows_of_each_file([in_memory_segment(windows)], RESIDUE):
+                self._residue += self._write_file(write_residue, windows_of_file)
             self.facts.append(rows.select(["flag_key", "flags"]))
             self._first_windows = merge_first_windows([self._first_windows, first_windows_of(rows)])
 
@@ -354,8 +364,10 @@ class StagedCheckpoint:
         for group in groups:
             files_of_group = group
             with self._tolerated("merge", self._base.partition):
-                rows = (read_needed_rows(source, schema, time, past) for source in self._open_sources(group))
-                files_of_group = self._write_file(write, chain.from_iterable(rows))
+                merged = []
+                for batches in _rows_of_each_file(self._open_sources(group), schema):
+                    merged += self._write_file(write, (drop_expired(rows, time, past) for rows in batches))
+                files_of_group = merged
             retained += files_of_group
         return retained
 
@@ -369,6 +381,12 @@ class StagedCheckpoint:
         if self._must_postpone():
             raise ClosePostponed("an urgent checkpoint comes first")
         return read(columns)
+
+
+def _rows_of_each_file(sources: Sequence[SegmentReader], schema: pa.Schema) -> Iterator[Iterator[pa.Table]]:
+    """Yield the batches of each group of flags, lazily. Together they are all rows of the sources."""
+    for is_in_group in divide_by_flags(sources, np.ones(count_rows(sources), np.bool_)):
+        yield (rows for _, rows in rows_where(sources, is_in_group, schema.names))
 
 
 def _memory_for_events(memory: int) -> int:

@@ -217,7 +217,7 @@ def find_offsets(
     for manifest in manifests:
         positions = [_POSITION_SCHEMA.empty_table()]
         for segment in manifest.segments:
-            if segment.max_event_time >= signal.evidence.since:
+            if segment.flags.get(signal.flag_key, 0) >= signal.evidence.since:
                 batches = open_segment(segment, storage.partial_source(segment)).tables(
                     [*wanted, "event_time", "origin_generation", *_POSITION_SCHEMA.names]
                 )

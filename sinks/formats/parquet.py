@@ -26,7 +26,7 @@ ROW_GROUP_ROWS: Final = 122_880
 """DuckDB's default: one of its threads reads a row group at a time, and a filter can skip it."""
 
 _MIN_GROUP_ROWS: Final = 4_000
-"""A kind of event gets its own Parquet row group if it has at least this many rows.
+"""A flag, or a kind of its events, gets its own Parquet row group if it has at least this many rows.
 
 For a smaller group, reading the extra metadata takes longer than skipping the group saves.
 """
@@ -208,13 +208,22 @@ def leaf_paths(field: pa.Field) -> list[str]:
 def _row_group_bounds(rows: pa.Table) -> list[int]:
     """Return the first row of each Parquet row group, followed by the end of the last group.
 
-    A group ends after each long sequence of one kind of event, so that queries for another kind can skip it.
+    A group ends around each long sequence of one flag, and after each long sequence of one kind of event. So queries
+    for another flag or kind can skip it.
     """
-    if "kind" not in rows.column_names:
-        return [0, len(rows)]
-    starts = np.flatnonzero(is_run_start(DictionaryColumn.encode(rows["kind"]).codes))
-    ends = starts[1:][np.diff(starts) >= _MIN_GROUP_ROWS]
-    return [0, *ends[ends <= len(rows) - _MIN_GROUP_ROWS].tolist(), len(rows)]
+    cuts = {edge for run in _long_runs(rows, "flag_key") for edge in run}
+    cuts |= {end for _, end in _long_runs(rows, "kind") if end <= len(rows) - _MIN_GROUP_ROWS}
+    return [0, *sorted(cuts - {0, len(rows)}), len(rows)]
+
+
+def _long_runs(rows: pa.Table, column: str) -> list[tuple[int, int]]:
+    """Return the first row and the end of each sequence of equal values that is long enough for a row group."""
+    if column not in rows.column_names:
+        return []
+    starts = np.flatnonzero(is_run_start(DictionaryColumn.encode(rows[column]).codes))
+    ends = np.append(starts, len(rows))[1:]
+    is_long = ends - starts >= _MIN_GROUP_ROWS
+    return [*zip(starts[is_long].tolist(), ends[is_long].tolist(), strict=True)]
 
 
 def _high_cardinality_columns(rows: pa.Table) -> frozenset[str]:

@@ -1,10 +1,11 @@
 """Writes the rows of a checkpoint as few table files.
 
 A close decides events piece by piece, and a piece may have only a few rows for each of many days. A file takes 4 ms to
-write, and another 4 ms in every readout, so rows are buffered by table and day.
+write, and another 4 ms in every readout, so rows are buffered by table and day. A large flag gets its own files.
 """
 
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from typing import TypeAlias
 
 import numpy as np
@@ -12,6 +13,7 @@ import pyarrow as pa
 
 from contracts.durations import DAY
 from sinks.committing.manifest import FileRef
+from sinks.formats import flag_groups
 from sinks.formats.arrays import to_microseconds
 from sinks.formats.parquet import FileOrigin
 from sinks.formats.tables import TABLE_ORDERS, stage_table
@@ -58,5 +60,17 @@ class TableWriter:
     def _write(self, directory: _Directory) -> None:
         del self._sizes[directory]
         rows = pa.concat_tables(self._pieces.pop(directory)).unify_dictionaries()
-        self._files.append(stage_table(self._storage, directory[0], rows, self._origin, self._parts[directory]))
-        self._parts[directory] += 1
+        table, _ = directory
+        for rows_of_file in _divide_by_flags(table, rows):
+            self._files.append(stage_table(self._storage, table, rows_of_file, self._origin, self._parts[directory]))
+            self._parts[directory] += 1
+
+
+def _divide_by_flags(table: str, rows: pa.Table) -> Iterator[pa.Table]:
+    if not TABLE_ORDERS[table].is_by_flag:
+        yield rows
+        return
+
+    groups = flag_groups.group_flags(flag_groups.count_flags(rows), flag_groups.LARGE_IN_TABLES)
+    for flags in groups:
+        yield rows if len(groups) == 1 else rows.filter(flag_groups.is_of_flags(rows, flags))

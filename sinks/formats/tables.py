@@ -19,7 +19,8 @@ from contracts.flags import ROUTE_DIMENSIONS
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
-from sinks.formats.file_index import FileIndex
+from sinks.formats import flag_groups
+from sinks.formats.file_index import ANY_FLAG, FileIndex
 from sinks.formats.parquet import FileOrigin, write_parquet
 from sinks.storage import Storage, StoredFile
 
@@ -137,6 +138,11 @@ class TableOrder:
     day_column: str
     sort_columns: tuple[str, ...]
 
+    @property
+    def is_by_flag(self) -> bool:
+        """Whether each row has a known flag, by which rows are sorted and divided into files."""
+        return self.sort_columns[0] == "flag_key"
+
 
 TABLE_ORDERS: Final = {
     "facts": TableOrder("window_start", ("flag_key", "window_start")),
@@ -192,7 +198,6 @@ def read_table_file(
     metadata = pq.read_metadata(path)
     leaves = {metadata.schema.column(number).path for number in range(metadata.num_columns)}
     source = pq.ParquetFile(path, metadata=metadata, read_dictionary=[*leaves.intersection(coded)])
-    storage.release(path)  # rules read days of tables within minutes, which may be more than the disk holds
     present = [name for name in wanted if name in source.schema_arrow.names]
     for group in range(source.num_row_groups):
         rows = source.read_row_group(group, present, use_threads=False)
@@ -221,6 +226,21 @@ def replacement_name(replaced: str, stem: str, edits: int) -> str:
     """
     directory = replaced.rpartition("/")[0]
     return f"{directory}/{stem}.e{edits}.parquet" if edits else f"{directory}/{stem}.parquet"
+
+
+def group_by_large_flag(files: Collection[FileRef]) -> dict[str | None, list[FileRef]]:
+    """Return the own files of each large flag, by the flag's tag. All other files have the key None."""
+    large = {file.flag_tags for file in files if _is_large_and_of_one_flag(file)}
+    groups: dict[str | None, list[FileRef]] = {}
+    for file in files:
+        groups.setdefault(file.flag_tags if file.flag_tags in large else None, []).append(file)
+    return groups
+
+
+def _is_large_and_of_one_flag(file: FileRef) -> bool:
+    tags = file.flag_tags or ANY_FLAG
+    has_one_flag = tags != ANY_FLAG and len(tags.split()) == 1
+    return has_one_flag and TABLE_ORDERS[file.table].is_by_flag and file.rows >= flag_groups.LARGE_IN_TABLES
 
 
 def day_of(file: FileRef) -> Instant:

@@ -29,7 +29,15 @@ from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import version_1
 from sinks.formats.file_index import FileIndex
 from sinks.formats.parquet import ROW_GROUP_ROWS, FileOrigin, origin_of_replacement, write_pieces, writer_partition
-from sinks.formats.tables import TABLE_ORDERS, TABLES, day_of, edit_count, replacement_name, staged_file
+from sinks.formats.tables import (
+    TABLE_ORDERS,
+    TABLES,
+    day_of,
+    edit_count,
+    group_by_large_flag,
+    replacement_name,
+    staged_file,
+)
 from sinks.maintenance.delta_exports import without_awaited
 from sinks.maintenance.rewriting import NewFiles, PartitionRewriter
 from sinks.sql_text import literal, parquet_rows, quote_identifier, select_list
@@ -63,7 +71,8 @@ def groups_to_merge(
 
     Only days that ended by `through` are merged. A group has at least `min_files` files and at most about
     `TARGET_BYTES`, smallest files first. A file is left out while it is much larger than all smaller files together. So
-    a few late rows do not rewrite a whole day, and a row is rewritten O(log n) times for n files.
+    a few late rows do not rewrite a whole day, and a row is rewritten O(log n) times for n files. A large flag's
+    own files are merged only with each other.
 
     Tables that are partitioned by record time may get a file from every checkpoint, so their current day is merged too.
     Files that lack columns are always rewritten, whatever their day, size and number.
@@ -77,7 +86,8 @@ def groups_to_merge(
         if outdated := [file for file in day_files if lacks_columns(file)]:
             groups.append(_smallest_files(outdated))
         elif TABLE_ORDERS[table].day_column == "record_time" or day + DAY <= through:
-            similar = _files_of_similar_size([file for file in day_files if file.size * 2 < TARGET_BYTES])
+            small = [file for file in day_files if file.size * 2 < TARGET_BYTES]
+            similar = max(map(_files_of_similar_size, group_by_large_flag(small).values()), key=len, default=())
             groups += [similar] if len(similar) >= min_files else []
     return groups
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
+from pathlib import Path
 from shutil import copyfileobj
 from typing import Any, Final
 
@@ -121,7 +122,7 @@ class UnitRemover:
         self._rewriter = PartitionRewriter(self.storage, "forget", self.clock, self.new_id, self.on_step)
         self._hits: dict[str, _FileHits] = {}  # by file
         self._replacements: dict[str, FileRef] = {}  # each table file's rewritten version, stored in `_scratch`
-        self._scratch = FileCache(max_bytes=2**62)
+        self._scratch = FileCache()
 
     def find(self, manifest: Manifest) -> UnitMatches:
         """Search a partition for the units. Raises FileNotFoundError if workers have replaced a file."""
@@ -284,7 +285,7 @@ class UnitRemover:
         if path is None:
             raise StorageUnavailable("a temporary file was deleted while the command ran; run it again")
         staged = f"{origin.staging_prefix}.{file.staged}"
-        with path.open("rb") as copy, self.storage.write(staged) as sink:
+        with Path(path).open("rb") as copy, self.storage.write(staged) as sink:
             copyfileobj(copy, sink, _PIECE_BYTES)
         return file.model_copy(update={"staged": staged})
 

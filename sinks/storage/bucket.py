@@ -23,7 +23,7 @@ from sinks.extras import install_hint
 from sinks.folders import Folder
 from sinks.storage.blocks import BlockReader, block_label
 from sinks.storage.bundles import read_files
-from sinks.storage.file_cache import cache_of
+from sinks.storage.file_cache import cache_of, hold
 from sinks.storage.protocol import (
     BLOCK_BYTES,
     BlockedFile,
@@ -157,18 +157,16 @@ class BucketStorage:
         """See `Storage.source`: the path of a local copy."""
         path = self._cache.path(file.name)
         if path is not None:
-            return str(path)
+            return path
         with translate_store_errors("read", f"{self.url}/{file.name}"):
             pieces = self._store.get(validate_name(file.name)).stream(min_chunk_size=_PIECE_BYTES)
-        with self._cache.adding(file.name) as copy, translate_store_errors("read", f"{self.url}/{file.name}"):
+        with self._cache.adding(file.name) as copy:
             sink = ChecksummedWriter(copy.write)
-            for piece in pieces:
-                sink.write(piece)
+            with translate_store_errors("read", f"{self.url}/{file.name}"):
+                for piece in pieces:
+                    sink.write(piece)
             check_content(file, sink.size, sink.crc32)
-        return self.source(file)
-
-    def release(self, path: str) -> None:
-        self._cache.release(Path(path))
+            return hold(copy.name, file.name)
 
     def partial_source(self, file: BlockedFile) -> str | BlockReader:
         """See `Storage.partial_source`. A large file without checksums of its blocks is copied whole."""
@@ -296,7 +294,8 @@ class BucketStorage:
         is deleted meanwhile.
         """
         if isinstance(self._store, AzureStore):
-            content = self._cache.path(source) or self._store.get(source).bytes()
+            path = self._cache.path(source)
+            content = Path(path) if path else self._store.get(source).bytes()
             self._store.put(name, content, chunk_size=_PART_BYTES)
         else:
             self._store.copy(source, name)

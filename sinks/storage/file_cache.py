@@ -1,11 +1,12 @@
 """Copies of a bucket's files on the local disk, so that a process downloads each only once.
 
-The directory is the only state: a copy appears by an atomic rename, and its modification time is its last use. So
-threads and child processes share a cache without locks.
+The directory is the only state: a copy appears atomically, and its modification time is its last use. So
+threads and child processes share a cache without locks. A reader of a whole file has a hard link to it.
 """
 
 import os
 import shutil
+import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -22,9 +23,6 @@ from sinks.storage.temporary import process_directory, translate_temporary_file_
 MAX_CACHE_BYTES: Final = 4 << 30
 """The limit of all caches of a process together. They also leave half of the available disk space free."""
 
-IN_USE_S: Final = 600.0
-"""A whole file is not evicted for this long after its last use, since a query or compaction may still open its path."""
-
 UNLISTED_S: Final = 30.0
 """A file that no manifest lists stays this long after its last use: its checkpoint may not be committed yet."""
 
@@ -35,37 +33,37 @@ _PIECE: Final = ".piece"
 _DRAFT: Final = ".draft"
 _SIZE_CHECKS: Final = 32  # the size is checked whenever 1/32 of the capacity has been added
 
+_shrinking: Final = threading.Lock()
+
 
 class _Copy(NamedTuple):
     used_at: float
     size: int
-    path: Path
+    path: str
+    is_held: bool
+
+
+class HeldPath(str):  # noqa: SLOT000 - a weak reference to a text needs a subclass without slots
+    """The path of a hard link to a cached file. The link keeps the file readable for as long as this object exists."""
 
 
 class FileCache:
     """Caches whole files, which readers open by their path, and small pieces of files, which they get as bytes."""
 
-    def __init__(self, key: str = "", max_bytes: int = MAX_CACHE_BYTES, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, key: str = "", clock: Callable[[], float] = time.time) -> None:
         """Share files with all caches of the same `key`. Without a key, the files are deleted with this object."""
         self._key = key
         self._name = _digest(key) + _SHARED if key else uuid4().hex + _PRIVATE
-        self._max_bytes = max_bytes
         self._clock = clock
         self._bytes_until_check = 0  # check at the first write, because other caches may already fill the disk
 
-    def path(self, name: str) -> Path | None:
-        """Return the path of the cached file; None if it is not cached."""
+    def path(self, name: str) -> HeldPath | None:
+        """Return a path of the cached file; None if it is not cached."""
         path = self._file_path(name)
-        with suppress(FileNotFoundError):
+        with translate_temporary_file_errors(), suppress(FileNotFoundError):
             self._touch(path)
-            return path
+            return hold(path, name)
         return None
-
-    def release(self, path: Path) -> None:
-        """Let a whole file be evicted from now on, as if its last use were `IN_USE_S` ago."""
-        used_at = self._clock() - IN_USE_S
-        with suppress(FileNotFoundError):
-            os.utime(path, (used_at, used_at))
 
     @contextmanager
     def adding(self, name: str) -> Iterator[IO[bytes]]:
@@ -118,9 +116,9 @@ class FileCache:
         listed_digests = set(map(_digest, names))
         unused_since = self._clock() - UNLISTED_S
         for copy in _copies_in(self._directory()):
-            is_listed = copy.path.name.partition("-")[0] in listed_digests
+            is_listed = Path(copy.path).name.partition("-")[0] in listed_digests
             if not is_listed and copy.used_at <= unused_since:
-                copy.path.unlink(missing_ok=True)
+                _delete(copy.path)
 
     @contextmanager
     def _writing(self, path: Path) -> Iterator[IO[bytes]]:
@@ -137,35 +135,37 @@ class FileCache:
                     yield file
                 self._bytes_until_check -= draft.stat().st_size
                 self._touch(draft)
-                draft.replace(path)
+                if path.suffix == _PIECE:
+                    draft.replace(path)
+                else:
+                    with suppress(FileExistsError):  # replacing an equal copy could fail a concurrent `hold`
+                        os.link(draft, path)
             finally:
                 draft.unlink(missing_ok=True)
 
             if self._bytes_until_check <= 0:
-                self._shrink()
+                with _shrinking:
+                    if self._bytes_until_check <= 0:  # unless another thread has just checked
+                        self._shrink()
 
     def _shrink(self) -> None:
-        """Enforce the limit of this cache, and then the limit of all caches."""
-        self._evict_oldest([*_copies_in(self._directory())], self._max_bytes)
-
+        """Enforce the limit of all caches. Held files count, but deleting them would free nothing."""
         roots = {process_directory(), Path(os.environ.get(_PARENT_DIRECTORY_VARIABLE) or process_directory())}
         copies: list[_Copy] = []
         for root in roots:
-            copies += _copies_in(root, f"*{_SHARED}/*")
-            # Never evict whole files from a private cache, because they may not exist anywhere else.
-            copies += _copies_in(root, f"*{_PRIVATE}/*{_PIECE}")
-        available = shutil.disk_usage(process_directory()).free + sum(copy.size for copy in copies)
-        capacity = min(MAX_CACHE_BYTES, available // 2)
-        self._bytes_until_check = min(capacity, self._max_bytes) // _SIZE_CHECKS
-        self._evict_oldest(copies, capacity - self._bytes_until_check)
+            for directory in root.glob(f"*{_SHARED}"):
+                copies += _copies_in(directory)
+            for directory in root.glob(f"*{_PRIVATE}"):  # its whole files may not exist anywhere else
+                copies += [copy for copy in _copies_in(directory) if copy.path.endswith(_PIECE)]
 
-    def _evict_oldest(self, copies: list[_Copy], capacity: int) -> None:
-        excess = sum(copy.size for copy in copies) - capacity
-        unused_since = self._clock() - IN_USE_S
+        size = sum(copy.size for copy in copies)
+        capacity = min(MAX_CACHE_BYTES, (shutil.disk_usage(process_directory()).free + size) // 2)
+        headroom = capacity // _SIZE_CHECKS
         for copy in sorted(copies):
-            if excess > 0 and (copy.path.suffix == _PIECE or copy.used_at <= unused_since):
-                copy.path.unlink(missing_ok=True)
-                excess -= copy.size
+            if size > capacity - headroom and not copy.is_held:
+                _delete(copy.path)
+                size -= copy.size
+        self._bytes_until_check = headroom
 
     def _touch(self, path: Path) -> None:
         now = self._clock()
@@ -193,12 +193,25 @@ def sharing_environment() -> dict[str, str]:
     return os.environ | {_PARENT_DIRECTORY_VARIABLE: str(process_directory())}
 
 
-def _copies_in(directory: Path, pattern: str = "*") -> Iterator[_Copy]:
-    with suppress(FileNotFoundError):  # another thread may delete its cache
-        for path in directory.glob(pattern):
+def hold(path: str | Path, name: str) -> HeldPath:
+    """Return a path at which a local copy stays readable, even if it is evicted. It ends like the file's `name`."""
+    link = f"{process_directory()}/{uuid4().hex}-{name.rpartition('/')[2]}"
+    os.link(path, link)
+    held = HeldPath(link)
+    weakref.finalize(held, _delete, link)
+    return held
+
+
+def _copies_in(directory: Path) -> Iterator[_Copy]:
+    with suppress(FileNotFoundError), os.scandir(directory) as entries:  # another thread may delete its cache
+        for entry in entries:
             with suppress(FileNotFoundError):
-                status = path.stat()
-                yield _Copy(status.st_mtime, status.st_size, path)
+                status = entry.stat()
+                yield _Copy(status.st_mtime, status.st_size, entry.path, is_held=status.st_nlink > 1)
+
+
+def _delete(path: str) -> None:
+    Path(path).unlink(missing_ok=True)
 
 
 def _digest(text: str) -> str:

@@ -120,9 +120,6 @@ class LocalStorage:
             check_content(file, stat.st_size, _checksum(path, stat.st_mtime_ns))
         return str(path)
 
-    def release(self, path: str) -> None:
-        """Do nothing: the path is no copy."""
-
     def partial_source(self, file: StoredFile) -> str:
         return self.source(file)
 

@@ -131,14 +131,11 @@ class Storage(Protocol):
         """
 
     def source(self, file: StoredFile) -> str:
-        """Return the local path of the file, or of a copy.
+        """Return the local path of the file, or of a copy. A copy's path is valid while the returned object exists.
 
         Raises `FileNotFoundError`, or `DamagedFile` if these are not the bytes that were written: Arrow and Parquet do
         not notice every change.
         """
-
-    def release(self, path: str) -> None:
-        """Note that a path from `source` is open or no longer needed, so that a full cache may evict the copy."""
 
     def partial_source(self, file: BlockedFile) -> "str | BlockReader":
         """Like `source`, but may return an open file that fetches only what is read, and raises its errors then."""

@@ -23,7 +23,7 @@ from sinks.committing.lineage import open_lake
 from sinks.formats.segments import open_segment, write_sorted_segment
 from sinks.storage import StoredFile, bucket, open_storage
 from sinks.storage.bucket_files import BucketFiles
-from sinks.storage.file_cache import IN_USE_S, FileCache, cache_of
+from sinks.storage.file_cache import FileCache, cache_of
 from sinks.storage.protocol import BLOCK_BYTES
 from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_small_files
 from tests.support.lake.faulty_store import FaultyStore, faulty_store
@@ -70,7 +70,8 @@ def test_a_segment_that_this_process_wrote_is_not_fetched(store: FaultyStore, bu
     assert not store.requests
 
     cache_of(bucket_lake).evict(file.name)
-    assert other.source(file) == storage.source(file)
+    first, second = other.source(file), storage.source(file)
+    assert Path(first).samefile(second)
     assert store.requests == {"GET": 1}
 
 
@@ -115,7 +116,8 @@ def test_a_changed_block_is_noticed_when_it_is_read(bucket_lake, monkeypatch) ->
 def test_a_segment_without_checksums_of_its_blocks_is_copied_whole(bucket_lake) -> None:
     storage = open_storage(bucket_lake)
     segment, _ = large_segment(storage)
-    assert storage.partial_source(segment.model_copy(update={"block_crcs": ()})) == storage.source(segment)
+    path = storage.partial_source(segment.model_copy(update={"block_crcs": ()}))
+    assert Path(path).read_bytes() == storage.read(segment.name)
 
 
 def test_a_segment_that_is_larger_than_the_cache_is_read_within_its_limit(bucket_lake, tmp_path, monkeypatch) -> None:
@@ -237,38 +239,6 @@ def test_an_endpoint_without_a_scheme_is_an_error(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("AWS_ENDPOINT_URL", "localhost:9000")
     with pytest.raises(SettingsError, match="AWS_ENDPOINT_URL=localhost:9000: not a URL; write https://host"):
         open_storage("s3://evidence/lake")
-
-
-def test_the_cache_deletes_the_least_recently_used_files() -> None:
-    now = 0.0
-    cache = FileCache(max_bytes=25, clock=lambda: now)
-
-    def add(name: str) -> None:
-        with cache.adding(name) as file:
-            file.write(b"0123456789")
-
-    for name in "abc":
-        add(name)
-    paths = {name: Path(str(cache.path(name))) for name in "abc"}
-    assert all(path.exists() for path in paths.values()), "a close may be reading them"
-    now = IN_USE_S + 1
-    assert cache.path("a") == paths["a"]
-    add("d")
-    assert {name for name, path in paths.items() if path.exists()} == {"a"}
-    assert cache.path("b") is None
-    cache.evict("a", "b")
-    assert not paths["a"].exists()
-
-
-def test_a_released_file_is_cached_but_may_be_evicted_at_once() -> None:
-    cache = FileCache(max_bytes=25)
-    paths = []
-    for name in "abcd":
-        with cache.adding(name) as file:
-            file.write(b"0123456789")
-        paths.append(cache.path(name))
-        cache.release(paths[-1])
-    assert [path.exists() for path in paths] == [False, False, True, True]
 
 
 def test_open_events_are_read_from_a_bucket(bucket_lake: str) -> None:

@@ -2,11 +2,29 @@
 
 import subprocess
 import sys
+from itertools import count
+from pathlib import Path
 
 import pytest
 
 from sinks.storage.file_cache import UNLISTED_S, FileCache, cache_of, sharing_environment
 from tests.support.threads import race
+
+
+@pytest.fixture
+def limit_of_100_bytes(tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setattr("sinks.storage.file_cache.MAX_CACHE_BYTES", 100)
+
+
+def add(cache, names, size=40):
+    for name in names:
+        with cache.adding(name) as file:
+            file.write(bytes(size))
+
+
+def cached(cache, names):
+    return "".join(name for name in names if cache.path(name))
 
 
 @pytest.mark.slow
@@ -18,7 +36,8 @@ def test_threads_add_and_read_the_same_files():
             for name in (f"own-{thread}-{number}", f"shared-{number}"):
                 with cache.adding(name) as file:
                     file.write(name.encode())
-                assert cache.path(name).read_text() == name
+                path = cache.path(name)
+                assert Path(path).read_text() == name
 
     race(use)
 
@@ -50,16 +69,49 @@ def test_files_that_are_no_longer_listed_are_dropped_with_their_pieces():
     assert not any([cache.path("forgotten"), cache.piece("forgotten", "0")])
 
 
-def test_a_scan_that_is_larger_than_the_cache_does_not_fill_the_disk():
-    cache = FileCache(max_bytes=100)
+def test_a_scan_that_is_larger_than_the_cache_does_not_fill_the_disk(limit_of_100_bytes):
+    cache = FileCache()
     for block in range(50):
         cache.add_piece("large", str(block), bytes(10))
-    assert sum(cache.piece("large", str(block)) is not None for block in range(50)) == 10
+    assert sum(cache.piece("large", str(block)) is not None for block in range(50)) == 9
 
 
-def test_all_caches_of_a_process_share_one_limit(tmp_path, monkeypatch):
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    monkeypatch.setattr("sinks.storage.file_cache.MAX_CACHE_BYTES", 100)
+def test_the_least_recently_used_files_are_evicted(limit_of_100_bytes):
+    cache = FileCache("s3://a/lake", clock=count().__next__)
+    add(cache, "ab")
+    assert cache.path("a")
+    add(cache, "c")
+    assert cached(cache, "abc") == "ac"
+
+
+def test_a_held_file_counts_towards_the_limit_and_stays_until_it_is_released(limit_of_100_bytes):
+    cache = FileCache("s3://a/lake", clock=count().__next__)
+    add(cache, "a")
+    held = cache.path("a")
+    add(cache, "bcd")
+    assert cached(cache, "abcd") == "ad"
+
+    del held
+    add(cache, "e")
+    assert cached(cache, "ade") == "de"
+
+
+def test_a_held_file_stays_readable_after_it_is_evicted():
+    cache = FileCache()
+    add(cache, "a")
+    held = cache.path("a")
+    cache.evict("a")
+    assert cache.path("a") is None
+    assert Path(held).read_bytes() == bytes(40)
+
+
+def test_whole_files_of_a_private_cache_are_never_evicted(limit_of_100_bytes):
+    cache = FileCache()
+    add(cache, "abcd")
+    assert cached(cache, "abcd") == "abcd"
+
+
+def test_all_caches_of_a_process_share_one_limit(limit_of_100_bytes, tmp_path):
     caches = [FileCache(), FileCache(), FileCache("s3://a/lake")]
     for block in range(30):
         caches[block % 3].add_piece("large", str(block), bytes(10))

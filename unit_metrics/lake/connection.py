@@ -9,34 +9,46 @@ import glob
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final, TypeVar
 
 import duckdb
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from contracts.dead_letters import REASONS
+from contracts.durations import Instant
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.flags import ROUTE_DIMENSIONS, Metric
 from contracts.times import to_datetime
+from sinks.committing.manifest import FileRef
 from sinks.formats import version_1
-from sinks.formats.tables import TABLES, day_of
+from sinks.formats.file_index import flag_tag
+from sinks.formats.tables import TABLES, day_of, group_by_large_flag
 from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
+from unit_metrics.lake.batches import combine_batches
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
-from unit_metrics.lake.open_events import OpenEvents
+from unit_metrics.lake.lazy import LazyDataset, flags_of_query
+from unit_metrics.lake.open_events import MARKED_COLUMNS, OpenEvents
+from unit_metrics.lake.segment_rows import COLUMNS
 from unit_metrics.lake.templates import render
 from unit_metrics.lake.view_tables import contract_rows, manifest_tables, range_table
 from unit_metrics.lake.warehouse_views import add_tables
 
 _T = TypeVar("_T")
 
+OpenEventsOf = Callable[[frozenset[str]], OpenEvents]
+"""Returns the open events of at least these flags."""
+
 _TABLE_VIEWS: Final = {table: table for table in TABLES} | {"facts": "source.facts"}
+
+_TIME_COLUMNS: Final = dict.fromkeys(TABLES, "event_time") | {"facts": "window_start", "refused": "record_time"}
 
 _VIEWS: Final = render("lake/views.sql", marks=MARKS)
 _ACCOUNT: Final = render(
@@ -58,6 +70,8 @@ class LakeSource:
     """The metrics of a flag file that the lake does not have yet. They may name further tables."""
     unreadable_tables: dict[str, str] = field(default_factory=dict, compare=False, kw_only=True)
     """The error of each warehouse table that a query could not read, shared with the connections behind its views."""
+    since: Instant = field(default=0, kw_only=True)
+    """The views leave out earlier events, and facts whose windows began earlier."""
 
     @property
     def table_metrics(self) -> list[Metric]:
@@ -72,8 +86,7 @@ def connect_to_snapshot(source: LakeSource) -> duckdb.DuckDBPyConnection:
     with closed_on_error(connection, source.location):
         for view in _TABLE_VIEWS.values():  # report an unreadable table now: users' queries raise DuckDB's errors
             connection.table(view)
-        read_decided = _decided_reader(connection, source.location, source.snapshot)
-        create_views(connection, source, OpenEvents(open_storage(source.location), source.snapshot, read_decided, {}))
+        create_views(connection, source, _open_events_reader(connection, source))
         create_kernel_functions(connection, source.snapshot.contracts)
     return connection
 
@@ -83,27 +96,42 @@ def connect_to_tables(source: LakeSource) -> duckdb.DuckDBPyConnection:
     connection = _open_database(source.location, source.snapshot)
     with closed_on_error(connection, source.location):
         connection.execute("CREATE SCHEMA source")
-        for table, query in _table_queries(source.location, source.snapshot, source.checkpoints).items():
+        for table, query in _table_queries(source).items():
             connection.execute(f"CREATE VIEW {_TABLE_VIEWS[table]} WITH (defer_binding) AS {query}")
     return connection
 
 
-def create_views(connection: duckdb.DuckDBPyConnection, source: LakeSource, open_events: OpenEvents) -> None:
+def create_views(connection: duckdb.DuckDBPyConnection, source: LakeSource, open_events: OpenEventsOf) -> None:
     """Add the views to a connection from `connect_to_tables`, except those of single flags."""
     storage = open_storage(source.location)
-    _create_segments(connection, open_events, source.snapshot.flag)
+    _create_segments(connection, open_events, source)
     connection.execute(_VIEWS)
     _fill_tables(connection, storage, source.snapshot)
-    if source.snapshot.flag is None:  # otherwise the records of other flags would seem lost
+    if source.snapshot.flag is None and not source.since:  # otherwise the other records would seem lost
         _create_account(connection, storage, source.snapshot)
     add_tables(connection, source.location, source.table_metrics, source.unreadable_tables)
 
 
 def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
-    """Return the query that reads the snapshot's rows of a table."""
-    missing = set(snapshot.missing)
+    """Return the query that reads the snapshot's rows of a table.
+
+    The own files of each large flag are a branch that names the flag. So a query for another flag opens none of them.
+    """
     files = [file for file in snapshot.files if file.table == table]
-    files.sort(key=lambda file: (file.name in missing, file.name))  # each query opens its first file
+    if snapshot.flag is not None or not files:
+        return _files_query(location, table, snapshot, files)
+
+    branches = []
+    for tag, group in group_by_large_flag(files).items():
+        flags = ", ".join(literal(flag) for flag in snapshot.versions_by_flag if flag_tag(flag) == tag)
+        query = _files_query(location, table, snapshot, group)
+        branches.append(f"{query} WHERE flag_key IN ({flags})" if flags else query)
+    return " UNION ALL ".join(branches)
+
+
+def _files_query(location: str, table: str, snapshot: LakeSnapshot, files: Sequence[FileRef]) -> str:
+    missing = set(snapshot.missing)
+    files = sorted(files, key=lambda file: (file.name in missing, file.name))  # each query opens its first file
     if not files:
         return _no_rows_of(table)
 
@@ -171,13 +199,17 @@ def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConn
     return connection
 
 
-def _table_queries(location: str, snapshot: LakeSnapshot, checkpoints: Mapping[int, int] | None) -> dict[str, str]:
+def _table_queries(source: LakeSource) -> dict[str, str]:
     """Return the query of each table's view."""
-    queries = {table: table_query(location, table, snapshot) for table in TABLES}
+    queries = {table: table_query(source.location, table, source.snapshot) for table in TABLES}
+    if source.since:
+        for table, time in _TIME_COLUMNS.items():
+            queries[table] = f"FROM ({queries[table]}) WHERE {time} >= make_timestamptz({source.since})"
 
     # The files store an unreported part of a route as empty text, because their columns cannot be null.
     route = ", ".join(f"nullif({name}, '') AS {name}" for name in ROUTE_DIMENSIONS)
-    queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {_published_by(checkpoints)}"
+    is_published = _published_by(source.checkpoints)
+    queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {is_published}"
     return queries
 
 
@@ -228,30 +260,45 @@ def _no_rows_of(table: str) -> str:
     return empty_select([*TABLES[table], pa.field("dt", pa.date32())])
 
 
-def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEvents, flag: str | None) -> None:
-    """Create the views over the files of open events, which are read when they are queried."""
+def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEventsOf, source: LakeSource) -> None:
+    """Create the views over the files of open events. A query reads only the files of the flags that it asks for."""
+
+    def events_for(condition: pc.Expression) -> OpenEvents:
+        return open_events(flags_of_query(source.snapshot, MARKED_COLUMNS, condition))
+
+    rows = LazyDataset(COLUMNS, lambda names, condition: combine_batches(events_for(condition).rows.read(names)))
+    marked = LazyDataset(MARKED_COLUMNS, lambda names, condition: combine_batches(events_for(condition).read(names)))
     connection.execute("USE source")
-    connection.from_arrow(open_events.rows.all()).create_view("segment_rows")
-    connection.from_arrow(open_events.with_is_open()).create_view("marked_segment_rows")
+    connection.from_arrow(rows).create_view("segment_rows")
+    connection.from_arrow(marked).create_view("marked_segment_rows")
     connection.execute("USE memory.main")
 
-    is_of_flag = "true" if flag is None else f"flag_key = {literal(flag)}"
+    is_wanted = "true" if source.snapshot.flag is None else f"flag_key = {literal(source.snapshot.flag)}"
+    if source.since:
+        is_wanted += f" AND event_time >= make_timestamptz({source.since})"
     connection.execute(f"""
-        CREATE VIEW source.segments WITH (defer_binding) AS FROM source.segment_rows WHERE {is_of_flag};
+        CREATE VIEW source.segments WITH (defer_binding) AS FROM source.segment_rows WHERE {is_wanted};
         CREATE VIEW source.open_events WITH (defer_binding) AS
-        SELECT * EXCLUDE (is_open) FROM source.marked_segment_rows WHERE is_open AND {is_of_flag};
+        SELECT * EXCLUDE (is_open) FROM source.marked_segment_rows WHERE is_open AND {is_wanted};
     """)
 
 
-def _decided_reader(
-    connection: duckdb.DuckDBPyConnection, location: str, snapshot: LakeSnapshot
-) -> Callable[[], DecidedOffsets]:
-    """Return a function that returns the decided offsets, also while the connection runs a query.
+def _open_events_reader(connection: duckdb.DuckDBPyConnection, source: LakeSource) -> OpenEventsOf:
+    """Return a function that also works while the connection runs a query.
 
-    Nearly all queries of a flag need these offsets. So they are read now, which takes half as long as during a query.
+    Nearly all queries of a flag need its decided offsets. So they are read now, in half the time of reading them later.
     """
-    if snapshot.flag is not None and snapshot.segments:
-        decided = DecidedOffsets.query(connection, snapshot)
-        return lambda: decided
-    read = partial(DecidedOffsets.query, snapshot=snapshot)
-    return partial(query_snapshot_tables, location, snapshot, DECIDED_TABLES, read)
+    storage = open_storage(source.location)
+    if source.snapshot.flag is not None and source.snapshot.segments:
+        decided = DecidedOffsets.query(connection, source.snapshot)
+        of_flag = OpenEvents(storage, source.snapshot, lambda: decided, {})
+        return lambda _: of_flag
+
+    @lru_cache(maxsize=2)
+    def open_events_of(flags: frozenset[str]) -> OpenEvents:
+        snapshot = source.snapshot.with_files_of(flags)
+        read = partial(DecidedOffsets.query, snapshot=snapshot)
+        read_decided = partial(query_snapshot_tables, source.location, snapshot, DECIDED_TABLES, read)
+        return OpenEvents(storage, snapshot, read_decided, {})
+
+    return open_events_of

@@ -3,11 +3,16 @@
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from types import SimpleNamespace
+from typing import TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
 from pyarrow.fs import LocalFileSystem
+
+from sinks.snapshot import LakeSnapshot
+
+_Key = TypeVar("_Key", bound=str | None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +66,6 @@ class LazyDataset(ds.InMemoryDataset):  # type: ignore[misc]
         return False
 
 
-def dataset_by_unit(schema: pa.Schema, batches: Callable[[str | None], Iterable[pa.RecordBatch]]) -> LazyDataset:
-    """Compute only one unit for a query with the filter `unit_id = …`. `batches` takes that ID, or None for all."""
-    return LazyDataset(schema, lambda _, condition: batches(ds.get_partition_keys(condition).get("unit_id")))
-
-
 def dataset_by_experiment(
     schema: pa.Schema,
     keys: Iterable[str | None],
@@ -78,14 +78,24 @@ def dataset_by_experiment(
     distinct_keys = [*dict.fromkeys(keys)]
 
     def compute(names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
-        return batches([key for key in distinct_keys if _may_match(schema, key, condition)], names)
+        return batches(matching_keys(schema, "experiment_key", distinct_keys, condition), names)
 
     return LazyDataset(schema, compute)
 
 
-def _may_match(schema: pa.Schema, key: str | None, condition: pc.Expression) -> bool:
-    """Ask Arrow whether it would read a partition that has only this experiment key. No file is opened."""
-    column = pc.field("experiment_key")
-    partition = column.is_null() if key is None else column == key
-    files = ds.FileSystemDataset.from_paths(["-"], schema, ds.IpcFileFormat(), LocalFileSystem(), [partition])
-    return bool([*files.get_fragments(condition)])
+def matching_keys(schema: pa.Schema, name: str, keys: Iterable[_Key], condition: pc.Expression) -> list[_Key]:
+    """Return the values of the column `name` that a query's filter allows, out of `keys`.
+
+    Asks Arrow which partitions it would read if each had one of the keys. No file is opened.
+    """
+    by_path = {str(number): key for number, key in enumerate(keys)}
+    partitions = [pc.field(name).is_null() if key is None else pc.field(name) == key for key in by_path.values()]
+    files = ds.FileSystemDataset.from_paths([*by_path], schema, ds.IpcFileFormat(), LocalFileSystem(), partitions)
+    return [by_path[fragment.path] for fragment in files.get_fragments(condition)]
+
+
+def flags_of_query(snapshot: LakeSnapshot, schema: pa.Schema, condition: pc.Expression) -> frozenset[str]:
+    """Return the flags of a snapshot that a query's filter on `flag_key` allows."""
+    with_events = {flag for manifest in snapshot.manifests for flag in manifest.horizons}
+    flags = {snapshot.flag} if snapshot.flag else with_events.union(snapshot.versions_by_flag)
+    return frozenset(matching_keys(schema, "flag_key", flags, condition))

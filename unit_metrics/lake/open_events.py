@@ -17,10 +17,11 @@ from sinks.snapshot import LakeSnapshot
 from sinks.storage import Storage
 from unit_metrics.lake.batches import combine_batches
 from unit_metrics.lake.decided_offsets import DecidedOffsets
-from unit_metrics.lake.lazy import LazyDataset
 from unit_metrics.lake.segment_rows import COLUMNS, QueryableSegment, SegmentRows, SmallSegments
 
 _IS_OPEN: Final = pa.field("is_open", pa.bool_())
+
+MARKED_COLUMNS: Final = COLUMNS.append(_IS_OPEN)
 
 
 class OpenEvents:
@@ -41,12 +42,8 @@ class OpenEvents:
         self._decided = cache(read_decided)
         self._marks = marks
 
-    def with_is_open(self) -> LazyDataset:
-        """Return the rows of the segments with the column `is_open`."""
-        return LazyDataset(COLUMNS.append(_IS_OPEN), lambda names, _: combine_batches(self.read(names)))
-
     def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        """Yield some columns of `with_is_open`."""
+        """Yield some columns of `MARKED_COLUMNS`."""
         for segment in self.rows.segments():
             is_open = self._mark(segment)
             for rows in segment.read([name for name in names if name != _IS_OPEN.name]):

@@ -70,7 +70,7 @@ class LakeRecords(LakeSource):
         """The connection `tables`, with all views added."""
         with translated_file_errors(self.location):
             self._open_events.mark_all()  # that may need the connection, which is busy when a view reads open events
-        create_views(self.tables, self, self._open_events)
+        create_views(self.tables, self, lambda _: self._open_events)
         return self.tables
 
     @cached_property

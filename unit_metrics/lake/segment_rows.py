@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -15,11 +15,14 @@ from sinks.formats.segments import SegmentReader, open_segment
 from sinks.snapshot import LakeSnapshot, missing_error
 from sinks.storage import Storage, parallel_map
 from unit_metrics.lake.batches import combine_batches
-from unit_metrics.lake.lazy import LazyDataset
+
+_T = TypeVar("_T")
 
 _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 
-_PARALLEL_DOWNLOADS: Final = 16
+_MAX_HELD_FILES: Final = 64
+_MAX_HELD_BYTES: Final = 64 * 2**20
+"""Limits on the segments that are downloaded together. The cache cannot evict them until they are read."""
 
 _MAX_SMALL_BYTES: Final = 256 * 2**10
 _RAW_COLUMNS: Final = {"value", "key", "headers"}
@@ -133,11 +136,10 @@ class SegmentRows:
         """Return how many items `segments` yields."""
         return len(self._small) + len(self._large)
 
-    def all(self) -> LazyDataset:
-        def read(names: Sequence[str], _condition: pc.Expression) -> Iterator[pa.RecordBatch]:
-            return combine_batches(batch for segment in self.segments() for batch in segment.read(names))
-
-        return LazyDataset(COLUMNS, read)
+    def read(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
+        """Yield batches with the named `COLUMNS`."""
+        for segment in self.segments():
+            yield from segment.read(names)
 
     def segments(self) -> Iterator[QueryableSegment | SmallSegments]:
         yield from self._small
@@ -156,11 +158,20 @@ def _open_segments(
         extract = extracts.get(segment.name)
         return storage.source(segment) if extract is None else pa.BufferReader(extract)
 
-    for first in range(0, len(listed), _PARALLEL_DOWNLOADS):
-        batch = listed[first : first + _PARALLEL_DOWNLOADS]
-        sources = parallel_map(locate, (file for _, file in batch))
-        for (manifest, file), source in zip(batch, sources, strict=True):
-            yield QueryableSegment(file, open_segment(file, source), generation, manifest.partition)
+    sources = _fetch_ahead(locate, [file for _, file in listed])
+    for (manifest, file), source in zip(listed, sources, strict=True):
+        yield QueryableSegment(file, open_segment(file, source), generation, manifest.partition)
+
+
+def _fetch_ahead(fetch: Callable[[SegmentRef], _T], segments: Sequence[SegmentRef]) -> Iterator[_T]:
+    """Yield what `fetch` returns for each segment. It is called for a few segments at a time, in parallel."""
+    group: list[SegmentRef] = []
+    for segment in segments:
+        group.append(segment)
+        if len(group) == _MAX_HELD_FILES or sum(file.size for file in group) >= _MAX_HELD_BYTES:
+            yield from parallel_map(fetch, group)
+            group = []
+    yield from parallel_map(fetch, group)
 
 
 def _extract_flag(storage: Storage, snapshot: LakeSnapshot) -> dict[str, pa.Buffer | None]:
@@ -168,11 +179,11 @@ def _extract_flag(storage: Storage, snapshot: LakeSnapshot) -> dict[str, pa.Buff
     if snapshot.flag is None:
         return {}
     shared = [segment for _, segment in snapshot.segments if len(segment.flags) > 1 and segment.size > _MAX_SMALL_BYTES]
+    paths = _fetch_ahead(storage.source, shared)
     try:
-        paths = parallel_map(storage.source, shared)
+        return {file.name: _extract(file, path, snapshot.flag) for file, path in zip(shared, paths, strict=True)}
     except FileNotFoundError:
         raise missing_error(storage, [segment.name for segment in shared]) from None
-    return {segment.name: _extract(segment, path, snapshot.flag) for segment, path in zip(shared, paths, strict=True)}
 
 
 def _extract(segment: SegmentRef, path: str, flag: str) -> pa.Buffer | None:

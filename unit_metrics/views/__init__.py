@@ -7,6 +7,7 @@ again on a new connection, as `read_with_retries` does.
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -26,8 +27,10 @@ from sinks.snapshot import (
     take_snapshot,
 )
 from sinks.storage import Storage, location_of, open_storage
+from sinks.time_selection import TimeSelection
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.selection import open_experiment
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.connection import closed_on_error, connect_to_snapshot, query_snapshot_tables
 from unit_metrics.lake.flag_views import fact_views
 from unit_metrics.lake.retries import retry_on_compaction
@@ -52,6 +55,7 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     flag_views: bool = True,
     longest_window: Duration = 0,
     since: Instant = 0,
+    records_since: Instant = 0,
     add_views: AddViews | None = None,
     progress: Progress = no_progress,
 ) -> duckdb.DuckDBPyConnection:
@@ -64,6 +68,9 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     `longest_window` for a longer window than the lake's contracts have, and `since` to leave out the flag's
     earlier days. There is no view `account` then; use `count_unaccounted`.
 
+    With `records_since`, the views leave out earlier events and facts, and there is no `account` either. `units_…` and
+    `comparison_…` stay complete, since a unit's values depend on its first exposure.
+
     Without `flag_views`, there are no `metrics_…`, `units_…` and `comparison_…` views. Slow views report to `progress`.
 
     The connection never writes to the lake. Raises `UnknownFlag` if the lake does not know the flag, `LakeError` if
@@ -74,16 +81,18 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
 
     def attempt() -> duckdb.DuckDBPyConnection:
         whole = LakePart(location, _take_snapshot(storage, flag, longest_window, since), checkpoints)
-        connection = connect_to_snapshot(whole)
+        selection = TimeSelection([(records_since, NEVER)]) if records_since else None
+        recent = replace(whole, snapshot=whole.snapshot.during(selection), since=records_since)
+        connection = connect_to_snapshot(recent)
         with closed_on_error(connection, location):
-            create_surplus_copies(connection, whole, progress)
+            create_surplus_copies(connection, recent, progress)
             if flag_views:
                 for statement in fact_views(whole.snapshot.versions_by_flag):
                     connection.execute(statement)
                 create_unit_views(connection, whole, progress)
                 create_comparison_views(connection, whole, progress)
             if add_views:
-                add_views(connection, whole)
+                add_views(connection, recent)
         return connection
 
     return retry_on_compaction(attempt)

@@ -27,7 +27,7 @@ def fail(*_) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("step", "module", "function"), [("merge", staging, "read_needed_rows"), ("archive", archives, "_move_to_archive")]
+    ("step", "module", "function"), [("merge", staging, "drop_expired"), ("archive", archives, "_move_to_archive")]
 )
 def test_checkpoints_continue_while_a_step_fails_and_catch_up_later(
     step, module, function, monkeypatch, caplog

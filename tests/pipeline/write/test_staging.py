@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
-from pipeline.write.segment_plans import merge_plan, read_needed_rows
+from pipeline.write.segment_plans import drop_expired, merge_plan
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.segments import RESIDUE, SEGMENT
 from tests.support.join.chain import source
@@ -139,17 +139,17 @@ def test_a_partition_never_has_a_hundred_files() -> None:
 
 def test_merging_drops_decided_events(tmp_path: Path) -> None:
     stored = source(events(10, 60, 50), tmp_path / "segment.arrow")
-    (rows,) = read_needed_rows(stored, SEGMENT, "event_time", PAST_50)
+    rows = drop_expired(*stored.tables(SEGMENT.names), "event_time", PAST_50)
     assert times(rows) == [60]
     assert rows.schema.equals(SEGMENT)
 
 
 def test_merging_keeps_the_events_of_flags_that_no_close_has_decided() -> None:
     table = pa.concat_tables([events(1, flag="other"), events(1)]).combine_chunks()
-    (rows,) = read_needed_rows(source(table), SEGMENT, "event_time", PAST_50)
+    rows = drop_expired(table, "event_time", PAST_50)
     assert times(rows) == [1]
 
 
 def test_merging_drops_old_residue() -> None:
-    (rows,) = read_needed_rows(source(windows(49, 51)), RESIDUE, "window_end", PAST_50)
+    rows = drop_expired(windows(49, 51), "window_end", PAST_50)
     assert rows["window_end"].cast(pa.int64()).to_pylist() == [51]

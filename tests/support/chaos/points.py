@@ -150,9 +150,6 @@ class WatchedStorage:
         with self._points.call("read"):
             return self._storage.source(file)
 
-    def release(self, path):
-        self._storage.release(path)
-
     def partial_source(self, file):
         with self._points.call("read"):
             return self._storage.partial_source(file)

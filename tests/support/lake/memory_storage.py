@@ -91,9 +91,6 @@ class MemoryStorage:
             path.write_bytes(data)
         return str(path)
 
-    def release(self, path: str) -> None:
-        pass
-
     def partial_source(self, file: StoredFile) -> str:
         return self.source(file)
 
