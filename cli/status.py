@@ -149,6 +149,8 @@ def _describe_guards(status: PipelineStatus) -> str:
     times = {key: guard.guarded_through for key, guard in status.health.flags.items()}
     for flag_key, through in sorted(times.items(), key=lambda entry: entry[1].timestamp() if entry[1] else 0):
         when = f"{duration(status.now - to_microseconds(through))} ago" if through else "not known yet"
+        if status.health.flags[flag_key].is_loading:
+            when += ", loading history"
         flags.setdefault(when, []).append(flag_key)
     return "\n".join(f"{when}: {_name_flags(names)}" for when, names in [*flags.items()][:_MAX_FLAGS])
 

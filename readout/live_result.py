@@ -154,10 +154,14 @@ class ProtectionStatus(Struct, frozen=True):
     """Whether the flag's rules were just evaluated. Otherwise all rules are inactive."""
     unnoticed_seconds: Mapping[str, float] = {}
     """For each candidate with few requests in the last hour, how long it could fail all of them before a rule fires."""
+    is_loading: bool = False
+    """Whether the rules are loading the flag's history, after a restart or an edit."""
 
     def under(self, guard: FlagGuard) -> Self:
         """Return the protection given how far the flag is guarded. A rule is active only if it was just evaluated."""
-        protection = structs.replace(self, guarded_through=guard.guarded_through, rule_error=guard.rule_error)
+        protection = structs.replace(
+            self, guarded_through=guard.guarded_through, rule_error=guard.rule_error, is_loading=guard.is_loading
+        )
         if guard.is_active:
             return protection
         return structs.replace(

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 import msgspec
@@ -37,6 +37,8 @@ class RuleProgress:
     """The event time in µs up to which all these rules were evaluated; None before the first evaluation."""
     problem: str = ""
     """The cause and the fix, in one line, while one of these rules fails or the flag's signal cannot be published."""
+    loading_at: Instant | None = None
+    """While the rules are loading the flag's history: when that last made progress."""
 
 
 def kinds_of_rules(contract: Contract) -> list[RuleGroup]:
@@ -65,8 +67,8 @@ def combine_progress(parts: Iterable[RuleProgress]) -> list[RuleProgress]:
     combined: dict[tuple[str, RuleGroup], RuleProgress] = {}
     for part in parts:
         first = combined.get((part.flag, part.rules), part)
-        oldest = min(first.evaluated_through, part.evaluated_through, key=lambda time: time or 0)
-        combined[part.flag, part.rules] = RuleProgress(part.flag, part.rules, oldest, first.problem or part.problem)
+        oldest = min(first, part, key=lambda progress: progress.evaluated_through or 0)
+        combined[part.flag, part.rules] = replace(oldest, problem=first.problem or part.problem)
     return [*combined.values()]
 
 

@@ -38,6 +38,9 @@ _DEFAULT_MAX_DELAY: Final = 150 * SECOND  # while no report tells the checkpoint
 _RELAY_ALLOWANCE: Final = MINUTE
 _RULES_ALLOWANCE: Final = {"window": 90 * SECOND, "segment": 3 * HOUR}
 
+_MAX_LOADING: Final = 30 * MINUTE
+"""Rules that load their history are late if that stalls, or takes this long, as when a worker keeps restarting."""
+
 _START_WORKER: Final = "Start evidence worker. If it runs, its log says why it cannot read Kafka or write to the lake."
 
 
@@ -131,13 +134,18 @@ def relay_link(relay: RelayReport, worker_delay: Duration) -> Link:
 
 def rules_link(rules: RulesReport, worker_delay: Duration) -> Link:
     """Return the link of one kind of a flag's rules. `worker_delay` is the workers' limit."""
+    max_delay = worker_delay + _RULES_ALLOWANCE[rules.rules]
     fix = "Read the log of the worker that owns partition 0, and restart that worker if it hangs."
     if rules.problem:
         fix = f"The worker reports: {safe_text(rules.problem)}."
+    elif rules.loading_at:
+        loading_time = min(max(rules.loading_at - rules.through, 0), _MAX_LOADING)
+        max_delay += loading_time
+        if loading_time == _MAX_LOADING:
+            fix = "The worker that owns partition 0 is still loading the flag's history. A restart would begin again."
     title = f"The rollback rules of {safe_text(rules.flag)} are not evaluated"
     problem = PipelineProblem("stuck", to_datetime(rules.through), title, fix, "rules", rules.flag)
 
-    max_delay = worker_delay + _RULES_ALLOWANCE[rules.rules]
     if rules.failing_since and rules.rules == "window":
         # A signal that cannot be published is found only a minute or two into the harm. That must not delay people.
         failed_after = rules.failing_since - rules.through
@@ -236,12 +244,13 @@ def _assess_flag(
     has_begun = all(
         (report.evaluated_through or 0) >= expected_through - _RULES_ALLOWANCE[report.rules] for report in own_rules
     )
-    if not has_begun and not problem:
+    is_loading = any(report.loading_at for report in own_rules)
+    if not has_begun and not problem and not is_loading:
         return FlagGuard(None, None, error)
 
     times = [link.problem.since for link in shared_links]
     times += [to_datetime(report.through) for report in own_rules if report.rules == "window"]
-    return FlagGuard(min([*times, problem.since] if problem else times), problem, error)
+    return FlagGuard(min([*times, problem.since] if problem else times), problem, error, is_loading)
 
 
 def _summarize(links: Sequence[Link], now: Instant) -> list[LinkHealth]:

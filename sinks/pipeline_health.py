@@ -82,11 +82,13 @@ class FlagGuard(msgspec.Struct, frozen=True):
     """The cause, if that time is too old."""
     rule_error: str = ""
     """The cause and the fix while a rule of the flag fails."""
+    is_loading: bool = False
+    """Whether its rules are loading its history. They signal only outages and severe issues meanwhile."""
 
     @property
     def is_active(self) -> bool:
         """Whether the flag's rules were just evaluated, and their signals would be acted on."""
-        return self.guarded_through is not None and not self.problem and not self.rule_error
+        return self.guarded_through is not None and not (self.problem or self.rule_error or self.is_loading)
 
 
 class PipelineHealth(msgspec.Struct, frozen=True):

@@ -48,6 +48,8 @@ class RulesReport(msgspec.Struct, frozen=True):
     problem: str = ""
     """Why a rule fails or its signal cannot be published, with the fix."""
     failing_since: Instant | None = None
+    loading_at: Instant | None = None
+    """While the rules are loading the flag's history: when that last made progress. Outages are signalled meanwhile."""
 
     @property
     def through(self) -> Instant:

@@ -17,6 +17,7 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topics import topic_offsets
 from pipeline.runtime.settings import Settings
 from signals.evaluation.comparisons import ComparisonEvaluator
+from signals.evaluation.recent import HISTORY_STEP_ROWS
 from signals.evaluation.windows import WindowEvaluator
 from signals.failures import Failures
 from signals.rule_progress import (
@@ -150,7 +151,8 @@ class RuleScheduler:
         records = []
         for own in combine_progress(self._progress_of_evaluators()):
             newest = max(own.evaluated_through, inherited.get((own.flag, own.rules)), key=lambda time: time or 0)
-            records.append(RuleProgress(own.flag, own.rules, newest, own.problem or self._publisher.problem(own.flag)))
+            problem = own.problem or self._publisher.problem(own.flag)
+            records.append(RuleProgress(own.flag, own.rules, newest, problem, own.loading_at))
         return records
 
     def _progress_of_evaluators(self) -> Iterator[RuleProgress]:
@@ -161,7 +163,8 @@ class RuleScheduler:
             flag_key = contract.flag_key
             if "window" in kinds_of_rules(contract):
                 problem = shared_problem or evaluator.problems.get(flag_key, "")
-                yield RuleProgress(flag_key, "window", evaluator.evaluated.get(flag_key), problem)
+                loading_at = evaluator.loading.get(flag_key)
+                yield RuleProgress(flag_key, "window", evaluator.evaluated.get(flag_key), problem, loading_at)
         responsible_since = min(self._responsible_since.copy().values(), default=0)
         yield from self._comparisons.progress(contracts, evaluator.read_through, responsible_since)
 
@@ -202,9 +205,11 @@ class RuleScheduler:
         self._window_rules.due_at = NEVER  # until `_watch_newest` has looked at the lake again
         started_at = self._clock.mono()
         cpu_at_start = time.thread_time_ns()
-        has_evaluated = self._evaluator.read_through is not None
+        has_evaluated = self._evaluator.read_through is not None and not self._evaluator.loading
         with self._failures.attempt(_EVALUATE_WINDOWS):
             self._publisher.publish(self._evaluator.evaluate_windows(self._contracts))
+            if self._evaluator.loading:
+                self._window_rules.due_at = started_at + _POLL_INTERVAL
         has_open_signals = any(signal.ended is None for signal in self._store.known())
         self._is_needed = has_open_signals or bool(self._contracts)
         if self._is_record_due() or not self._contracts:
@@ -214,18 +219,19 @@ class RuleScheduler:
         rest = _pause_since(cpu_at_start, _WINDOW_CPU_SHARE) if has_evaluated else 0
         self._windows_rest_until = started_at + min(rest, self._max_interval) - INTERVAL // 2
 
-    def _evaluate_comparisons(self) -> None:
+    def _evaluate_comparisons(self, history_rows: int = HISTORY_STEP_ROWS) -> None:
         """Evaluate the rules that compare with control, unless the worker is reading a backlog too old to act on."""
         until = self._evaluator.read_through
         if until is not None and until > self._clock.now() - DAY:
-            self._publisher.publish(self._comparisons.evaluate(self._contracts, until))
-        self._comparison_rules.due_at = self._clock.mono() + _MAX_INTERVAL
+            self._publisher.publish(self._comparisons.evaluate(self._contracts, until, history_rows))
+        pause = _POLL_INTERVAL if self._comparisons.loading else _MAX_INTERVAL
+        self._comparison_rules.due_at = self._clock.mono() + pause
 
     def _evaluate_all(self) -> None:
         """Evaluate all rules that are due, without pauses."""
         with self._failures.attempt(_EVALUATE_WINDOWS):
             self._publisher.publish(self._evaluator.evaluate(self._contracts))
-        self._evaluate_comparisons()
+        self._evaluate_comparisons(history_rows=NEVER)
         self._record_progress()
 
 

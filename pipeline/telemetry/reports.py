@@ -113,7 +113,15 @@ class WorkerReporter:
             previous = known.get((row.flag, row.rules)) or RulesReport(row.flag, row.rules, None, since=now)
             failing_since = (previous.failing_since or now) if row.problem else None
             reports.append(
-                RulesReport(row.flag, row.rules, row.evaluated_through, previous.through, row.problem, failing_since)
+                RulesReport(
+                    row.flag,
+                    row.rules,
+                    row.evaluated_through,
+                    previous.through,
+                    row.problem,
+                    failing_since,
+                    row.loading_at,
+                )
             )
         return reports
 

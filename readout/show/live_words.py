@@ -49,6 +49,8 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
         return f"This flag is guarded only through {through} UTC. Do not rely on its rules."
     if protection.rule_error:
         return f"A rollback rule cannot be evaluated: {protection.rule_error}."
+    if protection.is_loading:
+        return "The rules are loading this flag's history. They signal outages now, and other harm in a few minutes."
     if protection.inactive_rules and not protection.is_evaluated:
         inactive = f"These rules are off, because no worker is evaluating them: {shortlist(protection.inactive_rules)}."
         return " ".join([inactive, *_blind_spots(protection)])

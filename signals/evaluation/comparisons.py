@@ -10,7 +10,7 @@ in memory.
 import hashlib
 import json
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -36,6 +36,7 @@ from sinks.committing.lineage import newest_manifests
 from sinks.folders import Folder
 from sinks.storage import Storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
+from unit_metrics.kernel.arrays import NEVER
 
 log = logging.getLogger(__name__)
 
@@ -70,6 +71,8 @@ class ComparisonEvaluator:
         self._signals = signals
         self._lake = lake
         self._recent = RecentEvents(storage, is_clustered=True)
+        self.loading: Mapping[str, Instant] = {}
+        """By flag whose history is loading: how far the lake was read at the last step of loading."""
         self._read_until = 0
         self._contracts: Sequence[Contract] = ()
         self._versions: dict[str, Contract] = {}
@@ -82,10 +85,11 @@ class ComparisonEvaluator:
         self._due_at: dict[tuple[str, str], Instant] = {}
         """By flag and rule: the event time of its next look. It outlasts changes of the flag file."""
 
-    def evaluate(self, contracts: Sequence[Contract], until: Instant) -> Iterator[Signal]:
+    def evaluate(self, contracts: Sequence[Contract], until: Instant, history_rows: int = NEVER) -> Iterator[Signal]:
         """Read new events and evaluate the rules that are due; yield the signals that begin or end.
 
-        All partitions are read up to `until`. Errors are logged, and `progress` reports them.
+        All partitions are read up to `until`. Errors are logged, and `progress` reports them. With `history_rows`, as
+        for `RecentEvents.read`, call it again while any flag is `loading`.
         """
         if until - self._read_until > _MAX_GAP:
             self._records.clear()
@@ -96,8 +100,9 @@ class ComparisonEvaluator:
             if {*contracts} != {*self._contracts}:
                 self._set_contracts(contracts)
             last_looks = self._last_looks.items()
-            if due := [detector for detector, look in last_looks if look < _latest_due_look(detector, until)]:
-                yield from self._take_looks(due, until)
+            due = [detector for detector, look in last_looks if look < _latest_due_look(detector, until)]
+            if due or self.loading:
+                yield from self._take_looks(due, until, history_rows)
 
     def progress(
         self, contracts: Sequence[Contract], until: Instant | None, responsible_since: Instant = 0
@@ -123,7 +128,7 @@ class ComparisonEvaluator:
             else:
                 due_at = self._due_at.setdefault((flag_key, detector.name), until)
             deadline = due_at if problem else max(due_at, responsible_since) + _LOOK_PATIENCE
-            yield RuleProgress(flag_key, group, min(until, deadline), problem)
+            yield RuleProgress(flag_key, group, min(until, deadline), problem, self.loading.get(flag_key))
 
     def _set_contracts(self, contracts: Sequence[Contract]) -> None:
         detectors = _comparisons_of(contracts)
@@ -136,10 +141,14 @@ class ComparisonEvaluator:
         }
         self._contracts = contracts
 
-    def _take_looks(self, due: Sequence[ControlComparisonDetector[Any]], until: Instant) -> Iterator[Signal]:
+    def _take_looks(
+        self, due: Sequence[ControlComparisonDetector[Any]], until: Instant, history_rows: int
+    ) -> Iterator[Signal]:
         """Evaluate the due rules, most frequent first. A rule that fails does not stop the others."""
-        events = self._recent.read(newest_manifests(self._storage), [*self._last_looks], until)
-        for detector in sorted(due, key=lambda detector: (detector.reads_warehouse, detector.interval)):
+        events = self._recent.read(newest_manifests(self._storage), [*self._last_looks], until, history_rows)
+        self.loading = {detector.contract.flag_key: until for detector in self._recent.loading}
+        loaded = [detector for detector in due if detector in events]
+        for detector in sorted(loaded, key=lambda detector: (detector.reads_warehouse, detector.interval)):
             with self._failures.attempt(f"evaluate {detector.full_name}"):
                 self._recent.raise_error(detector)
                 yield from self._evaluate_rule(detector, events[detector], _latest_due_look(detector, until))

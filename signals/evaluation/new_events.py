@@ -21,7 +21,7 @@ from sinks.formats.file_index import ANY_FLAG, flag_tag
 from sinks.formats.segments import UNIT_HASH, open_segment
 from sinks.formats.tables import UNIT_EVENTS, day_of, read_table_file
 from sinks.storage import Storage
-from unit_metrics.kernel.arrays import hash_texts
+from unit_metrics.kernel.arrays import NEVER, hash_texts
 from unit_metrics.kernel.spans import ALL_TIME
 
 SEGMENTS_SOURCE: Final = "segments"
@@ -103,12 +103,16 @@ class NewEvents:
     """Takes a source and some of its events, and returns those to yield. It sees them before they are copied."""
     wants_file: Callable[[str, Iterable[pa.Table]], bool] = lambda _source, _keys: True
     """Takes a source and a lazy reader of a file's `_KEY_COLUMNS`, and returns whether to read the other columns."""
+    history_rows: int = NEVER
+    """How many more rows to read in partitions without a position. After that, such partitions are left for later."""
 
     def read(self, manifests: Iterable[Manifest]) -> Iterator[tuple[str, pa.Table]]:
         """Yield batches of events, each with its source. Raises FileNotFoundError if a file of the lake is lost."""
         pending: dict[str, list[pa.Table]] = {}
         rows = 0
         for manifest in manifests:
+            if self.history_rows <= 0 and manifest.partition not in self.positions:
+                continue
             for source, events in self._read_partition(manifest):
                 sampled = self.sample(source, events)
                 pending.setdefault(source, []).append(sampled)
@@ -132,6 +136,7 @@ class NewEvents:
                     if file.name not in read_files:
                         yield from self._read_file(file, manifest, position)
                         read_files.add(file.name)
+                        self.history_rows -= 0 if position.manifest else file.rows
                 break
             except FileNotFoundError:
                 newer = Lineage(self.storage, manifest.partition).newest()

@@ -1,7 +1,9 @@
 """Caches each rule's recent observations in memory, so that an evaluation reads only new events."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from math import ceil, log
 from typing import Any, Final
 
 import numpy as np
@@ -24,6 +26,9 @@ MAX_EVENTS: Final = 1_000_000
 
 _MAX_TOTAL: Final = 5_000_000
 """The limit for all rules together. Each event takes 58 bytes."""
+
+HISTORY_STEP_ROWS: Final = 1_000_000
+"""A worker loads about this much of the rules' history between two evaluations, which takes a few seconds."""
 
 _LOW_BITS: Final = 12
 """The low bits of a unit's hash, which sampling ignores because they may depend on the partition."""
@@ -115,6 +120,16 @@ class _SharedSample:
         return is_sampled(units, factors, self._partitions)
 
 
+@dataclass(slots=True)
+class _HistoryLoad:
+    """New rules that read their history together, one partition after the other."""
+
+    size_class: int
+    """The flags of one class differ in their events by a factor of four at most, or are all small."""
+    detectors: list[Detector[Any]] = field(default_factory=list)
+    positions: dict[int, ReadPosition] = field(default_factory=dict)
+
+
 class RecentEvents:
     """The recent events of each rule.
 
@@ -124,6 +139,8 @@ class RecentEvents:
     A sample is spread over all partitions, unless it is *clustered*. Then it has the units of the first partitions, and
     the files of all others are skipped: one unit in four means three partitions of twelve. That suits rules that read
     days of events, but not rules that must act while a partition is late.
+
+    A new rule first loads its history. Small flags come first, and a large flag may take several calls of `read`.
     """
 
     def __init__(
@@ -140,11 +157,17 @@ class RecentEvents:
         self._max_lookback = max_lookback
         self._buffers: dict[Detector[Any], _RuleBuffer] = {}
         self._positions: dict[int, ReadPosition] = {}
+        self._loads: list[_HistoryLoad] = []
         self._generation = 0
         self._is_clustered = is_clustered
         self._partitions = 1
         self._errors: dict[Detector[Any], Exception] = {}
         """The rules that could not observe their events in the last `read`. The next `read` starts over for them."""
+
+    @property
+    def loading(self) -> set[Detector[Any]]:
+        """The rules whose history was still incomplete after the last `read`."""
+        return {detector for load in self._loads for detector in load.detectors if detector not in self._errors}
 
     def raise_error(self, detector: Detector[Any]) -> None:
         """Raise the error, if any, that a rule had in the last `read`. Such a rule's events are incomplete."""
@@ -156,17 +179,22 @@ class RecentEvents:
         return list(self._buffers[detector].factors.tolist())
 
     def read(
-        self, manifests: Sequence[Manifest], detectors: Sequence[Detector[Any]], since: Instant
+        self,
+        manifests: Sequence[Manifest],
+        detectors: Sequence[Detector[Any]],
+        since: Instant,
+        history_rows: int = NEVER,
     ) -> Mapping[Detector[Any], EventArrays]:
         """Return the events that each rule needs for evaluations after `since`.
 
+        Loads about `history_rows` rows of history, and leaves out the rules that are still `loading` then.
         Raises the errors of `NewEvents`. An error of a single rule is kept for `raise_error`.
         """
         generation = max((manifest.generation for manifest in manifests), default=0)
         earlier = self._buffers if generation == self._generation else {}
         intact = [detector for detector in detectors if detector in earlier and detector not in self._errors]
-        known = [detector for detector in intact if not self._is_sparse(detector)]
-        added = [detector for detector in detectors if detector not in known]
+        loading = self.loading.intersection(intact)
+        known = [detector for detector in intact if detector not in loading and not self._is_sparse(detector)]
         if self._is_clustered and not earlier:
             self._partitions = max(
                 (topic.partitions for each in manifests for topic in each.topics.values()), default=1
@@ -174,15 +202,28 @@ class RecentEvents:
         self._generation = generation
         self._errors = {}
 
-        self._buffers = {detector: earlier[detector] for detector in known}
+        self._buffers = {detector: earlier[detector] for detector in (*known, *loading)}
         for detector, buffer in self._buffers.items():
             buffer.drop_before(since - self._lookback(detector))
-        if known:
-            self._positions = self._read_new(manifests, known, since, self._positions)
-        if added:
-            positions = self._read_new(manifests, added, since, {})
-            self._positions = self._positions if known else positions
-        return {detector: self._buffers[detector].combine() for detector in detectors}
+        for load in self._loads:
+            load.detectors = [detector for detector in load.detectors if detector in loading]
+        added = _plan_loads([detector for detector in detectors if detector not in self._buffers], manifests)
+        self._loads = [load for load in (*self._loads, *added) if load.detectors]
+
+        self._positions = self._read_new(manifests, known, since, self._positions).positions if known else {}
+        self._load_history(manifests, since, history_rows)
+        loading = self.loading
+        return {detector: self._buffers[detector].combine() for detector in detectors if detector not in loading}
+
+    def _load_history(self, manifests: Sequence[Manifest], since: Instant, rows: int) -> None:
+        """Continue the loads, the smallest first, until this many rows are read."""
+        for load in sorted(self._loads, key=lambda load: load.size_class):
+            reader = self._read_new(manifests, load.detectors, since, load.positions, rows)
+            rows = reader.history_rows
+            load.positions = reader.positions
+            if all(manifest.partition in load.positions for manifest in manifests):
+                self._loads.remove(load)
+                self._positions = self._positions or load.positions
 
     def _read_new(
         self,
@@ -190,8 +231,9 @@ class RecentEvents:
         detectors: Sequence[Detector[Any]],
         since: Instant,
         positions: Mapping[int, ReadPosition],
-    ) -> dict[int, ReadPosition]:
-        """Add the events after these positions, and return the new positions. An error changes nothing."""
+        history_rows: int = NEVER,
+    ) -> NewEvents:
+        """Add the events after these positions, and return the finished reader. An error changes nothing."""
         contracts_with_tables = [detector.contract for detector in detectors if detector.reads_tables]
         wanted = EventFilter(
             since=since - max(map(self._lookback, detectors)),
@@ -205,7 +247,7 @@ class RecentEvents:
 
         sample = _SharedSample(self._partitions)
         sample.follow({detector: buffers[detector] for detector in detectors})
-        reader = NewEvents(self._storage, wanted, dict(positions), sample.select, sample.wants_file)
+        reader = NewEvents(self._storage, wanted, dict(positions), sample.select, sample.wants_file, history_rows)
         for source, events in reader.read(manifests):
             for detector, observations in self._observe(detectors, source, events):
                 needed = observations.at(observations.time >= since - self._lookback(detector))
@@ -213,7 +255,7 @@ class RecentEvents:
             self._enforce_limits(buffers, since)
             sample.follow({detector: buffers[detector] for detector in detectors})
         self._buffers = buffers
-        return reader.positions
+        return reader
 
     def _observe(
         self, detectors: Sequence[Detector[Any]], source: str, events: pa.Table
@@ -257,6 +299,21 @@ class RecentEvents:
 
     def _lookback(self, detector: Detector[Any]) -> Duration:
         return min(detector.lookback, self._max_lookback)
+
+
+def _plan_loads(detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest]) -> list[_HistoryLoad]:
+    """Group new rules by the size of their flags' segments. Flags that share segments then read them only once."""
+    rows = Counter[str]()
+    for manifest in manifests if detectors else ():
+        for segment in manifest.segments:
+            rows.update(dict.fromkeys(segment.flags, segment.rows))
+
+    loads: dict[int, _HistoryLoad] = {}
+    for detector in detectors:
+        steps = rows[detector.contract.flag_key] / HISTORY_STEP_ROWS
+        size_class = ceil(log(max(steps, 1), 4))
+        loads.setdefault(size_class, _HistoryLoad(size_class)).detectors.append(detector)
+    return [*loads.values()]
 
 
 def is_sampled(units: Integers, one_in: Integers | int, partitions: int) -> Booleans:

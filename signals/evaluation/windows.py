@@ -5,11 +5,12 @@ harmless: the result depends only on the events, and a signal is created only on
 
 An evaluation has two parts, which may run in different threads. `watch_newest` finds out how far the lake is complete,
 and looks for outages in the newest minutes. `evaluate_windows` evaluates all rules, for which it may first have to read
-hours of events.
+hours of events. It reads those in steps, so a flag that is still loading its history delays no other flag.
 
 Rules need only the events. A rule that fails, or a file of signals or histories that the lake refuses, stops no rule.
 """
 
+import logging
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -21,7 +22,7 @@ from signals.evaluation.closures import ClosureKeeper
 from signals.evaluation.histories import HistoryKeeper
 from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
-from signals.evaluation.recent import RecentEvents
+from signals.evaluation.recent import HISTORY_STEP_ROWS, RecentEvents
 from signals.failures import Failures
 from signals.lost_values import is_about_values
 from signals.route_histories import RouteHistories, with_accepted_changes
@@ -41,6 +42,9 @@ from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.responder_presence import leading_presence, read_presences
 from sinks.storage import Storage
+from unit_metrics.kernel.arrays import NEVER
+
+log = logging.getLogger(__name__)
 
 _GRACE_PERIOD: Final[Duration] = 3_000_000
 """How long windows wait for late events before they are evaluated."""
@@ -129,6 +133,8 @@ class WindowEvaluator:
         """The event time up to which all partitions were read at the last evaluation."""
         self.evaluated: dict[str, Instant] = {}
         """By flag: the event time up to which all its rules were evaluated, except comparisons with control."""
+        self.loading: Mapping[str, Instant] = {}
+        """By flag whose history is loading: how far the lake was watched for outages at the last step of loading."""
         self.problems: Mapping[str, str] = {}
         """By flag: the cause and the fix, if one of these rules has failed in the last evaluation."""
         self._failures = Failures()
@@ -167,9 +173,13 @@ class WindowEvaluator:
         yield from self._raise_outages(contracts, manifests, awaited_window)
 
     def evaluate_windows(self, contracts: Sequence[Contract], *, is_patient: bool = True) -> Iterator[Signal]:
-        """Evaluate all rules up to `complete_through`; yield the signals that are raised or end."""
+        """Evaluate all rules up to `complete_through`; yield the signals that are raised or end.
+
+        If it is patient, it waits for a backlog, and loads only one step of history. Call it again while `loading`.
+        """
         lake = self._lake
         if lake is None or (is_patient and self._is_catching_up(lake)):
+            self.loading = {}
             return
         until = lake.until
         detectors = _detectors_of(contracts)
@@ -178,13 +188,14 @@ class WindowEvaluator:
         yield from self._end_abandoned(detectors, until)
 
         window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]
-        yield from self._evaluate_rules(window_rules, lake.manifests, max(since, self._clock() - _MAX_AGE), until)
+        history_rows = HISTORY_STEP_ROWS if is_patient else NEVER
+        yield from self._evaluate_rules(window_rules, lake, max(since, self._clock() - _MAX_AGE), history_rows)
         self.read_through = until
         has_failed = self._note_progress(contracts, window_rules, until)
 
         # Progress is saved rounded down. Sliding windows after that time are evaluated again, with any late events.
         complete_through = until - _MAX_RETRY_AGE if has_failed else until
-        self._resume_at = max(since, complete_through // SLOW_STEP * SLOW_STEP)
+        self._resume_at = since if self.loading else max(since, complete_through // SLOW_STEP * SLOW_STEP)
         is_saved = self._signals.known_evaluated_through() == self._resume_at
         if not is_saved and not self._signals.unsaved():  # else the next worker must find these signals again
             with self._failures.attempt(_SAVE_PROGRESS):
@@ -193,12 +204,22 @@ class WindowEvaluator:
     def _note_progress(self, contracts: Sequence[Contract], detectors: Sequence[Detector[Any]], until: Instant) -> bool:
         """Advance `evaluated` for each flag whose rules have all succeeded. Return whether any rule has failed."""
         flags = [contract.flag_key for contract in contracts]
-        failures = {
-            detector.contract.flag_key: problem
-            for detector in detectors
-            if (problem := self._failures.problem(f"evaluate {detector.full_name}"))
-        }
-        self.evaluated |= {flag: until for flag in flags if flag not in failures}
+        loading = self._recent.loading
+        failures = {}
+        for detector in detectors:
+            problem = self._failures.problem(f"evaluate {detector.full_name}")
+            if detector in loading:  # only the search for outages guards the flag meanwhile
+                problem = problem or self._failures.problem(f"look for outages with {detector.full_name}")
+            if problem:
+                failures[detector.contract.flag_key] = problem
+
+        loading_flags = {detector.contract.flag_key for detector in loading}
+        for flag in sorted(loading_flags - self.loading.keys()):
+            log.info("the rules of %s are loading its history; outages are signalled meanwhile", flag)
+        for flag in sorted(self.loading.keys() - loading_flags):
+            log.info("the rules of %s have loaded its history", flag)
+        self.loading = dict.fromkeys(loading_flags, until)
+        self.evaluated |= {flag: until for flag in flags if flag not in failures and flag not in self.loading}
         self.problems = {flag: failures.get(flag) or self._histories.problem(flag) for flag in flags}
         return bool(failures)
 
@@ -276,13 +297,15 @@ class WindowEvaluator:
         self._last_outage_check = None if is_partial else (window, detectors)
 
     def _evaluate_rules(
-        self, detectors: Sequence[Detector[Any]], manifests: Sequence[Manifest], since: Instant, until: Instant
+        self, detectors: Sequence[Detector[Any]], lake: _CompleteLake, since: Instant, history_rows: int
     ) -> Iterator[Signal]:
         """Yield the signals that begin or end. An error in one rule does not stop the others."""
+        manifests, until, _ = lake
         if since >= until:
             return
-        events = self._recent.read(manifests, detectors, since - MAX_OUTCOME_DELAY)
-        self._unsampled = frozenset(detector for detector in events if max(self._recent.one_in(detector)) == 1)
+        events = self._recent.read(manifests, detectors, since - MAX_OUTCOME_DELAY, history_rows)
+        prompt = () if self._recent.loading else events  # a step of loading would delay the signal of an outage
+        self._unsampled = frozenset(detector for detector in prompt if max(self._recent.one_in(detector)) == 1)
 
         for detector, observations in events.items():
             with self._failures.attempt(f"evaluate {detector.full_name}"):
