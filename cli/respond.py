@@ -3,6 +3,7 @@
 import json
 import os
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Annotated
 
@@ -107,7 +108,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
-    children = ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=interval is None)
+    children = ReadoutProcesses(2, settings.readout_disk_limit, has_low_priority=interval is None)  # quick and slow
     refreshing = ReadoutProcesses(1, settings.readout_disk_limit)
     world = ResponderConnections(
         storage=open_storage(settings.lake),
@@ -116,6 +117,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         publish=partial(publish_copy, settings),
         compute=partial(compute_in_child, children, settings),
         refresh=partial(refresh_in_child, refreshing, settings),
+        start_readout=ThreadPoolExecutor(thread_name_prefix="readouts").submit,
         notifier=notifier,
         show=show,
         clock=Clock().now,

@@ -1,5 +1,6 @@
 """Selects from the newest manifests the contracts and files that a query reads, for all flags or for one flag."""
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
@@ -252,17 +253,18 @@ def group_partitions(snapshot: LakeSnapshot, min_rows: int) -> list[LakeSnapshot
     return [_only_partitions(snapshot, partitions[first::count]) for first in range(count)]
 
 
-def active_flags(storage: Storage, flags: Sequence[str], since: Instant) -> list[str]:
-    """Return the `flags` that may have events since a time. Reads only the manifests."""
-    manifests = newest_manifests(storage)
+def count_recent_rows(
+    storage: Storage, manifests: Sequence[Manifest], flags: Iterable[str], since: Instant
+) -> dict[str, int]:
+    """Return for each flag the rows of the files that may have its events since a time. Reads only the manifests."""
     recent = _list_files(storage, manifests).filter(_is_since(since) & (pc.field("table") != "unit_events"))
-    tags = set[str]()
-    for file_tags in recent["flag_tags"].unique().to_pylist():
-        tags.update((file_tags or ANY_FLAG).split())
+    rows = Counter[str]()
+    for files in recent.group_by("flag_tags").aggregate([("rows", "sum")]).to_pylist():
+        rows.update(dict.fromkeys((files["flag_tags"] or ANY_FLAG).split(), files["rows_sum"]))
     for manifest in manifests:
         for segment in manifest.segments:
-            tags.update(flag_tag(flag) for flag, latest in segment.flags.items() if latest >= since)
-    return [flag for flag in flags if ANY_FLAG in tags or flag_tag(flag) in tags]
+            rows.update({flag_tag(flag): segment.rows for flag, latest in segment.flags.items() if latest >= since})
+    return {flag: rows[flag_tag(flag)] + rows[ANY_FLAG] for flag in flags}
 
 
 def longest_window_of(contract: Contract) -> Duration:

@@ -14,6 +14,8 @@ from contracts.errors import EvidenceError
 from operations.readouts.isolation.processes import ReadoutProcesses
 from pipeline.runtime.settings import Settings
 from readout.result import BaseReadout
+from unit_metrics.tasks.choice import engine_for
+from unit_metrics.tasks.engine import LocalEngine, OpenEngine
 from unit_metrics.tasks.progress import Progress, no_progress
 
 _T = TypeVar("_T")
@@ -49,9 +51,8 @@ def compute_readout(
     """Return the readout of all records of a flag's current experiment, or of the named earlier experiment."""
     from readout.decide.readout import readout
     from readout.observe.lake import observe
-    from unit_metrics.tasks.choice import engine_for
 
-    engine = engine_for(settings.dask_scheduler)
+    engine = _choose_engine(settings, flag_key, experiment)
     return readout(observe(settings.lake, flag_key, now, experiment=experiment, open_engine=engine, progress=progress))
 
 
@@ -63,7 +64,7 @@ def stored_readout(
     from readout.decide.readout import readout
     from readout.observe.refresh import refresh_present
 
-    comparison = find_comparison(settings.lake, flag_key, now, experiment=experiment, may_be_outdated=may_be_outdated)
+    comparison = find_comparison(settings.lake, flag_key, now, "shows" if may_be_outdated else "decides", experiment)
     return readout(refresh_present(settings.lake, comparison, now)) if comparison else None
 
 
@@ -71,9 +72,8 @@ def compute_to_store(settings: Settings, flag_key: str, now: datetime) -> tuple[
     """Return the readout of all records, and the content of its `StoredComparison`."""
     from readout.decide.readout import readout
     from readout.observe.lake import observe_comparison
-    from unit_metrics.tasks.choice import engine_for
 
-    comparison = observe_comparison(settings.lake, flag_key, now, engine_for(settings.dask_scheduler))
+    comparison = observe_comparison(settings.lake, flag_key, now, _choose_engine(settings, flag_key))
     return readout(comparison.release), msgspec.msgpack.encode(comparison)
 
 
@@ -90,11 +90,20 @@ def refresh_in_child(processes: ReadoutProcesses, settings: Settings, flag_key: 
     return ComputedReadout(*_run_in_child(processes, flag_key, refresh))
 
 
+def _choose_engine(settings: Settings, flag_key: str, experiment: str | None = None) -> OpenEngine:
+    """Keep a small flag in this process, since on a Dask cluster it would wait for the tasks of large flags."""
+    from operations.readouts.reuse import is_quick
+
+    if settings.dask_scheduler and experiment is None and is_quick(settings.lake, flag_key):
+        return LocalEngine
+    return engine_for(settings.dask_scheduler)
+
+
 def _run_in_child(processes: ReadoutProcesses, flag_key: str, function: Callable[[], _T]) -> tuple[_T | None, Duration]:
     """Return a function's result and its CPU time. A failure is logged once, and gives None."""
-    cpu_before = processes.cpu_s
+    cpu_before = processes.cpu_s[flag_key]
     try:
         answer = processes.run(flag_key, function)
     except EvidenceError:
         answer = None
-    return answer, round((processes.cpu_s - cpu_before) * 1_000_000)
+    return answer, round((processes.cpu_s[flag_key] - cpu_before) * 1_000_000)

@@ -1,15 +1,12 @@
 """Tells whether a readout would come out the same, from manifests and listings, without reading any event."""
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
-from typing import Self
 
 from contracts.durations import DAY, Instant
 from contracts.errors import LakeError, UnreadableTable
 from contracts.flags import Contract
 from contracts.times import to_datetime
-from operations.readouts.inputs import MAX_AGE, ReadoutInputsReader
-from operations.readouts.stored import stored_version
+from operations.readouts.inputs import ReadoutInputsReader
 from readout.observe.metadata import FlagMetadata
 from sinks.formats.tables import day_of
 from sinks.responder_presence import read_presences, running_responders
@@ -18,31 +15,12 @@ from sinks.storage import open_storage
 from unit_metrics.lake.warehouse_rows import find_table_files
 
 
-@dataclass(frozen=True, slots=True)
-class ReadoutFingerprint:
-    """Everything that a flag's readout reads. Take it before the readout, so that no change in between is missed."""
-
-    at: Instant
-    """When it was taken."""
-    content: object
-    """None if the lake is damaged or has just been compacted."""
-
-    @classmethod
-    def read(cls, lake: str, flag_key: str, now: Instant) -> Self:
-        """Return the current fingerprint of a flag. Raises UnknownFlag or StorageUnavailable."""
-        try:
-            return cls(now, _read_content(lake, flag_key, now))
-        except (LakeError, FileNotFoundError):  # the readout retries, or reports the error
-            return cls(now, None)
-
-    def matches(self, used: "ReadoutFingerprint | None") -> bool:
-        """Return whether the readout that was computed after the fingerprint `used` is still right.
-
-        A readout expires after an hour in any case, since forecasts and waiting times follow the clock.
-        """
-        if used is None or self.content is None:
-            return False
-        return self.content == used.content and self.at - used.at < MAX_AGE
+def read_fingerprint(lake: str, flag_key: str, now: Instant) -> object:
+    """Return the `fingerprint` of a flag's `ReadoutInputs`. Raises UnknownFlag or StorageUnavailable."""
+    try:
+        return _read_content(lake, flag_key, now)
+    except (LakeError, FileNotFoundError):  # the readout retries, or reports the error
+        return object()  # equals no other fingerprint
 
 
 def _read_content(lake: str, flag_key: str, now: Instant) -> object:
@@ -50,9 +28,10 @@ def _read_content(lake: str, flag_key: str, now: Instant) -> object:
     snapshot = list_snapshot(storage, flag_key)
     contract = snapshot.contracts[-1]
     responders = running_responders(read_presences(storage), to_datetime(now))
+    inputs = ReadoutInputsReader(lake).read([contract], now)[flag_key]
     return {
-        "state": ReadoutInputsReader(lake).read([contract], now)[flag_key].state,
-        "stored": stored_version(storage, flag_key),
+        "state": inputs.state,
+        "stored": inputs.stored,
         "versions": [version.version for version in snapshot.contracts],
         "metadata": FlagMetadata.read(storage, flag_key),
         "responders": {(responder.mode_for(flag_key), responder.sets_splits) for responder in responders},

@@ -1,16 +1,14 @@
-"""Decides when a readout is computed again in the background, for the pages and for the responder.
-
-A readout of eight days does not change in a minute. It is outdated when its flag file or its signals have changed, when
-its data has grown noticeably, and after an hour.
-"""
+"""Reads what the readouts of flags would see now, from manifests and listings."""
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final, NamedTuple, Self
+from dataclasses import replace
+from typing import Final
 
-from contracts.durations import HOUR, Instant
+from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract
+from operations.readouts.freshness import ReadoutInputs
+from operations.readouts.stored import read_stored
 from readout.observe.release.checks import check_name
 from readout.observe.release.gate_results import gate_directory
 from signals.responses import RollbackReader
@@ -21,64 +19,12 @@ from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
 from sinks.health_reader import HealthReader
+from sinks.snapshot import count_recent_rows
 from sinks.storage import open_storage
 
-MAX_DATA_GROWTH: Final = 0.1
-"""The growth in records that makes a readout outdated. 10% more data narrows a confidence interval by 5%."""
-
-MAX_AGE: Final = HOUR
-
-
-class ComparisonBasis(NamedTuple):
-    """What gives a comparison its meaning. A comparison with another basis decides nothing."""
-
-    version: str
-    """Of the flag file that workers use. Each stage and exclusion of a plan makes a new version."""
-    state: str | None
-    is_decision_due: bool
-    deleted_at: Instant
-    gap_count: int
-
-    @classmethod
-    def of(cls, contract: Contract, manifests: Sequence[Manifest], now: Instant) -> Self:
-        return cls(
-            version=contract.version,
-            state=contract.state_at(now),
-            is_decision_due=contract.decision_time is not None and contract.decision_time <= now,
-            deleted_at=last_deletion(manifests),
-            gap_count=sum(len(manifest.gaps) for manifest in manifests),
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class ReadoutInputs:
-    """A summary of the data from which a flag's readout is computed."""
-
-    at: Instant
-    basis: ComparisonBasis
-    records: Mapping[str, int]
-    """Approximate record counts; see `_count_records`."""
-    present: object = None
-    """Changes with the flag's signals, rollbacks, steps or gates, or the pipeline's health."""
-
-    @property
-    def state(self) -> object:
-        """All that a page must show at once."""
-        return self.basis, self.present
-
-    def outdate(self, used: "ReadoutInputs | None", growth: float = MAX_DATA_GROWTH) -> bool:
-        """Return whether any part of a readout that was computed from the inputs `used` must be computed again."""
-        return used is None or self.state != used.state or self.has_new_data(used, growth)
-
-    def has_new_data(self, used: "ReadoutInputs", growth: float = MAX_DATA_GROWTH) -> bool:
-        """Return whether an hour has passed, or any record count has grown by more than `growth`."""
-        has_grown = any(count > used.records.get(name, 0) * (1 + growth) for name, count in self.records.items())
-        return has_grown or self.at - used.at >= MAX_AGE
-
-
-def last_deletion(manifests: Sequence[Manifest]) -> Instant:
-    """Return when rows were last deleted on purpose; 0 if none were."""
-    return max((removal.at for manifest in manifests for removal in manifest.removals), default=0)
+_COST_PER_ROW: Final[Duration] = 3
+_USUAL_TEST: Final = 28 * DAY
+"""A comparison's cost is estimated from the rows of this many days."""
 
 
 class ReadoutInputsReader:
@@ -94,6 +40,8 @@ class ReadoutInputsReader:
         self._rollbacks = RollbackReader(self._storage)
         self._contracts = ContractStore(self._storage)
         self._health = health or HealthReader(self._storage)
+        self._rows: dict[str, int] = {}
+        self._rows_at = 0
         self.manifests: Sequence[Manifest] = ()
         """The snapshot of the last read."""
 
@@ -109,6 +57,7 @@ class ReadoutInputsReader:
         gate_results = self._storage.list(Folder.GATES) if has_gates else []
         plans = self._read_plans(now)
         health = self._health.read(now)
+        rows = self._estimate_rows({contract.flag_key for contract in contracts}, now)
 
         inputs = {}
         for contract in contracts:
@@ -122,9 +71,21 @@ class ReadoutInputsReader:
                 guard.problem and guard.problem.title,
                 guard.is_active,
             )
-            basis = ComparisonBasis.of(contract, manifests, now)
-            inputs[flag] = ReadoutInputs(now, basis, records[flag] + whole_lake_records, present)
+            stored = read_stored(self._storage, flag)
+            inputs[flag] = replace(
+                ReadoutInputs.of(contract, manifests, now, stored.inputs if stored else None),
+                present=present,
+                records=records[flag] + whole_lake_records,
+                cost=stored.inputs.cost if stored else rows[flag] * _COST_PER_ROW,
+            )
         return inputs
+
+    def _estimate_rows(self, flags: set[str], now: Instant) -> Mapping[str, int]:
+        """Return the rows of a usual test, by flag. They are counted rarely, because that reads the archives."""
+        if now >= self._rows_at + 10 * MINUTE or not flags <= self._rows.keys():
+            self._rows = count_recent_rows(self._storage, self.manifests, flags.union(self._rows), now - _USUAL_TEST)
+            self._rows_at = now
+        return self._rows
 
     def _read_plans(self, now: Instant) -> dict[str, Hashable]:
         """Return, by flag, a tuple that changes with its plan, its steps and the responder's findings."""

@@ -1,35 +1,38 @@
 """Keeps the responder's newest readout of each flag, for release steps and for notifications."""
 
-import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from concurrent.futures import Future
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract
 from operations.readouts.compute import ComputedReadout
-from operations.readouts.inputs import MAX_DATA_GROWTH, ReadoutInputs, ReadoutInputsReader
+from operations.readouts.freshness import MAX_CPU_SHARE, MAX_DATA_GROWTH, MAX_QUICK_COST, ReadoutInputs, decide
+from operations.readouts.inputs import ReadoutInputsReader
 from operations.readouts.lake_progress import LakeProgress
-from operations.readouts.stored import (
-    MAX_CPU_SHARE,
-    MIN_STORED_COST,
-    ComparisonStamp,
-    StoredComparison,
-    read_stored,
-    stored_name,
-    write_stored,
-)
+from operations.readouts.stored import MIN_STORED_COST, StoredComparison, stored_name, write_stored
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
 from readout.result import BaseReadout
 from signals.failures import Failures
 from sinks.health_reader import HealthReader
-from sinks.snapshot import active_flags
+from sinks.snapshot import count_recent_rows
 from sinks.storage import open_storage
-from sinks.storage.shared_reads import SharedReads, sharing_reads, stop_sharing
+from sinks.storage.shared_reads import SharedReads, sharing_reads
 
 _MAX_SHARED_AGE_S: Final = 60.0
-"""The readouts of a round see the lake as it was at the round's start, unless the round takes longer than this."""
+"""Routine readouts reuse the last listings of the lake, unless those are older than this."""
+
+StartReadout = Callable[[Callable[[], ComputedReadout]], Future[ComputedReadout]]
+
+
+def run_at_once(work: Callable[[], ComputedReadout]) -> Future[ComputedReadout]:
+    """Compute in the calling thread: a `StartReadout` for simulated time."""
+    future = Future[ComputedReadout]()
+    future.set_result(work())
+    return future
 
 
 class ReadoutDemand(NamedTuple):
@@ -74,181 +77,204 @@ class ScheduledReadout:
         return self.read_through >= read_through and current_until >= current_at
 
 
+class _Job(NamedTuple):
+    flag_key: str
+    inputs: ReadoutInputs
+    read_through: Instant
+    computed: Future[ComputedReadout]
+
+
+@dataclass(eq=False)
+class _Lane:
+    """Computes one readout at a time, in rounds. A round takes all flags that are due, and its cost delays the next."""
+
+    compute: Callable[[str], ComputedReadout]
+    job: _Job | None = None
+    due: list[str] = field(default_factory=list)
+    in_round: set[str] = field(default_factory=set)
+    next_round_at: Instant = 0
+
+    def next_flag(self, now: Instant, retry_at: Mapping[str, Instant]) -> str | None:
+        ready = [flag_key for flag_key in self.due if retry_at.get(flag_key, 0) <= now]
+        if self.in_round.isdisjoint(ready) and now >= self.next_round_at:
+            self.in_round = {*ready}
+            self.next_round_at = now
+        return next((flag_key for flag_key in ready if flag_key in self.in_round), None)
+
+
 class ReadoutSchedule:
-    """Computes each readout once per change of its inputs, in rounds. An approved stage does not wait for a round.
+    """Computes each readout when `decide` says so. An approved stage does not wait for a round.
 
-    A slow comparison is stored in the lake, and is repeated only when its stamp is due. `ReadoutRefresher` keeps the
-    present of such a flag current.
-
-    One thread calls `step`; any thread may read `newest`, `failing` and `stamps`.
+    Three lanes work side by side: quick comparisons, slow comparisons, and refreshes of stored comparisons.
+    One thread calls `step`, which waits for no readout. Any thread may read `newest` and `failing`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - what the responder provides, one argument each
         self,
         settings: Settings,
         reader: TopicReader,
-        compute: Callable[[str], ComputedReadout],
-        interval: Duration | None,
         health: HealthReader,
+        *,
+        compute: Callable[[str], ComputedReadout],
+        refresh: Callable[[str], ComputedReadout],
+        start: StartReadout,
+        interval: Duration | None,
     ) -> None:
         """`interval` is the time between two rounds: by default a minute, or ten times the last round's CPU time."""
-        self._compute = compute
+        self._start = start
         self._interval = interval
+        self._health = health
+        self._uses_cluster = bool(settings.dask_scheduler)
         self._storage = open_storage(settings.lake)
         self._inputs_reader = ReadoutInputsReader(settings.lake, health)
         self._lake = LakeProgress(reader, settings.topics, self._storage)
-        self._queue: dict[str, ReadoutInputs] = {}
-        """The flags that the current round has yet to compute."""
-        self._round_flags: set[str] = set()
-        self._round_began_at = 0
-        self._round_cpu = 0
-        self._round_reads = SharedReads()
-        self._failed_at = 0
-        self._rests_until = 0
-        """Routine readouts wait until this time, so that `LakeProgress` can catch up after a slow readout."""
-        self._uses_cluster = bool(settings.dask_scheduler)
         self._failures = Failures()
-        self._lock = threading.Lock()
-        self.stamps: dict[str, ComparisonStamp] = {}
-        """The flags that have a stored comparison."""
-        self._health = health
-        self._unguarded: set[str] = set()
+
+        self._quick = _Lane(compute)
+        self._slow = _Lane(compute)
+        self._refreshing = _Lane(refresh)
+        self._estimates: dict[str, Duration] = {}
+        self._costs: dict[str, Duration] = {}
+        self._retry_at: dict[str, Instant] = {}
+        self._reads = SharedReads()
+        self._next_look_at = 0
+        self._is_guarded: dict[str, bool] = {}
+        self._unguarded_at: dict[str, Instant] = {}
+
         self.newest: dict[str, ScheduledReadout] = {}
         self.failing: frozenset[str] = frozenset()
         """The flags whose last readout has failed. They have no entry in `newest`, so they take no step."""
 
     def step(self, demands: Mapping[str, ReadoutDemand], clock: Callable[[], Instant]) -> None:
-        """Compute the readout that is needed most, if any is due."""
-        now = clock()
-        self._follow_health(demands, now)
-        has_new_flag = not demands.keys() <= self._round_flags
-        if not self._queue and (now >= self._next_round_at() or has_new_flag):
-            self._begin_round(demands, now)
+        """Start the readout that is needed most in each free lane, and keep the readouts that have ended."""
+        self._follow_flags(demands, clock())
+        if clock() >= self._next_look_at:
+            self._next_look_at = clock() + (self._interval or MINUTE)
+            self._reads = SharedReads()
+            self._reads.run(partial(self._find_due, demands, clock()))
 
+        urgent = [flag_key for flag_key, demand in demands.items() if self._is_awaited(flag_key, demand, clock())]
+        for lane in (self._quick, self._slow, self._refreshing):
+            if lane.job is None:
+                first_urgent = next((flag_key for flag_key in urgent if self._lane_of(flag_key) is lane), None)
+                flag_key = first_urgent or lane.next_flag(clock(), self._retry_at)
+                if flag_key in demands:
+                    self._begin(lane, demands[flag_key], clock())
+            if (job := lane.job) and job.computed.done():
+                lane.job = None
+                self._finish(lane, job, clock())
+                urgent = [flag_key for flag_key in urgent if flag_key != job.flag_key]
+
+    def _follow_flags(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
+        """Begin a round for a new flag. Discard the readout of a flag that becomes unguarded, so it takes no step."""
+        health = self._health.read(now)
+        is_guarded = {flag_key: not health.guard_of(flag_key).problem for flag_key in demands}
+        unguarded = [flag_key for flag_key in demands if self._is_guarded.get(flag_key) and not is_guarded[flag_key]]
+        for flag_key in unguarded:
+            self._unguarded_at[flag_key] = now
+            self.newest.pop(flag_key, None)
+        if unguarded or is_guarded.keys() != self._is_guarded.keys():
+            self._next_look_at = self._quick.next_round_at = now
+        self._is_guarded = is_guarded
+
+    def _find_due(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
+        """Tell each lane which of the flags in use are due."""
+        failed_before = self.failing
+        self.failing = frozenset(demands)  # this stays if the lake cannot be read
+        inputs = self._inputs_reader.read([demand.contract for demand in demands.values()], now)
+        in_use = self._flags_in_use(demands, now)
+        self._estimates = {flag_key: current.cost for flag_key, current in inputs.items()}
+
+        for lane in (self._quick, self._slow, self._refreshing):
+            lane.due = []
         for flag_key, demand in demands.items():
-            if self._needs_readout_now(flag_key, demand, now):
-                with sharing_reads(SharedReads()):
-                    inputs = self._inputs_reader.read([demand.contract], now)[flag_key]
-                    self._update(flag_key, inputs, clock)
-                return
+            seen = self.newest[flag_key].inputs if flag_key in self.newest else None
+            if flag_key in in_use and decide(seen, inputs[flag_key], "stores", demand.growth) == "recompute":
+                self._lane_of(flag_key).due.append(flag_key)
+            if decide(seen, inputs[flag_key], "shows", demand.growth) == "refresh":
+                self._refreshing.due.append(flag_key)
+        self._quick.due.sort(key=lambda flag_key: not demands[flag_key].has_plan)
+        self.failing = failed_before.intersection([*self._quick.due, *self._slow.due])
 
-        if not self._queue or now < self._rests_until:
-            return
+    def _flags_in_use(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> set[str]:
+        """Return the flags that have a plan, are at their offline gate, or whose verdicts can still change."""
+        contracts = {flag_key: demand.contract for flag_key, demand in demands.items()}
+        longest_window = max((contract.window.maximum for contract in contracts.values()), default=0)
+        rows = count_recent_rows(self._storage, self._inputs_reader.manifests, demands, now - longest_window - DAY)
+        at_gate = {key for key, contract in contracts.items() if contract.offline_gate and now < contract.live_since}
+        return at_gate | {flag_key for flag_key, demand in demands.items() if demand.has_plan or rows[flag_key]}
 
-        # A step relies on a plan's readout to have all records up to `read_through`, so it lists the lake anew.
-        flag_key, inputs = next(iter(self._queue.items()))
-        has_plan = flag_key in demands and demands[flag_key].has_plan
-        self._round_reads = self._round_reads.or_new(_MAX_SHARED_AGE_S)
-        with sharing_reads(SharedReads() if has_plan else self._round_reads):
-            self._update(flag_key, inputs, clock)
-
-    def accept_refresh(self, flag_key: str, refreshed: ScheduledReadout) -> None:
-        """Keep a readout from a stored comparison, unless a later comparison has ended or failed meanwhile."""
-        with self._lock:
-            newest = self.newest.get(flag_key, refreshed)
-            if refreshed.result.as_of >= newest.result.as_of and flag_key not in self.failing:
-                self.newest[flag_key] = replace(newest, result=refreshed.result, inputs=refreshed.inputs)
-
-    def _needs_readout_now(self, flag_key: str, demand: ReadoutDemand, now: Instant) -> bool:
+    def _is_awaited(self, flag_key: str, demand: ReadoutDemand, now: Instant) -> bool:
         """Return whether a step waits for records that the lake has, but the newest readout lacks."""
         needed = max(demand.read_through, demand.current_at)
         if not needed or flag_key in self.failing or not self._lake.has_reached(needed, now):
             return False
-        with self._lock:
-            if newest := self.newest.get(flag_key):
-                self.newest[flag_key] = newest = replace(newest, lake_through=self._lake.read_through)
+        if newest := self.newest.get(flag_key):
+            self.newest[flag_key] = newest = replace(newest, lake_through=self._lake.read_through)
         return newest is None or not newest.covers(demand.read_through, demand.current_at)
 
-    def _follow_health(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
-        """Discard a flag's readout when the flag becomes unguarded, so that no step is taken on an earlier readout."""
-        health = self._health.read(now)
-        unguarded = {flag_key for flag_key in demands if health.guard_of(flag_key).problem}
-        has_new_problem = not unguarded <= self._unguarded
-        self._unguarded = unguarded
-        if has_new_problem:
-            with self._lock:
-                self.newest = {key: readout for key, readout in self.newest.items() if key not in unguarded}
-            self._begin_round(demands, now)
+    def _lane_of(self, flag_key: str) -> _Lane:
+        cost = self._costs.get(flag_key, self._estimates.get(flag_key, 0))
+        return self._slow if cost > MAX_QUICK_COST else self._quick
 
-    def _next_round_at(self) -> Instant:
-        interval = self._interval or max(MINUTE, round(self._round_cpu / MAX_CPU_SHARE))
-        return max(self._round_began_at, self._failed_at) + interval
+    def _begin(self, lane: _Lane, demand: ReadoutDemand, now: Instant) -> None:
+        flag_key = demand.contract.flag_key
+        lane.in_round.discard(flag_key)
+        if lane is not self._refreshing:
+            self._costs.setdefault(flag_key, self._estimates.get(flag_key, 0))  # no new estimate changes its lane now
 
-    def _begin_round(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
-        self._round_flags = {*demands}
-        self._round_began_at = now
-        self._round_cpu = 0
-        self._round_reads = SharedReads()
-        with sharing_reads(self._round_reads):
-            self._queue_outdated(demands, now)
+        # A step relies on a plan's comparison to have all records up to `read_through`, so it lists the lake anew.
+        self._reads = self._reads.or_new(_MAX_SHARED_AGE_S)
+        reads = SharedReads() if demand.has_plan and lane is not self._refreshing else self._reads
+        with sharing_reads(reads):
+            inputs = self._inputs_reader.read([demand.contract], now)[flag_key]
+        work = partial(reads.run, partial(lane.compute, flag_key))
+        lane.job = _Job(flag_key, inputs, self._lake.read_through, self._start(work))
 
-    def _queue_outdated(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
-        """Queue the flags that are in use and whose readout is outdated."""
-        failed_before = self.failing
-        self.failing = frozenset(demands)  # this stays if the lake cannot be read
-        inputs = self._inputs_reader.read([demand.contract for demand in demands.values()], now)
+    def _finish(self, lane: _Lane, job: _Job, now: Instant) -> None:
+        flag_key = job.flag_key
+        lane.due = [other for other in lane.due if other != flag_key]
+        result, cpu, observed = job.computed.result()
+        pause = 0 if self._interval else round(cpu / MAX_CPU_SHARE)
 
-        stored = {flag_key: read_stored(self._storage, flag_key) for flag_key in demands}
-        stamps = {flag_key: comparison.stamp for flag_key, comparison in stored.items() if comparison}
-
-        def is_outdated(flag_key: str) -> bool:
-            if flag_key in stamps:
-                return stamps[flag_key].is_due(inputs[flag_key])
-            newest = self.newest.get(flag_key)
-            has_lost_file = flag_key in self.stamps
-            return has_lost_file or inputs[flag_key].outdate(
-                newest.inputs if newest else None, demands[flag_key].growth
-            )
-
-        outdated = {flag_key: demand for flag_key, demand in demands.items() if is_outdated(flag_key)}
-        self.stamps = stamps
-        self._queue = {flag_key: inputs[flag_key] for flag_key in self._flags_in_use(outdated, now)}
-        self.failing = failed_before.intersection(self._queue)
-
-    def _flags_in_use(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> list[str]:
-        """Return the flags that have a plan, are at their offline gate, or whose verdicts can still change."""
-        planned = [flag_key for flag_key, demand in demands.items() if demand.has_plan]
-        others = {flag_key: demand.contract for flag_key, demand in demands.items() if not demand.has_plan}
-        if not others:
-            return planned
-        at_gate = [key for key, contract in others.items() if contract.offline_gate and now < contract.live_since]
-        longest_window = max(contract.window.maximum for contract in others.values())
-        return [*planned, *at_gate, *active_flags(self._storage, [*others], now - longest_window - DAY)]
-
-    def _update(self, flag_key: str, inputs: ReadoutInputs, clock: Callable[[], Instant]) -> None:
-        """Compute a flag's readout from all records, and keep it."""
-        self._queue.pop(flag_key, None)
-        began = clock()
-        result, cpu, observed = self._compute(flag_key)
-        duration = clock() - began
-        if result is None:
-            self._round_cpu += cpu
-            self._failed_at = clock()
-            with self._lock:
-                self.failing |= {flag_key}
-                self.newest.pop(flag_key, None)
+        if lane is self._refreshing:
+            lane.next_round_at += pause
+            if result:
+                self._keep_refreshed(job, result)
             return
 
-        stamp = ComparisonStamp(replace(inputs, present=None), duration if self._uses_cluster else cpu, duration)
-        if not self._store(flag_key, StoredComparison(stamp, observed)):
-            self._round_cpu += cpu  # a stored comparison has its own pause, and so delays no other flag
-        self._rests_until = clock() + duration // 10
-        with self._lock:
-            self.failing -= {flag_key}
-            self.newest[flag_key] = ScheduledReadout(result, inputs, self._lake.read_through, duration)
+        duration = now - job.inputs.at
+        cost = duration if self._uses_cluster else cpu
+        if result is None:
+            self._costs[flag_key] = max(cost, self._costs[flag_key])
+            self._retry_at[flag_key] = now + (self._interval or max(MINUTE, pause))
+            self.failing |= {flag_key}
+            self.newest.pop(flag_key, None)
+            return
 
-    def _store(self, flag_key: str, comparison: StoredComparison) -> bool:
-        """Store a slow comparison, or delete the file of a flag that has become quick.
+        self._costs[flag_key] = cost
+        self.failing -= {flag_key}
+        stored = self._store(flag_key, replace(job.inputs, cost=cost, duration=duration), observed)
+        lane.next_round_at += 0 if stored else pause  # a stored comparison has its own pause
+        self._keep(job, ScheduledReadout(result, replace(job.inputs, stored=stored), job.read_through, duration))
 
-        Return whether the flag's comparisons are stored. That also holds if a deletion has overtaken this comparison.
-        """
-        had_file = self.stamps.pop(flag_key, None) is not None
-        stop_sharing()  # the listings are as old as the comparison
+    def _keep_refreshed(self, job: _Job, result: BaseReadout) -> None:
+        """Keep a readout from a stored comparison, unless a later comparison has ended or failed meanwhile."""
+        newest = self.newest.get(job.flag_key) or ScheduledReadout(result, job.inputs, read_through=0)
+        if result.as_of >= newest.result.as_of and job.flag_key not in self.failing:
+            self._keep(job, replace(newest, result=result, inputs=job.inputs))
+
+    def _keep(self, job: _Job, readout: ScheduledReadout) -> None:
+        if job.inputs.at >= self._unguarded_at.get(job.flag_key, 0):
+            self.newest[job.flag_key] = readout
+
+    def _store(self, flag_key: str, inputs: ReadoutInputs, observed: bytes) -> ReadoutInputs | None:
+        """Store a slow comparison and return its inputs, or delete the file of a flag that has become quick."""
         with self._failures.attempt(f"store the readout of {flag_key} for the pages and commands"):
-            is_slow = bool(comparison.observed) and comparison.stamp.cost >= MIN_STORED_COST
-            if is_slow and write_stored(self._storage, flag_key, comparison):
-                self.stamps[flag_key] = comparison.stamp
-            elif had_file and not is_slow:
+            if observed and inputs.cost >= MIN_STORED_COST:
+                compared = replace(inputs, present=None, stored=None)
+                write_stored(self._storage, flag_key, StoredComparison(compared, observed))
+                return compared
+            if inputs.stored:
                 self._storage.delete(stored_name(flag_key))
-            return is_slow
-        return False
+        return None

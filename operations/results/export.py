@@ -15,7 +15,8 @@ import pyarrow.parquet as pq
 
 from contracts.errors import SettingsError
 from contracts.times import to_microseconds
-from operations.readouts.fingerprint import ReadoutFingerprint
+from operations.readouts.fingerprint import read_fingerprint
+from operations.readouts.freshness import ReadoutInputs, decide
 from operations.results.exported_calls import ExportedCalls, update_calls
 from operations.results.tables import metrics_table, segments_table
 from readout.decide.readout import readout
@@ -103,7 +104,7 @@ class FlagExport:
     layout: CallsLayout | None = None
     """None keeps daily files if the flag's folder has any, and otherwise means one file."""
     open_engine: OpenEngine = LocalEngine
-    _fingerprint: ReadoutFingerprint | None = field(default=None, init=False)
+    _seen: ReadoutInputs | None = field(default=None, init=False)
     _last: _Results | None = field(default=None, init=False)
 
     def run(self, now: datetime, progress: Progress = no_progress) -> ExportedFlag:
@@ -111,9 +112,10 @@ class FlagExport:
 
         All files are computed first, from one snapshot of the lake. Then each file is replaced atomically.
         """
-        fingerprint = ReadoutFingerprint.read(self.lake, self.flag_key, to_microseconds(now))
+        at = to_microseconds(now)
+        inputs = ReadoutInputs(at, fingerprint=read_fingerprint(self.lake, self.flag_key, at))
         existing = self._list_files()
-        is_lake_unchanged = fingerprint.matches(self._fingerprint)
+        is_lake_unchanged = decide(self._seen, inputs) == "use"
         if self._last and is_lake_unchanged and existing == self._last.names:
             return self._describe(self._last, written=[])
 
@@ -130,7 +132,7 @@ class FlagExport:
             self._last = None  # after a failure halfway, the next export writes everything
             self._publish(results, obsolete=existing - results.names)
         self._last = results
-        self._fingerprint = fingerprint
+        self._seen = inputs
         return self._describe(results, written=[*results.new_files])
 
     def _list_files(self) -> set[str]:

@@ -4,6 +4,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import datetime
 
 import msgspec
 
@@ -12,8 +13,8 @@ from contracts.flags import Contract
 from contracts.times import to_datetime
 from operations.live_facts import create_live_facts
 from operations.readouts.compute import recent_readout
-from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
-from operations.readouts.stored import ComparisonStamp, read_stored
+from operations.readouts.freshness import ReadoutInputs
+from operations.readouts.inputs import ReadoutInputsReader
 from pipeline.flags.in_use import read_released
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
@@ -139,8 +140,8 @@ class RenderedReadout:
     source: "ReadoutSource | None" = None
     awaits_units: bool = False
     """Whether a live stage has had no unit yet, which the first events make wrong."""
-    stamp: ComparisonStamp | None = None
-    """Set if the responder has computed the comparison."""
+    compared_at: datetime | None = None
+    """When the comparison began, if the responder has computed it."""
 
     def corrected_source(self, guard: FlagGuard) -> "ReadoutSource | None":
         """Return the source with the flag's present problem, if this readout was computed without any.
@@ -179,6 +180,7 @@ class ReadoutSource:
             health=result.model_health if shows_health else None,
             source=self,
             awaits_units=result.state in {"internal", "canary", "ab"} and not any(result.units.values()),
+            compared_at=result.as_of if result.refreshed_at else None,
         )
 
     def with_outages_of(self, activity: RecentActivity) -> "ReadoutSource | None":
@@ -193,15 +195,13 @@ def render_readout(settings: Settings, flag_key: str, experiment: str | None) ->
     began = time.monotonic()
     storage = open_storage(settings.lake)
     now = to_datetime(Clock().now())
-    stored = read_stored(storage, flag_key)
     result = recent_readout(settings, flag_key, now, experiment=experiment, may_be_outdated=True)
 
     kept = []
     if result.release:
         kept = read_release_readouts(storage, result.release.releases)
     rendered = ReadoutSource(result, kept, settings.trace_url, compares=experiment is not None).render()
-    stamp = stored.stamp if stored and result.refreshed_at else None
-    return replace(rendered, duration_s=time.monotonic() - began, stamp=stamp)
+    return replace(rendered, duration_s=time.monotonic() - began)
 
 
 def render_unit(settings: Settings, unit_id: str, *, in_full: bool) -> str:

@@ -9,10 +9,10 @@ from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
+from contracts.durations import SECOND
 from contracts.errors import ReadoutAborted
-from contracts.times import to_datetime
-from operations.readouts.fingerprint import ReadoutFingerprint
-from operations.readouts.inputs import ReadoutInputs
+from operations.readouts.fingerprint import read_fingerprint
+from operations.readouts.freshness import MAX_QUICK_COST, ReadoutInputs, decide
 from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
@@ -35,8 +35,7 @@ class CachedReadout(CachedResult[RenderedReadout]):
         super().__init__(lambda: self.reads.or_new(_MAX_SHARED_AGE_S).run(self._render_if_changed))
         self._lake = lake
         self._render = render
-        self._fingerprint: ReadoutFingerprint | None = None
-        self._inputs_of_value: ReadoutInputs | None = None
+        self._seen: ReadoutInputs | None = None
         self.flag_key = flag_key
         self.duration_s = 0.0
         """How long the last computation took, or ran before it was aborted."""
@@ -53,11 +52,11 @@ class CachedReadout(CachedResult[RenderedReadout]):
     @property
     def compared_at(self) -> datetime:
         """When the value's comparison began, in this server or in the responder."""
-        return to_datetime(self.value.stamp.inputs.at) if self.value and self.value.stamp else self.computed_at
+        return self.value.compared_at if self.value and self.value.compared_at else self.computed_at
 
     def has_old_state(self, inputs: ReadoutInputs | None) -> bool:
         """Return whether more than the flag's data has changed since the value was computed, such as its signals."""
-        return bool(inputs and self._inputs_of_value and inputs.state != self._inputs_of_value.state)
+        return bool(inputs and self._seen and inputs.state != self._seen.state)
 
     def is_overtaken(self, inputs: ReadoutInputs | None) -> bool:
         """Return whether the value says that no unit has come, although records have come since its computation.
@@ -65,8 +64,8 @@ class CachedReadout(CachedResult[RenderedReadout]):
         After a failed refresh it is not, so that the usual pause applies, and the page shows the error. Nor is a stored
         comparison, which only the responder replaces.
         """
-        awaits_units = self.value is not None and self.value.awaits_units and not (self.error or self.value.stamp)
-        return awaits_units and inputs is not None and inputs.outdate(self._inputs_of_value)
+        awaits_units = self.value is not None and self.value.awaits_units and not (self.error or self.value.compared_at)
+        return awaits_units and inputs is not None and decide(self._seen, inputs) != "use"
 
     def is_stale(self, fresh_s: float) -> bool:
         """Return whether the pause since the last refresh has passed. It is longer after a slow one, failed or not."""
@@ -79,22 +78,24 @@ class CachedReadout(CachedResult[RenderedReadout]):
         if self.is_overtaken(inputs):
             return True
         lacks_result = self.error is not None or self.value is None
-        may_have_changed = inputs is None or inputs.outdate(self.inputs) or self._awaits_responder(inputs)
+        may_have_changed = inputs is None or decide(self._seen, inputs) != "use"
         return (lacks_result or may_have_changed) and self.is_stale(fresh_s)
 
-    def _awaits_responder(self, inputs: ReadoutInputs) -> bool:
-        """Return whether the value has a stored comparison that the responder is about to replace."""
-        stamp = self.value.stamp if self.value else None
-        return stamp is not None and stamp.is_due(inputs)
+    def is_slow(self, inputs: ReadoutInputs | None) -> bool:
+        """Return whether the next computation will be slow: by the last of its kind, or else by an estimate."""
+        cost = self.duration_s * SECOND
+        has_compared = self.value is not None and self.value.compared_at is None
+        if inputs and not has_compared and decide(None, inputs) == "recompute":
+            cost = max(cost, inputs.cost)
+        return cost > MAX_QUICK_COST
 
     def _render_if_changed(self) -> RenderedReadout:
         """Return the cached readout if nothing that it reads has changed. Otherwise compute and time it."""
-        fingerprint = ReadoutFingerprint.read(self._lake, self.flag_key, Clock().now())
-        previous = self._fingerprint
-        if self.value and previous and fingerprint.matches(previous):
-            if self.inputs:  # a readout expires an hour after its computation, not after this check
-                self.inputs = replace(self.inputs, at=previous.at)
-            self._inputs_of_value = self.inputs
+        now = Clock().now()
+        fingerprint = read_fingerprint(self._lake, self.flag_key, now)
+        current = replace(self.inputs or ReadoutInputs(now), at=now, fingerprint=fingerprint)
+        if self.value and self._seen and decide(self._seen, current) == "use":
+            self._seen = replace(current, at=self._seen.at)  # it ages from its computation, not from this check
             return self.value
 
         began = time.monotonic()
@@ -104,8 +105,7 @@ class CachedReadout(CachedResult[RenderedReadout]):
             self.duration_s = time.monotonic() - began
             raise
         self.duration_s = rendered.duration_s
-        self._fingerprint = fingerprint
-        self._inputs_of_value = self.inputs
+        self._seen = current
         return rendered
 
 
@@ -166,13 +166,11 @@ class ReadoutCache:
         return entry.refresh(self._threads_for(entry))
 
     def _threads_for(self, entry: CachedReadout) -> ThreadPoolExecutor:
-        """Return the threads for slow or for quick readouts, depending on how long the flag's last readout took.
-
-        The current experiment counts for earlier experiments too, because they are of a similar size.
-        """
-        current = self.entry(entry.flag_key)
-        is_slow = max(entry.duration_s, current.duration_s, current.refreshing_s) > SLOW_READOUT_S
-        return self._slow_threads if is_slow else self._quick_threads
+        """Return the threads for slow or for quick readouts."""
+        inputs = self._catalog.value.inputs.get(entry.flag_key) if self._catalog.value else None
+        if inputs and entry is not self.entry(entry.flag_key):
+            inputs = replace(inputs, stored=None)  # an earlier experiment is of a similar size, but is not stored
+        return self._slow_threads if entry.is_slow(inputs) else self._quick_threads
 
     async def _keep_refreshing(self, threads: ThreadPoolExecutor) -> None:
         """Refresh one due readout after the other, the stalest first. So a viewer never waits behind a long queue."""

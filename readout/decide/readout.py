@@ -6,13 +6,14 @@ question of the current state.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, pairwise
 
 import msgspec
 
 from contracts.flag_files.exclusions import Exclusion, exclusions_line
 from contracts.flags import Contract, Metric, load_contract
 from contracts.metrics.intervals import tuned_to
+from contracts.releases.history import newest_records
 from contracts.times import to_microseconds
 from readout.decide.assessment import CandidateAssessment, assess, state_of
 from readout.decide.canary import CanarySize
@@ -50,7 +51,7 @@ def readout(observed: ObservedRelease) -> BaseReadout:
     if observed.lacks_deciding_data:
         result = _after_deletion(result, observed)
     if observed.is_outdated:
-        result = _without_advice(result)
+        result = _only_warnings(result, observed)
     return with_release(result, observed.plan, observed.early_traffic) if observed.plan else result
 
 
@@ -91,18 +92,34 @@ def _after_deletion(result: BaseReadout, observed: ObservedRelease) -> BaseReado
     return msgspec.structs.replace(unknown, why_no_comparison=DELETED)
 
 
-def _without_advice(result: BaseReadout) -> BaseReadout:
-    """Withhold the next steps of an outdated comparison. Signals are current, so they still pause a candidate."""
+def _only_warnings(result: BaseReadout, observed: ObservedRelease) -> BaseReadout:
+    """Withhold the next steps of an outdated comparison, except those that warn of harm.
+
+    An exclusion or a restart since has answered such a warning. Signals are current, so they still pause a candidate.
+    """
     signalled = {signal.variation for signal in result.signals if signal.holds_release and signal.severity == "severe"}
+    warnings = {name: step for name, step in result.next_steps.items() if step in STOP_STEPS}
+    if _has_remedy_since(observed):
+        warnings = {}
+
     steps: dict[str, NextStep | None] = {
         name: "pause" if signalled & {name, None} else None for name in result.next_steps
     }
-    result = with_steps(result, "pause" if "pause" in steps.values() else None, steps)
+    steps |= warnings
+    result = with_steps(result, most_urgent(steps.values()), steps)
     if not isinstance(result, FullReadout):
         return msgspec.structs.replace(result, why_no_comparison=OUTDATED)
-    reasons = [reason for reason in result.reasons if reason.rule == "rollback_rule"]
+
+    reasons = [reason for reason in result.reasons if reason.rule == "rollback_rule" or reason.variation in warnings]
     reasons += [ReasonRow(name, "outdated", None, OUTDATED) for name in steps]
-    return msgspec.structs.replace(result, reasons=reasons, exclude=None)
+    return msgspec.structs.replace(result, reasons=reasons, exclude=result.exclude if warnings else None)
+
+
+def _has_remedy_since(observed: ObservedRelease) -> bool:
+    """Return whether a segment was excluded, or a stopped release restarted, since the comparison."""
+    taken = [step for step in newest_records(observed.plan.records if observed.plan else ()) if step.is_taken]
+    remedies = [step for previous, step in pairwise(taken) if step.kind == "exclude" or previous.kind == "stop"]
+    return any(step.since and step.since >= observed.as_of for step in remedies)
 
 
 def _tested_contract(observed: ObservedRelease) -> Contract:

@@ -9,9 +9,7 @@ from contracts.durations import MINUTE, Duration, Instant
 from contracts.errors import EvidenceError
 from contracts.times import to_datetime
 from operations.readouts.compute import ComputedReadout
-from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
-from operations.readouts.refresher import ReadoutRefresher
-from operations.readouts.schedule import ReadoutSchedule
+from operations.readouts.schedule import ReadoutSchedule, StartReadout, run_at_once
 from operations.retrying import repeat_in_background
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
@@ -53,6 +51,7 @@ class ResponderConnections:
     compute: Callable[[str], ComputedReadout]
     refresh: Callable[[str], ComputedReadout] | None = None
     """Returns a flag's readout from its stored comparison. By default, `compute` does that work too."""
+    start_readout: StartReadout = run_at_once
     notifier: Notifier
     show: Callable[[Update], None]
     clock: Callable[[], Instant]
@@ -78,10 +77,15 @@ class ResponderProcess:
         self.notifier = world.notifier
         self.signals = SignalFeed(world.open_reader(), settings.signals_topic, world.publish)
         self.health = HealthReader(storage)
-        self.readouts = ReadoutSchedule(settings, world.open_reader(), world.compute, readout_interval, self.health)
-        inputs_reader = ReadoutInputsReader(settings.lake, self.health)
-        refresh = world.refresh or world.compute
-        self._refresher = ReadoutRefresher(self.readouts, inputs_reader, refresh, readout_interval)
+        self.readouts = ReadoutSchedule(
+            settings,
+            world.open_reader(),
+            self.health,
+            compute=world.compute,
+            refresh=world.refresh or world.compute,
+            start=world.start_readout,
+            interval=readout_interval,
+        )
 
         traffic = TrafficWatch(settings, world.open_reader())
         release_policy = replace(policy, service=world.release_service)
@@ -93,7 +97,7 @@ class ResponderProcess:
         self.rollbacks = RollbackLoop(policy, self._witnesses, reports, settings.flags, self.health)
         self.conductor = ReleaseConductor(self._witnesses, lambda: self.rollbacks.followed, world.notifier, world.show)
 
-        self._announced: dict[str, ReadoutInputs] = {}
+        self._announced: dict[str, object] = {}
         self._announcer = None
         if announces_readouts:
             self._announcer = NextStepAnnouncer(storage, world.notifier, policy.pages_url, world.show)
@@ -122,7 +126,6 @@ class ResponderProcess:
         repeat_in_background("read the traffic", self.update_traffic, 2, stop)
         repeat_in_background("read the splits", lambda: self.silences.ask_service(self.clock()), 2, stop)
         repeat_in_background("update the readouts", self.update_readouts, 1, stop)
-        repeat_in_background("refresh the stored readouts", self.refresh_readouts, 2, stop)
         repeat_in_background("read the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
         repeat_in_background("judge the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)
         repeat_in_background("run the routine checks", self._check, 2, stop)
@@ -144,7 +147,7 @@ class ResponderProcess:
             self.silences.update(exposures, self.rollbacks.withdrawn, now)
 
     def update_readouts(self) -> None:
-        """Compute the readout that is needed most, and tell people about new next steps."""
+        """Start and collect readouts, and tell people about new next steps."""
         demands = self._witnesses.readout_demands(self.clock())
         if self._announcer is None:
             with_plan = {flag_key: demand for flag_key, demand in demands.items() if demand.has_plan}
@@ -157,9 +160,6 @@ class ResponderProcess:
             self._announced[flag_key] = newest.inputs
             if is_new and not newest.result.is_outdated and not self._has_rollback_since(newest.result):
                 self._announcer.announce_if_changed(newest.result, self.clock())
-
-    def refresh_readouts(self) -> None:
-        self._refresher.step(self._witnesses.readout_demands(self.clock()), self.clock())
 
     def record_presence(self) -> None:
         """Tell readers that a responder is running: once a minute, and when an access check or a silence has news."""

@@ -5,7 +5,8 @@ import pytest
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from contracts.times import to_datetime
-from operations.readouts.fingerprint import ReadoutFingerprint
+from operations.readouts.fingerprint import read_fingerprint
+from operations.readouts.freshness import ReadoutInputs, decide
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
@@ -36,8 +37,9 @@ class Scene:
         self.add("exposures", exposure(f"at {hour}", hour, flagKey="other"), close=True)
 
     def has_changed(self, now=NOON):
-        used, self.used = self.used, ReadoutFingerprint.read(str(self.storage.root), "route", now)
-        return not self.used.matches(used)
+        current = ReadoutInputs(now, fingerprint=read_fingerprint(str(self.storage.root), "route", now))
+        used, self.used = self.used, current
+        return decide(used, current) != "use"
 
 
 @pytest.fixture

@@ -81,6 +81,25 @@ def test_a_flag_is_guarded_through_the_oldest_time_of_its_links():
     assert {key: age.seconds for key, age in ages.items()} == {"a": 70, "b": 60}
 
 
+@pytest.mark.parametrize(
+    ("age", "stalled_for", "advice"),
+    [
+        (20 * MINUTE, 240 * SECOND, None),
+        (20 * MINUTE, 241 * SECOND, "restart that worker if it hangs"),
+        (34 * MINUTE, 0, None),
+        (35 * MINUTE, 0, "still loading"),
+    ],
+)
+def test_rules_that_load_their_history_are_late_only_if_that_stalls_or_never_ends(age, stalled_for, advice):
+    guard = health_of(rules(age, loading_at=NOON - stalled_for)).guard_of("a")
+    assert (guard.is_loading, guard.is_active, guard.guarded_through) == (True, False, to_datetime(NOON - age))
+    assert advice in guard.problem.fix if advice else not guard.problem
+
+
+def test_loading_excuses_no_failing_rule():
+    assert health_of(rules(5 * MINUTE, loading_at=NOON, problem="a bug")).guard_of("a").problem
+
+
 def test_the_rules_of_one_flag_concern_no_other_flag():
     health = health_of(rules(HOUR), rules(0, "b"))
     assert (health.status, health.guard_of("a").problem.flag_key) == ("stuck", "a")

@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary
 from contracts.errors import SettingsError
 from contracts.text.sizes import parse_size
 from sinks.storage.temporary import translate_temporary_file_errors
+from unit_metrics.tasks.supervision import disk_of_others
 
 CONTAINER: Final = Path("/sys/fs/cgroup")
 
@@ -64,6 +65,8 @@ class DiskReservation:
 class DiskBudget:
     """Divides the space for temporary files among running tasks: the limit, or the free space if that is less.
 
+    The files of the command's other readouts are subtracted from the limit.
+
     Tasks reserve half of the space that kept results leave. A quarter is for wrong estimates, and a quarter for new
     results. For example, with a limit of 3 GB and 0.2 GB of results, two tasks of 0.7 GB run together, and a third
     waits. A task of 2 GB runs alone with 1.4 GB, and must divide its work.
@@ -105,7 +108,7 @@ class DiskBudget:
         with translate_temporary_file_errors():
             space = shutil.disk_usage(gettempdir()).free + sum(task.written for task in self._running)
         if limit := _read_disk_limit():
-            space = min(space, limit - sum(self._kept.values()))
+            space = min(space, limit - disk_of_others() - sum(self._kept.values()))
         taken = sum(max(task.size, task.written) for task in self._running)
         return max(int(space * share) - taken, 0)
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 
 import duckdb
 
@@ -71,8 +71,11 @@ class LakePart(LakeSource):
         return replace(self, snapshot=with_newer_files(open_storage(self.location), self.snapshot, longest_window))
 
 
-PartTask = tuple[LakePart, Callable[[LakeRecords], _Result]]
-"""A part, and the function to call with its records."""
+class PartTask(NamedTuple, Generic[_Result]):
+    """A part, and the function to call with its records."""
+
+    part: LakePart
+    function: Callable[[LakeRecords], _Result]
 
 
 @dataclass(frozen=True)
@@ -155,7 +158,7 @@ class SnapshotReader:
 
     def stream(self, function: Callable[[LakeRecords], _Result]) -> Iterator[_Result]:
         """Like `map`, but yield one result after the other. Use it for results that are too large to be kept."""
-        tasks = [(part, function) for part in self.parts]
+        tasks = [PartTask(part, function) for part in self.parts]
         return self.engine.run(partial(_run_task, len(tasks)), tasks)
 
     def keep(self, tasks: Sequence[PartTask[Closable]], step: str) -> list[object]:

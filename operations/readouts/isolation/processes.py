@@ -3,7 +3,7 @@
 A readout must fail before its command does. On a machine, the kernel kills the child first when memory runs out.
 Kubernetes kills the whole container instead, and evicts a pod whose volume is full. So the parent watches the child's
 memory and temporary files, and kills it before either happens. The child adapts its tasks to the same limits, so this
-is the last resort; see `unit_metrics.tasks.limits`.
+is the last resort; see `unit_metrics.tasks.limits`. All running readouts of a command share these limits.
 """
 
 import logging
@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -29,6 +30,7 @@ from sinks.storage.file_cache import sharing_environment
 from sinks.storage.shared_reads import current_scope
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.tasks.limits import CONTAINER, DISK_LIMIT_VARIABLE, memory_left_in
+from unit_metrics.tasks.supervision import SUPERVISION_VARIABLE, Supervision
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +47,9 @@ _STOPPING: Final = "the command is stopping"
 
 _T = TypeVar("_T")
 
+_busy: Final[set["_Child"]] = set()
+"""The children of this process that are computing a readout."""
+
 
 class ReadoutProcesses:
     """Computes up to `count` readouts at a time, for callers in any thread. Children start on demand and are reused."""
@@ -54,7 +59,7 @@ class ReadoutProcesses:
     ) -> None:
         """Prepare `count` places for children, without starting any.
 
-        `disk_limit` is in bytes per readout. On a busy machine, a readout with a low priority is ten times slower.
+        `disk_limit` is in bytes. On a busy machine, a readout with a low priority is ten times slower.
         """
         self._count = count
         self._disk_limit = disk_limit
@@ -63,11 +68,10 @@ class ReadoutProcesses:
         self._idle = LifoQueue[_Child | None]()  # None is a place for a new child
         for _ in range(count):
             self._idle.put(None)
-        self._busy: set[_Child] = set()
         self._problems: dict[str, str] = {}
         self._is_stopped = False
-        self.cpu_s = 0.0
-        """The CPU time of all calls so far, including those that failed."""
+        self.cpu_s = defaultdict[str, float](float)
+        """By flag: the CPU time of all calls so far, including those that failed."""
 
     def run(self, flag_key: str, function: Callable[[], _T]) -> _T:
         """Return the result of a picklable function, which reads a flag. Waits for a free child.
@@ -77,7 +81,7 @@ class ReadoutProcesses:
         Raises the function's EvidenceError, or ReadoutAborted. An error is logged once, until the flag's next success.
         """
         reads = current_scope().reads
-        reply = self._call(partial(reads.run, function) if reads else function)
+        reply = self._call(flag_key, partial(reads.run, function) if reads else function)
         if reply.error is None:
             if self._problems.pop(flag_key, None):
                 log.info("the readout of %s works again", flag_key)
@@ -98,16 +102,16 @@ class ReadoutProcesses:
         places = [self._idle.get() for _ in range(self._count)]
         for child in places:
             if child:
-                self._end(child)
+                child.close()
             self._idle.put(None)  # a later call gets this empty place, and fails instead of waiting
 
-    def _call(self, function: Callable[[], object]) -> Reply:
+    def _call(self, flag_key: str, function: Callable[[], object]) -> Reply:
         """Call a function in an idle or a new child. Keep the child for the next call, unless it is dead or large."""
         child = self._idle.get()  # None is a free place without a child
         reusable = None
         try:
             if child and not child.is_usable():
-                self._end(child)
+                child.close()
                 child = None
             if child is None:
                 child = self._start()
@@ -117,9 +121,12 @@ class ReadoutProcesses:
         except EvidenceError as error:
             reply = Reply(error=error)
         finally:
-            if child and not reusable:
-                self._end(child)
-            self._busy -= {child}  # only now has a killed child freed its memory
+            if child:
+                if not reusable:
+                    child.close()
+                self.cpu_s[flag_key] += child.cpu_s - child.counted_cpu_s
+                child.counted_cpu_s = child.cpu_s
+                _busy.discard(child)  # only now has a killed child freed its memory
             self._idle.put(reusable)
         return reply
 
@@ -131,39 +138,38 @@ class ReadoutProcesses:
     def _await_reply(self, child: "_Child", function: Callable[[], object]) -> Reply:
         """Send a function to a child, and return its reply. Raises ReadoutAborted if it dies or exceeds a limit."""
         child.progressed_at = time.monotonic()
-        self._busy.add(child)
+        child.file_bytes = 0
+        _busy.add(child)
+        child.tell_disk_of_others()
         try:
             child.connection.send(function)
             while not child.connection.poll(_CHECK_S):
                 self._check_limits(child)
-            fields, cpu_s = child.connection.recv()
+            fields, child.cpu_s = child.connection.recv()
         except (EOFError, OSError):
             raise ReadoutAborted(child.describe_death()) from None
-        self.cpu_s += cpu_s - child.cpu_s  # a child reports its total since it started
-        child.cpu_s = cpu_s
         return Reply(*fields)
 
     def _check_limits(self, child: "_Child") -> None:
-        """Raise ReadoutAborted if a child must be killed. When memory is short, that is the largest busy child."""
+        """Raise ReadoutAborted if a child must be killed. If memory or disk is short, that is the largest child."""
         if self._is_stopped:
             raise ReadoutAborted(_STOPPING)
         if memory_left_in(self._container) < MEMORY_RESERVE:
-            largest = max(self._busy.copy(), key=lambda other: memory_of(other.id))
+            largest = max(_busy.copy(), key=lambda other: memory_of(other.id))
             if child is largest:
                 raise ReadoutAborted(
                     "the readout needs more memory than the container has; raise the container's memory limit"
                 )
         child.measure_files()
-        if self._disk_limit and child.file_bytes > self._disk_limit:
+        child.tell_disk_of_others()
+        sizes = [other.file_bytes for other in _busy.copy()]
+        if self._disk_limit and sum(sizes) > self._disk_limit and child.file_bytes == max(sizes):
             limit = f"{self._disk_limit / 1e6:,.0f} MB"
             raise ReadoutAborted(
                 f"the readout needs over {limit} of temporary files; raise EVIDENCE_READOUT_DISK_LIMIT"
             )
         if time.monotonic() > child.progressed_at + _MAX_STALL_S:
             raise ReadoutAborted("the readout has made no progress for an hour")
-
-    def _end(self, child: "_Child") -> None:
-        self.cpu_s += child.close() - child.cpu_s
 
 
 class _Child:
@@ -174,6 +180,7 @@ class _Child:
         with translate_temporary_file_errors():
             self.directory = Path(mkdtemp(prefix="readout-", dir=process_directory())).resolve()
         environment = sharing_environment() | {"TMPDIR": str(self.directory)}
+        environment[SUPERVISION_VARIABLE] = str(self.directory)
         environment[DISK_LIMIT_VARIABLE] = str(disk_limit or "")
         try:
             self.connection, other_end = Pipe()
@@ -192,8 +199,9 @@ class _Child:
 
         self.id = self._process.pid
         self.cpu_s = 0.0
-        """Its CPU time up to its last reply."""
-        self._cpu_s_at_exit = 0.0
+        """Its CPU time up to its last reply, or to its end."""
+        self.counted_cpu_s = 0.0
+        self._supervision = Supervision(self.directory)
         self.file_bytes = 0
         self.progressed_at = time.monotonic()
         with suppress(OSError):
@@ -208,11 +216,14 @@ class _Child:
         return not has_died and self.directory.is_dir()
 
     def measure_files(self) -> None:
-        """Update `file_bytes`. A change counts as progress, since a long readout keeps writing and deleting files."""
+        """Update `file_bytes`. A change counts as progress, and so does a task that has finished on a cluster."""
         file_bytes = temporary_files_of(self.id, self.directory)
-        if file_bytes != self.file_bytes:
+        if self._supervision.take_progress() or file_bytes != self.file_bytes:
             self.file_bytes = file_bytes
             self.progressed_at = time.monotonic()
+
+    def tell_disk_of_others(self) -> None:
+        self._supervision.set_disk_of_others(sum(other.file_bytes for other in _busy - {self}))
 
     def describe_death(self) -> str:
         """Return why the process has closed its connection."""
@@ -222,19 +233,18 @@ class _Child:
         cause = signal.strsignal(-status) if status < 0 else f"exit status {status}"
         return f"the readout's process has crashed ({cause})"
 
-    def close(self) -> float:
-        """Kill the process, delete its files, and return its total CPU time in seconds."""
+    def close(self) -> None:
+        """Kill the process, and delete its files."""
         if self._process.returncode is None:
             os.kill(self.id, signal.SIGKILL)
         self._wait()
         self.connection.close()
         shutil.rmtree(self.directory, ignore_errors=True)
-        return self._cpu_s_at_exit
 
     def _wait(self) -> int:
         """Wait for the end of the process, note its CPU time, and return its exit status."""
         if self._process.returncode is None:
             _, status, usage = os.wait4(self.id, 0)
             self._process.returncode = os.waitstatus_to_exitcode(status)
-            self._cpu_s_at_exit = usage.ru_utime + usage.ru_stime
+            self.cpu_s = usage.ru_utime + usage.ru_stime
         return self._process.returncode

@@ -27,6 +27,7 @@ def temporary_files_of(process_id: int, directory: Path) -> int:
     for path in (*named, *opened):
         with suppress(OSError):
             file = path.stat()
-            if stat.S_ISREG(file.st_mode) and path.resolve().is_relative_to(directory):
+            is_cached = file.st_nlink > 1  # the cache has its own limit
+            if stat.S_ISREG(file.st_mode) and not is_cached and path.resolve().is_relative_to(directory):
                 sizes[file.st_ino] = file.st_size
     return sum(sizes.values())

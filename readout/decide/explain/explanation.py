@@ -115,6 +115,8 @@ def _explain_next_step(readout: BaseReadout) -> str:
 
     signal_note = "A rollback rule has fired. " if any(signal.holds_release for signal in readout.signals) else ""
     if readout.is_outdated:
+        if isinstance(readout, FullReadout) and readout.next_step and not signal_note:
+            return " ".join(reasons(readout))  # a warning, and that it is outdated
         return signal_note + OUTDATED
     if readout.imported and readout.imported.open_questions:
         return " ".join(readout.imported.open_questions)

@@ -51,7 +51,8 @@ def release_progress(
 ) -> ReleaseProgress:
     """Return where the release is on its plan. A rollback or an exclusion that is due precedes the next stage."""
     history = flag.history
-    harmed = [*dict.fromkeys([*_harmed_segments(readout), *observed.signalled_segments])]
+    compared = [] if readout.is_outdated else _harmed_segments(readout)
+    harmed = [*dict.fromkeys([*compared, *observed.signalled_segments])]
     harmed = [segment for segment in harmed if segment not in history.split.excluded]
     obstacles = [*find_obstacles(flag, readout, observed)]
     planned = _held_while_unguarded(_propose_stage(flag, readout, obstacles, unexplained), readout)
@@ -108,7 +109,8 @@ def _propose_stop_or_exclusion(
 
     remaining = split.without([*harmed, *flag.exclusions])
     has_lost = readout.next_step == "keep_control" and history.stage != "expand"
-    if readout.next_step == "roll_back" or has_lost or not remaining.serves_candidate:
+    is_harmful = readout.next_step == "roll_back" and not readout.is_outdated
+    if is_harmful or has_lost or not remaining.serves_candidate:
         reason = explanation.brief(readout)
         is_automatic = _is_automatic(flag, "stop") and not _is_owners_choice(readout)
         return ProposedStep("stop", split.stopped(), "ready", because=reason, is_automatic=is_automatic)

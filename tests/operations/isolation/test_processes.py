@@ -17,7 +17,8 @@ from contracts.errors import ContractError, EvidenceError, ReadoutAborted
 from operations.readouts.isolation.processes import MAX_IDLE_MEMORY, MEMORY_RESERVE, ReadoutProcesses
 from tests.support import ROOT
 from tests.support.waiting import until
-from unit_metrics.tasks.limits import memory_left_in
+from unit_metrics.tasks.limits import DISK, memory_left_in
+from unit_metrics.tasks.supervision import disk_of_others, report_progress
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
@@ -79,7 +80,7 @@ def test_a_killed_readout_is_logged_once_and_its_cpu_time_counts(processes, capl
         with pytest.raises(ReadoutAborted, match="was killed, probably for lack of memory"):
             processes.run("a", partial(signal.raise_signal, signal.SIGKILL))
     assert len(caplog.messages) == 1
-    assert processes.cpu_s > 0
+    assert processes.cpu_s["a"] > 0
     assert processes.run("a", partial(int, "7")) == 7
 
 
@@ -136,6 +137,43 @@ def test_a_long_readout_is_killed_only_if_it_makes_no_progress(processes, monkey
     assert processes.run("a", partial(write_files, 25)) == 25
     with pytest.raises(ReadoutAborted, match="has made no progress"):
         processes.run("a", hang)
+
+
+def finish_remote_tasks(count):
+    for _ in range(count):
+        threading.Event().wait(0.1)
+        report_progress()
+    return count
+
+
+def test_tasks_that_finish_on_a_cluster_count_as_progress(processes, monkeypatch):
+    processes.run("a", partial(finish_remote_tasks, 0))
+    monkeypatch.setattr("operations.readouts.isolation.processes._MAX_STALL_S", 2)
+    assert processes.run("a", partial(finish_remote_tasks, 25)) == 25
+
+
+def reserve_beside(size):
+    until(lambda: disk_of_others() == size)
+    with DISK.reserve(10**9) as reservation:
+        return reservation.size
+
+
+def outgrow_the_rest(size):
+    with tempfile.TemporaryFile(buffering=0) as file:
+        file.write(bytes(size))
+        until(lambda: not disk_of_others())
+
+
+def test_readouts_that_run_together_share_the_disk_limit(processes):
+    others = ReadoutProcesses(1, disk_limit=5_000_000)
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            large = thread.submit(others.run, "large", partial(write_file, tempfile.TemporaryFile, 4_000_000, 600))
+            assert processes.run("small", partial(reserve_beside, 4_000_020)) == 499_990  # with the parent's message
+            processes.run("small", partial(outgrow_the_rest, 1_000_000))
+            assert "over 5 MB of temporary files" in str(large.exception(60))
+        finally:
+            others.stop()
 
 
 def test_a_child_that_keeps_much_memory_is_replaced(processes):

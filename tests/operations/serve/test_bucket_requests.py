@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from contracts.durations import HOUR, MINUTE
-from operations.readouts.fingerprint import ReadoutFingerprint
+from operations.readouts.fingerprint import read_fingerprint
 from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.content import CatalogReader, render_readout
 from pipeline.runtime.clock import Clock
@@ -32,7 +32,7 @@ def requests(s3, bucket_lake, monkeypatch):
 
 
 def read_out(lake):
-    ReadoutFingerprint.read(lake, "route", Clock().now())
+    read_fingerprint(lake, "route", Clock().now())
     return render_readout(Settings(lake=lake), "route", None)
 
 
@@ -48,7 +48,7 @@ def test_requests_grow_neither_with_readouts_nor_with_past_releases(requests, bu
 
     store.backdate(contract(), 0, "host:route.yaml")
     count_refresh(readouts=1)  # fills the cache
-    assert count_refresh(readouts=0) == 3  # the flag files in use, the manifests and the signals
+    assert count_refresh(readouts=0) == 4  # the flag files in use, manifests, signals and stored comparisons
     with_readout = count_refresh(readouts=1)
     assert with_readout <= 20
 
@@ -59,7 +59,7 @@ def test_requests_grow_neither_with_readouts_nor_with_past_releases(requests, bu
 
 
 def test_a_child_process_shares_the_requests_of_its_parent(requests, bucket_lake):
-    processes, read = ReadoutProcesses(1, None), partial(ReadoutFingerprint.read, bucket_lake, "route", 0)
+    processes, read = ReadoutProcesses(1, None), partial(read_fingerprint, bucket_lake, "route", 0)
     try:
         with sharing_reads(SharedReads()):
             in_parent = read()

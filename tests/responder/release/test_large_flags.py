@@ -2,6 +2,8 @@
 
 import json
 import shutil
+from concurrent.futures import Future
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -42,11 +44,16 @@ class LargeRehearsal(Rehearsal):
     def refresh(self, _flag_key):
         return ComputedReadout(self.stored(may_be_outdated=True), 0)
 
+    def refresh_during_comparison(self):
+        """Let the responder look at the lake, while any new comparison goes on for ever."""
+        self.process.readouts._slow.job = SimpleNamespace(computed=Future())  # noqa: SLF001
+        self.process.update_readouts()
+
     def stored(self, **options):
         return stored_readout(self.settings, self.flag.key, to_datetime(self.now), **options)
 
-    def has_stored(self, **options):
-        return bool(find_comparison(self.settings.lake, self.flag.key, to_datetime(self.now), **options))
+    def has_stored(self, reader="decides"):
+        return bool(find_comparison(self.settings.lake, self.flag.key, to_datetime(self.now), reader))
 
     def respond(self, rounds=3):
         super().respond(rounds)
@@ -176,7 +183,7 @@ def test_an_outdated_comparison_is_shown_but_decides_nothing(release, change):
     assert "so they decide nothing" in page(shown)
 
     release.now += 30 * MINUTE  # the responder is gone, so nobody would replace the comparison
-    assert not release.has_stored(may_be_outdated=True)
+    assert not release.has_stored("shows")
     release.respond(1)
     assert release.stored().next_step == "start_test"
 
@@ -210,7 +217,7 @@ def test_the_alert_of_an_undecided_stage_ends_with_the_next_stage_but_not_with_a
 
     release.forget("user 1")
     release.now += 2 * MINUTE
-    release.process.refresh_readouts()
+    release.refresh_during_comparison()
     release.process.conductor.step(release.clock)
     assert release.inbox.alerts == alerts
 
@@ -221,7 +228,7 @@ def test_the_alert_of_an_undecided_stage_ends_with_the_next_stage_but_not_with_a
     release.files.read()
     release.process.roll_back()
     release.process.record_presence()
-    release.process.refresh_readouts()
+    release.refresh_during_comparison()
     release.process.conductor.step(release.clock)
     assert release.process.readouts.newest[release.flag.key].result.release.stage == "ab"
     assert "Stage undecided: answer-route" not in release.inbox.alerts.values()
@@ -231,7 +238,7 @@ def test_it_is_used_until_the_next_comparison_is_an_hour_overdue(release):
     release.now += 2 * HOUR
     assert release.has_stored()
     release.now += 1
-    assert (release.has_stored(), release.has_stored(may_be_expired=True)) == (False, True)
+    assert (release.has_stored(), release.has_stored("any age")) == (False, True)
 
 
 def test_a_file_that_is_damaged_or_from_other_code_is_ignored_and_replaced(release):

@@ -15,5 +15,9 @@ def describe(kept):
     return number, process == os.getpid()
 
 
+def process_id(_):
+    return os.getpid()
+
+
 def fail(error):
     raise error

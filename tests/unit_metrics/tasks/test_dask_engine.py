@@ -5,6 +5,8 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import SimpleNamespace
 
 import dask
 import distributed
@@ -14,9 +16,11 @@ from contracts.errors import ClusterUnavailable, FilesReplaced, OutOfMemory, Set
 from operations.demo.broker import free_port
 from tests.support.kafka.certificates import make_certificates
 from tests.support.readout.dask_cluster import dask_cluster
-from tests.support.readout.dask_tasks import describe, fail, hold
+from tests.support.readout.dask_tasks import describe, fail, hold, process_id
 from tests.support.waiting import until
 from unit_metrics.tasks.dask.engine import DaskEngine
+from unit_metrics.tasks.reader import PartTask
+from unit_metrics.tasks.supervision import SUPERVISION_VARIABLE, Supervision
 
 pytestmark = pytest.mark.slow
 
@@ -64,6 +68,29 @@ def test_kept_results_stay_on_their_worker_although_another_is_idle(cluster):
     with DaskEngine(cluster.address) as engine:
         kept = [*engine.keep(hold, [7])]
         assert [*engine.run(describe, kept * 8)] == [(7, True)] * 8
+
+
+def test_the_tasks_of_a_partition_return_to_its_worker(cluster):
+    def process_of(partition):
+        part = SimpleNamespace(snapshot=SimpleNamespace(manifests=[SimpleNamespace(partition=partition)]))
+        return run(cluster.address, process_id, PartTask(part, None))[0]
+
+    even, odd = process_of(0), process_of(1)
+    assert even != odd
+    assert [*map(process_of, [1, 1, 0, 3, 2, 2])] == [odd, odd, even, odd, even, even]
+
+
+def test_only_a_finished_task_counts_as_progress(cluster, tmp_path, monkeypatch):
+    monkeypatch.setenv(SUPERVISION_VARIABLE, str(tmp_path))
+    os.mkfifo(tmp_path / "blocked")
+    with ThreadPoolExecutor(1) as thread, DaskEngine(cluster.address) as engine:
+        assert not Supervision(tmp_path).take_progress()
+        results = thread.submit(list, engine.run(Path.read_bytes, [tmp_path / "blocked", Path(os.devnull)]))
+        try:
+            until(Supervision(tmp_path).take_progress, 60, "the second task, while the first is awaited")
+        finally:
+            (tmp_path / "blocked").write_bytes(b"done")
+        assert results.result() == [b"done", b""]
 
 
 def test_a_failed_read_leaves_no_results_and_no_threads(cluster):

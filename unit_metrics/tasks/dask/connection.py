@@ -9,6 +9,7 @@ from concurrent.futures import CancelledError
 from contextlib import suppress
 from itertools import takewhile
 from typing import Any, Final, Self, TypeVar
+from weakref import WeakSet
 
 import dask
 from dask.task_spec import Task
@@ -17,6 +18,7 @@ from distributed import Client, Future, Security
 from distributed.client import ClosedClientError
 
 from contracts.errors import ClusterUnavailable, SettingsError
+from unit_metrics.tasks.supervision import report_progress
 
 _Result = TypeVar("_Result")
 
@@ -43,6 +45,7 @@ class SchedulerConnection:
     def __init__(self, address: str, client: Client) -> None:
         self._address = address
         self._client = client
+        self._unfinished = WeakSet[Future]()
         self._thread = threading.get_ident()
         for name in _CLIENT_LOGGERS:
             logging.getLogger(name).addFilter(self._is_of_other_client)
@@ -69,13 +72,19 @@ class SchedulerConnection:
         for name in _CLIENT_LOGGERS:
             logging.getLogger(name).removeFilter(self._is_of_other_client)
 
-    async def submit(self, tasks: Sequence[Task], workers: Sequence[str | None]) -> list[Future]:
-        """Start each task on its worker, or on any worker if that is None."""
+    async def submit(self, tasks: Sequence[Task], workers: Sequence[str | None], *, may_move: bool) -> list[Future]:
+        """Start each task on its worker, or on any worker if that is None. With `may_move`, an idle worker may take it.
+
+        Few tasks go before many, so a smaller flag waits only for the running tasks of a larger flag.
+        """
         self._check_connected()
         futures: dict[object, Future] = {}
         for worker in dict.fromkeys(workers):
-            graph = {task.key: task for task, pinned_to in zip(tasks, workers, strict=True) if pinned_to == worker}
-            futures |= zip(graph, self._client.get(graph, [*graph], workers=worker, sync=False), strict=True)
+            graph = {task.key: task for task, placed_on in zip(tasks, workers, strict=True) if placed_on == worker}
+            placement = {"workers": worker, "allow_other_workers": may_move} if worker else {}
+            started = self._client.get(graph, [*graph], priority=-len(tasks), sync=False, **placement)
+            futures |= zip(graph, started, strict=True)
+        self._unfinished.update(futures.values())
         return [futures[task.key] for task in tasks]
 
     async def find_holders(self, futures: Iterable[Future]) -> Mapping[object, str]:
@@ -105,7 +114,8 @@ class SchedulerConnection:
         last_worker_seen = time.monotonic()
         try:
             while not (await asyncio.wait([pending], timeout=CHECK_INTERVAL_S))[0]:
-                workers = await self._usable_workers()
+                self._note_progress()
+                workers = await self.usable_workers()
                 if not workers.issuperset(pinned_to):
                     raise WorkerLost
                 if workers:
@@ -115,13 +125,20 @@ class SchedulerConnection:
                         f"the Dask scheduler {self._address} has had no worker with free memory for "
                         f"{self._patience_s:g} s; start a worker: dask worker {self._address}"
                     )
+            report_progress()
             return pending.result()
         except (CancelledError, ClosedClientError):
             raise self._lost() from None
         finally:
             pending.cancel()
 
-    async def _usable_workers(self) -> set[str]:
+    def _note_progress(self) -> None:
+        """Report progress if any task has finished, even if the awaited task has not."""
+        if finished := [future for future in self._unfinished if future.done()]:
+            self._unfinished.difference_update(finished)
+            report_progress()
+
+    async def usable_workers(self) -> set[str]:
         """Return the addresses of all workers, except those that are paused for lack of memory and run nothing."""
         cluster = await self._ask("identity", n_workers=-1)
         return {

@@ -16,6 +16,7 @@ from unit_metrics.tasks.dask.connection import SchedulerConnection, WorkerLost
 from unit_metrics.tasks.dask.on_worker import VERSION, install_fix, pickle_result, run_task
 from unit_metrics.tasks.engine import Closable
 from unit_metrics.tasks.event_loop import EventLoopThread
+from unit_metrics.tasks.reader import PartTask
 
 _Result = TypeVar("_Result")
 
@@ -25,6 +26,7 @@ class DaskEngine:
 
     A task whose input was kept is pinned to the worker that has this input. Otherwise an idle worker would take the
     task, and copy hundreds of megabytes for milliseconds of work. If that worker is lost, Dask recomputes the input.
+    A task that reads the lake prefers the worker of its partition, whose cache has the files.
 
     Workers drop kept results when the connection ends. They do not call `close`, so a result must also free its
     resources when it is garbage collected.
@@ -57,12 +59,25 @@ class DaskEngine:
                 yield from self._run_on([None] * len(remaining), function, remaining)
 
     def keep(self, function: Callable[[Any], Closable], inputs: Sequence[object]) -> Iterator[object]:
-        futures = self._loop.run(self._scheduler.submit(_make_tasks(function, inputs), [None] * len(inputs)))
+        futures = self._submit(function, inputs, [None] * len(inputs))
         self._kept += futures
         with _translated_errors():
             for future in futures:
                 self._loop.run(self._scheduler.finish(future))
                 yield future
+
+    def _submit(
+        self, function: Callable[[Any], object], inputs: Sequence[object], pinned_to: Sequence[str | None]
+    ) -> list[Future]:
+        tasks = _make_tasks(function, inputs)
+        parts = [task_input.part for task_input in inputs if isinstance(task_input, PartTask)]
+        workers = sorted(self._loop.run(self._scheduler.usable_workers())) if parts else []
+        if not workers:
+            return self._loop.run(self._scheduler.submit(tasks, pinned_to, may_move=False))
+
+        partitions = (min((manifest.partition for manifest in part.snapshot.manifests), default=0) for part in parts)
+        preferred = [workers[partition % len(workers)] for partition in partitions]
+        return self._loop.run(self._scheduler.submit(tasks, preferred, may_move=True))
 
     def _find_holders(self, inputs: Sequence[object]) -> list[str | None]:
         """Return for each input the address of the worker that keeps it, or None."""
@@ -74,7 +89,7 @@ class DaskEngine:
         self, workers: Sequence[str | None], function: Callable[[Any], _Result], inputs: Sequence[object]
     ) -> Iterator[_Result]:
         """Like `run`, with each task on its worker, or on any worker if that is None. Raises WorkerLost."""
-        futures = self._loop.run(self._scheduler.submit(_make_tasks(partial(pickle_result, function), inputs), workers))
+        futures = self._submit(partial(pickle_result, function), inputs, workers)
         pinned_to = {*filter(None, workers)}
         while futures:
             # Summaries of kept results are small, but a task that reads the lake may return all its rows.
