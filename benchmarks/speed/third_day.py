@@ -51,13 +51,14 @@ _CHECKPOINT_LINE: Final = re.compile(r"checkpoint \d+, \d+ events read.*, ([\d.]
 class Visits:
     """Publishes the requests of users who come for short visits."""
 
-    def __init__(self, settings: Mapping[str, str], rate: int, since: float) -> None:
+    def __init__(self, settings: Mapping[str, str], rate: int, since: float, flag_key: str = FLAG_KEY) -> None:
         self.until = since
         """The time up to which events are published, in seconds since the epoch."""
         self.events = 0
         self._requests_per_second = rate / _EVENTS_PER_REQUEST
-        self._rng = random.Random(since)  # noqa: S311 - synthetic
+        self._rng = random.Random(f"{flag_key} {since}")  # noqa: S311 - synthetic
         self._settings = settings
+        self._flag_key = flag_key
 
     def user_at(self, seconds: float) -> int:
         """Return one of the users who are visiting at a time."""
@@ -65,19 +66,22 @@ class Visits:
         visit = int((seconds - self._rng.random() * _VISIT_S) * visits_per_second)
         return zlib.crc32(b"%d" % visit) % round(visits_per_second * 86_400)
 
-    def catch_up(self) -> None:
-        """Publish the events up to the present, in large batches."""
+    def catch_up(self, *smaller: "Visits") -> None:
+        """Publish the events up to the present, in large batches, together with those of smaller flags."""
         producer = self._producer(linger_ms=500)
         while self.until < time.time() - 1:
-            self._publish(producer, min(self.until + _BATCH_REQUESTS / self._requests_per_second, time.time()))
+            until = min(self.until + _BATCH_REQUESTS / self._requests_per_second, time.time())
+            for visits in (self, *smaller):
+                visits.publish(producer, until)
             producer.flush()
 
-    def go_on(self, seconds: float) -> None:
+    def go_on(self, seconds: float, *smaller: "Visits") -> None:
         """Publish in real time, with the batching of our Python client."""
         producer = self._producer(linger_ms=20)
         end = time.time() + seconds
         while (now := time.time()) < end:
-            self._publish(producer, now)
+            for visits in (self, *smaller):
+                visits.publish(producer, now)
             producer.poll(0.005)
         producer.flush()
 
@@ -85,7 +89,7 @@ class Visits:
         options = {"compression.type": "lz4", "linger.ms": linger_ms, **RELIABLE_PRODUCER_OPTIONS}
         return Producer({"bootstrap.servers": self._settings["EVIDENCE_BOOTSTRAP_SERVERS"], **options})
 
-    def _publish(self, producer: Producer, until: float) -> None:
+    def publish(self, producer: Producer, until: float) -> None:
         """Publish the events of `first_release.request`. Templates are five times as fast as that function."""
         rng = self._rng
         exposures = self._settings["EVIDENCE_EXPOSURES_TOPIC"]
@@ -93,7 +97,7 @@ class Visits:
         while self.until < until:
             user = self.user_at(self.until)
             unit = f"user_{user:08}"
-            assignment = f'"flagKey":"chat","unitId":"{unit}","variation":"{VARIATIONS[user % 2]}"'
+            assignment = f'"flagKey":"{self._flag_key}","unitId":"{unit}","variation":"{VARIATIONS[user % 2]}"'
             request_id = rng.randbytes(16).hex()
             size = rng.lognormvariate(0, 0.6)
             ended = _timestamp(self.until)

@@ -17,7 +17,7 @@ from contracts.durations import Instant
 from contracts.errors import EvidenceError, FilesReplaced, SettingsError
 from contracts.flags import load_contract
 from contracts.text.one_line import safe_text
-from contracts.times import format_time
+from contracts.times import format_time, to_datetime
 from operations.dead_letters.reading import parse_time_or_age
 from operations.live_facts import create_live_facts
 from pipeline.runtime.allocator import retain_freed_memory
@@ -33,8 +33,8 @@ from unit_metrics.views import connect
 _HINT: Final = "faster: units.parquet of `export results`"
 
 _SINCE_NOTE: Final = (
-    "evidence: leaves out events and facts from before {}, so a later copy of such an event may count.\n"
-    "  The views units_… and comparison_… stay complete, and the view account is not available."
+    "evidence: leaves out events and facts from before {:%Y-%m-%dT%H:%M:%SZ}, and the view account.\n"
+    "  Later retries or corrections of these events may count. units_… and comparison_… stay complete."
 )
 
 
@@ -58,7 +58,7 @@ def query(
     form: OutputFormat = "json" if as_json else "csv" if as_csv else "text"
     since_time = parse_time_or_age(since, Clock().now()) or 0
     if since_time:
-        typer.echo(_SINCE_NOTE.format(format_time(since_time)), err=True)
+        typer.echo(_SINCE_NOTE.format(to_datetime(since_time)), err=True)
 
     retain_freed_memory()
     with delayed_progress(hint=_HINT) as progress:  # the line is erased before the first row is printed

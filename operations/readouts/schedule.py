@@ -94,8 +94,8 @@ class _Lane:
     in_round: set[str] = field(default_factory=set)
     next_round_at: Instant = 0
 
-    def next_flag(self, now: Instant, retry_at: Mapping[str, Instant]) -> str | None:
-        ready = [flag_key for flag_key in self.due if retry_at.get(flag_key, 0) <= now]
+    def next_flag(self, now: Instant, rests_until: Mapping[str, Instant]) -> str | None:
+        ready = [flag_key for flag_key in self.due if rests_until.get(flag_key, 0) <= now]
         if self.in_round.isdisjoint(ready) and now >= self.next_round_at:
             self.in_round = {*ready}
             self.next_round_at = now
@@ -135,7 +135,7 @@ class ReadoutSchedule:
         self._refreshing = _Lane(refresh)
         self._estimates: dict[str, Duration] = {}
         self._costs: dict[str, Duration] = {}
-        self._retry_at: dict[str, Instant] = {}
+        self._rests_until: dict[str, Instant] = {}
         self._reads = SharedReads()
         self._next_look_at = 0
         self._is_guarded: dict[str, bool] = {}
@@ -157,7 +157,7 @@ class ReadoutSchedule:
         for lane in (self._quick, self._slow, self._refreshing):
             if lane.job is None:
                 first_urgent = next((flag_key for flag_key in urgent if self._lane_of(flag_key) is lane), None)
-                flag_key = first_urgent or lane.next_flag(clock(), self._retry_at)
+                flag_key = first_urgent or lane.next_flag(clock(), self._rests_until)
                 if flag_key in demands:
                     self._begin(lane, demands[flag_key], clock())
             if (job := lane.job) and job.computed.done():
@@ -247,12 +247,13 @@ class ReadoutSchedule:
         cost = duration if self._uses_cluster else cpu
         if result is None:
             self._costs[flag_key] = max(cost, self._costs[flag_key])
-            self._retry_at[flag_key] = now + (self._interval or max(MINUTE, pause))
+            self._rests_until[flag_key] = now + (self._interval or max(MINUTE, pause))
             self.failing |= {flag_key}
             self.newest.pop(flag_key, None)
             return
 
         self._costs[flag_key] = cost
+        self._rests_until[flag_key] = now + duration // 10  # leaves the lane free for a step that awaits the lake
         self.failing -= {flag_key}
         stored = self._store(flag_key, replace(job.inputs, cost=cost, duration=duration), observed)
         lane.next_round_at += 0 if stored else pause  # a stored comparison has its own pause

@@ -188,6 +188,28 @@ def test_an_outdated_comparison_is_shown_but_decides_nothing(release, change):
     assert release.stored().next_step == "start_test"
 
 
+def test_an_outdated_comparison_keeps_its_warning_until_the_release_is_restarted(release):
+    release.serve(3, 1_500, solves=lambda variation, _: 0.05 if variation == "candidate" else 0.6)
+    release.respond(1)
+    compared = release.stored()
+    assert (compared.next_step, compared.release.next.kind) == ("roll_back", "stop")
+
+    release.edit("flag:", "# a comment\nflag:")
+    shown = release.stored(may_be_outdated=True)
+    assert (shown.is_outdated, explanation.headline(shown)) == (True, "Roll back candidate")
+    assert explanation.brief(shown) == explanation.brief(compared)
+    assert explanation.OUTDATED in explanation.summary(shown)
+    assert (shown.release.next.kind, shown.release.next.status) == ("ab", "blocked")
+
+    comparison = release.storage.read(stored_name(release.flag.key))
+    release.stop()
+    release.respond(1)
+    release.run("advance", "--why", "it is repaired", "--yes")
+    release.respond(2)
+    release.storage.replace(stored_name(release.flag.key), comparison)
+    assert (release.steps[-1][0], release.stored(may_be_outdated=True).next_step) == ("canary", None)
+
+
 def test_a_comparison_is_not_stored_if_a_unit_is_forgotten_meanwhile(release):
     release.storage.delete(stored_name(release.flag.key))
     release.meanwhile = lambda: release.forget("user 1")
