@@ -158,7 +158,7 @@ class ReadoutSchedule:
             if lane.job is None:
                 first_urgent = next((flag_key for flag_key in urgent if self._lane_of(flag_key) is lane), None)
                 flag_key = first_urgent or lane.next_flag(clock(), self._rests_until)
-                if flag_key in demands:
+                if flag_key and flag_key in demands:
                     self._begin(lane, demands[flag_key], clock())
             if (job := lane.job) and job.computed.done():
                 lane.job = None

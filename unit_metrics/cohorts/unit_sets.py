@@ -13,7 +13,7 @@ from unit_metrics.entries.entry_query import EntryQuery
 from unit_metrics.entries.entry_tasks import EntryPlan
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import TimeSpan, enclosing_span
-from unit_metrics.tasks.engine import Engine
+from unit_metrics.tasks.engine import Closable, Engine
 from unit_metrics.tasks.reader import PartTask, SnapshotReader
 from unit_metrics.tasks.scratch import ScratchBlocks
 from unit_metrics.tasks.summaries import Extent, TimeCounts, merge_all
@@ -54,7 +54,7 @@ class EntrySet:
 
         plan = EntryPlan(history, query)
         parts = zip(reader.parts, call_counts, strict=True)
-        tasks = [PartTask(part, task) for part, call_count in parts for task in plan.tasks_for(call_count)]
+        tasks = [PartTask[Closable](part, task) for part, call_count in parts for task in plan.tasks_for(call_count)]
         return cls(reader.engine, reader.keep(tasks, "Reading events"), plan.layout)
 
     def units(self, variation: str, scope: str) -> "UnitSet":
