@@ -17,6 +17,12 @@ class AddedField(NamedTuple):
     is_always_stored: bool
     """Whether the condition asks only for numbers or booleans of an outcome."""
 
+    @property
+    def is_presumed_stored(self) -> bool:
+        """The answer without a look at earlier events. A name in `experiment.attributes` is taken for an attribute."""
+        is_listed = all(self.condition.field in (version.attributes or ()) for version in self.unaware)
+        return self.is_always_stored or is_listed
+
 
 def find_added_fields(metric: Metric, versions: Collection[Contract]) -> Iterator[AddedField]:
     """Yield the fields of a metric's `where` that are new to any of these versions."""

@@ -28,8 +28,8 @@ spec:
             - name: EVIDENCE_SERVE_PASSWORD # the pod does not start without this secret
               valueFrom: {secretKeyRef: {name: evidence-serve, key: password}}
             - {name: EVIDENCE_LOG_FORMAT, value: json}
-            # A full volume would evict the pod. It holds two readouts, and up to 4Gi of cache.
-            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 2560MiB}
+            # A full volume would evict the pod. The readouts share this limit, and the cache takes up to 4Gi more.
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 5GiB}
           ports:
             - {name: http, containerPort: 8080}
           livenessProbe:

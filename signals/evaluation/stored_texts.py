@@ -29,6 +29,6 @@ def with_stored_texts(detector: Detector[Any], events: pa.Table, contracts: Cont
 
     def stores_fields(version: str) -> bool:
         versions = [contracts.load(version)]
-        return all(field.is_always_stored for part in parts for field in find_added_fields(part, versions))
+        return all(field.is_presumed_stored for part in parts for field in find_added_fields(part, versions))
 
     return events.filter(pa.array(DictionaryColumn.encode(events["contract_version"]).where(stores_fields)))

@@ -95,9 +95,12 @@ def test_a_stored_number_does_not_make_unstored_texts_null(tmp_path):
 
 
 def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
-    play = Play(tmp_path)
+    play = Play(tmp_path, attributes=["queue"])
     serve(play, 0)
-    rules = {name: {"metric": name, "below": 0.5, "window": "1h"} for name in ("negated", "flagless", "number", "real")}
+    rules = {
+        name: {"metric": name, "below": 0.5, "window": "1h"}
+        for name in ("negated", "flagless", "number", "real", "attribute")
+    }
     play.edit(
         metrics={"solved": SOLVED, "real": happened(synthetic={"not": True})} | UNSTORED | STORED,
         guardrailMetrics=[],
@@ -114,4 +117,4 @@ def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
 
     for observed in (in_worker, in_backtest):
         units = {detector.name: len(detector.units(observed[detector], 0).arrivals) for detector in detectors}
-        assert units == {"negated": 400, "flagless": 400, "number": 800, "real": 800}
+        assert units == {"negated": 400, "flagless": 400, "number": 800, "real": 800, "attribute": 800}

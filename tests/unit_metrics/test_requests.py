@@ -174,6 +174,13 @@ def test_the_highest_version_of_an_outcome_counts():
     assert requests_of(attempt(0, event_id="7"), *versions).cost.tolist() == [3]
 
 
+def test_a_later_correction_with_a_numeric_id_belongs_to_the_call_of_its_original():
+    original = outcome(1, "7~" + "a" * 16, estimatedCost=1)
+    correction = outcome(601, "7~" + "b" * 16, estimatedCost=5, **{"evidence.version": 1})
+    later_call = attempt(600, "other"), outcome(602, estimatedCost=2)
+    assert requests_of(attempt(0), original, correction, *later_call).cost.tolist() == [5, 2]
+
+
 def test_the_clients_faults_count_if_the_call_event_reports_none():
     of_client = outcome(1, "7.call", "ai_model_call", latencyMs=1_000, refused=1)
     requests = requests_of(attempt(0, event_id="7"), of_client, outcome(2, latencyMs=2_000))

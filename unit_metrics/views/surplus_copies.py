@@ -32,7 +32,7 @@ from unit_metrics.lake.batches import BATCH_ROWS
 from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
 from unit_metrics.lake.duplicates import COPY_ORDER
 from unit_metrics.lake.hashing import Hashes
-from unit_metrics.lake.lazy import LazyDataset
+from unit_metrics.lake.lazy import LazyDataset, flags_of_query
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart
 
@@ -70,8 +70,9 @@ def _read(lake: LakePart, progress: Progress, _: Sequence[str], condition: pc.Ex
     """Yield the surplus copies; only those of one flag or unit if the query's filter names one."""
     named = ds.get_partition_keys(condition)
     filters = [f"{name} = {literal(named[name])}" for name in ("flag_key", "unit_id") if named.get(name)]
+    snapshot = lake.snapshot.with_files_of(flags_of_query(lake.snapshot, _SCHEMA, condition))
     # After a change of the topics, a unit's events are in several partitions.
-    parts = group_partitions(lake.snapshot, ROWS_PER_PART) if lake.snapshot.generation == 1 else [lake.snapshot]
+    parts = group_partitions(snapshot, ROWS_PER_PART) if snapshot.generation == 1 else [snapshot]
 
     for number, part in enumerate(parts):
         progress("Finding copies", number / len(parts) if len(parts) > 1 else None)
