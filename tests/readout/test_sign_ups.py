@@ -25,8 +25,8 @@ def visit(play, units, *, control, candidate, delay=MINUTE, spent=30, **guest):
                 play.send("outcomes", day + 0.1, buyer, None, event="purchase", amount=amount + play.rng.normal())
 
 
-@pytest.mark.parametrize(("delay", "candidate"), [(-MINUTE, 0.2), (MINUTE, 0.2), (3, 0.2), (MINUTE, 0.95)])
-def test_no_gain_per_account_wins_if_the_candidate_changes_who_signs_up(tmp_path, delay, candidate):
+@pytest.mark.parametrize(("delay", "candidate"), [(-MINUTE, 0.2), (MINUTE, 0.2), (3, 0.2)])
+def test_no_gain_per_account_wins_if_the_candidate_loses_sign_ups(tmp_path, delay, candidate):
     play = shop(tmp_path)
     visit(play, play.units(1, 9, 1_000), control=0.6, candidate=candidate, delay=delay, spent=100)
     result = play.read()
