@@ -178,10 +178,7 @@ WITH copies AS (
     WHERE fate <> 'joined'
 ),
 with_flag AS (
-    SELECT * REPLACE (  -- unlike coalesce, `if` copies no maps where nothing is corrected
-        if(is_surplus IS NULL, "values", corrected_values) AS "values",
-        if(is_surplus IS NULL, attributes, corrected_attributes) AS attributes
-    )
+    SELECT * REPLACE (coalesce(corrected_values, "values") AS "values", coalesce(corrected_attributes, attributes) AS attributes)
     FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
     WHERE is_surplus IS NOT TRUE  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
 ),
