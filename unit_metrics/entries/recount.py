@@ -241,7 +241,8 @@ def _find_replaced(readings: pa.Table) -> Integers:
     rows = _find_copies(readings, arrival < 0)
     _, event = np.unique(readings["copy"].to_numpy()[rows], return_inverse=True)
     is_replaced: Booleans = arrival[rows] > min_by_group(arrival[rows], event, len(rows))[event]
-    return rows[is_replaced & (arrival[rows] != UNMATCHED)]
+    is_replaced &= arrival[rows] != UNMATCHED
+    return rows[is_replaced]
 
 
 def _fill_unknown(readings: pa.Table, counted: pa.Table) -> pa.Table:
