@@ -68,6 +68,8 @@ def configure(settings: Settings) -> None:
     logging.basicConfig(level=settings.log_level, handlers=[handler], force=True)
     for name in VERBOSE_LOGGERS:
         logging.getLogger(name).setLevel(logging.WARNING if settings.log_level == "INFO" else logging.NOTSET)
+    # Faust warns of each timer that a backlog delays. The worker has its own checks for an event loop that hangs.
+    logging.getLogger("mode.timers").setLevel(logging.NOTSET if settings.log_level == "DEBUG" else logging.ERROR)
     for name in (*_RETRYING_LOGGERS, CLIENT_LOG.name):
         logging.getLogger(name).filters = [] if settings.log_level == "DEBUG" else [_demote_retry, _RateLimitFilter()]
 

@@ -37,7 +37,10 @@ def headline(readout: BaseReadout) -> str:
     has_news = readout.next_step or is_stopped(readout) or explanation.decided_release(readout)
     has_baseline = readout.model_health and readout.model_health.usual
     is_new_flag = explanation.first_stage_ready(readout) and not has_baseline
-    return verdict.headline if verdict and not (has_news or is_new_flag) else explanation.headline(readout)
+    is_between_tests = not has_news and not is_new_flag
+    if verdict and is_between_tests:
+        return verdict.headline
+    return explanation.headline(readout)
 
 
 def step_headline(readout: BaseReadout) -> str:

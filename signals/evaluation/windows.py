@@ -154,7 +154,7 @@ class WindowEvaluator:
         """The end of the last sliding window that `evaluate_windows` can evaluate; 0 if there is none yet."""
         return self._lake.until if self._lake else 0
 
-    def evaluate(self, contracts: Sequence[Contract], awaited_window: Duration = 0) -> Iterator[Signal]:
+    def evaluate(self, contracts: Sequence[Contract], awaited_window: Instant = 0) -> Iterator[Signal]:
         """Run both parts of an evaluation, without waiting for a backlog; yield the signals that are raised or end.
 
         Raises KafkaUnavailable, StorageUnavailable, or FileNotFoundError if a close has deleted what it was reading;
@@ -164,7 +164,7 @@ class WindowEvaluator:
         yield from self.evaluate_windows(contracts, is_patient=False)
         yield from self._raise_outages(contracts, manifests, awaited_window)
 
-    def watch_newest(self, contracts: Sequence[Contract], awaited_window: Duration = 0) -> Iterator[Signal]:
+    def watch_newest(self, contracts: Sequence[Contract], awaited_window: Instant = 0) -> Iterator[Signal]:
         """Note how far the lake is complete, and yield the signals of outages that go on.
 
         `awaited_window` is the end of a window with a suspected outage. It waits only briefly for partitions.
@@ -267,7 +267,7 @@ class WindowEvaluator:
         return self._behind_since is not None and self._clock() - self._behind_since < _BACKLOG_PATIENCE
 
     def _raise_outages(
-        self, contracts: Sequence[Contract], manifests: Sequence[Manifest], awaited_window: Duration
+        self, contracts: Sequence[Contract], manifests: Sequence[Manifest], awaited_window: Instant
     ) -> Iterator[Signal]:
         """Look for outages in the newest window, where `evaluate_windows` would be late or sees only a sample.
 

@@ -11,7 +11,6 @@ from aiokafka.errors import OffsetOutOfRangeError
 from aiokafka.structs import TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from contracts.durations import Duration
 from contracts.errors import KafkaError, KafkaUnavailable, OffsetsLost, TopicsUnfit
 from contracts.records import Record
 from pipeline.runtime.kafka.connection import aiokafka_options, tls_failure
@@ -151,7 +150,7 @@ class KafkaReader:
 class TopicTail:
     """Reads what was added to a topic since the last call."""
 
-    def __init__(self, reader: TopicReader, topic: str, look_back: Duration) -> None:
+    def __init__(self, reader: TopicReader, topic: str, look_back: int) -> None:
         self._reader = reader
         self._topic = topic
         self._look_back = look_back

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from aiokafka.errors import KafkaConnectionError
+from mode import timers
 
 from contracts.durations import parse_duration
 from pipeline.runtime.logs import configure
@@ -36,6 +37,13 @@ def closed_twice() -> None:
 
 def wrong_duration() -> None:
     parse_duration("soon")
+
+
+def test_only_debug_logs_show_timers_that_a_backlog_delays(capsys) -> None:
+    for level in ("DEBUG", "INFO"):
+        configure(Settings(bootstrap_servers="localhost:1", log_level=level))
+        timers.logger.warning("Timer livelock is overlapping")
+        assert bool(capsys.readouterr().err) == (level == "DEBUG")
 
 
 def logged(caught: pytest.CaptureFixture[str], name: str, fault: Callable[[], None], **settings: str) -> str:
