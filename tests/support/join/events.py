@@ -23,6 +23,10 @@ class Event(rows.AuditedEvent):
     key: bytes | None = None
     headers: tuple[tuple[str, bytes | None], ...] = ()
 
+    def __hash__(self) -> int:
+        """Hash the record's position; the audit uses the steps of a request as keys."""
+        return hash((self.topic, self.offset))
+
     def columns(self) -> dict[str, Any]:
         """Return the row in the form that pyarrow expects."""
         row = {name: getattr(self, name) for name in EVENT.names if not name.startswith("origin_")}

@@ -12,7 +12,7 @@ flag:
   owner: ai_platform
   variations:
     control: {{modelRoute: model_a, promptVersion: p1, retrievalProfile: plain}}
-    candidate: {{modelRoute: {model}, promptVersion: p1, retrievalProfile: plain}}
+    candidate: {{modelRoute: {model}, promptVersion: p1, retrievalProfile: plain, settings: {{effort: high}}}}
     third: {{modelRoute: model_c, promptVersion: p2, retrievalProfile: plain}}
   assignment:
     unit: conversation_id
@@ -46,6 +46,11 @@ experiment:
     open: {{event: done, where: {{status: open}}, kind: mean, aggregate: count, window: {long}, goal: decrease}}
     good: {{event: done, field: cost, where: {{solved: 1}}, kind: mean, aggregate: max, window: 1h, goal: decrease}}
     turns: {{event: asked, kind: mean, aggregate: count, window: {long}, goal: decrease}}
+    cost_or_one: {{event: done, field: cost, default: 1, kind: mean, aggregate: sum, window: {long}, goal: decrease}}
+    replies: {{event: done, field: replyCount, kind: mean, aggregate: sum, window: {long}, goal: decrease}}
+    slowest: {{event: ai_model_call, field: latencyMs, kind: mean, aggregate: max, window: {long}, goal: decrease}}
+    dearest: {{event: ai_model_call, field: estimatedCost, kind: mean, aggregate: max, window: {short}, goal: decrease}}
+    refusals: {{event: ai_model_call, field: refused, kind: mean, aggregate: sum, window: {long}, goal: decrease}}
   primaryMetric: solved
 """
 

@@ -7,15 +7,19 @@ and exact window ends are common.
 
 import json
 import random
+import zlib
 from collections.abc import Callable, Iterable, Sequence
+from ctypes import c_int32
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol, TypeVar
 
 from hypothesis import strategies as st
 
 from contracts.dead_letters import REPLAYED_HEADER
-from contracts.flags import ALLOWED_EARLINESS, ROUTE_DIMENSIONS, Contract
-from tests.support.join.events import EPOCH, HOUR, Event
+from contracts.flags import ALLOWED_EARLINESS, ROUTE_COLUMNS, Contract
+from contracts.wire.markers import UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.wire.route_settings import HELPER_MODELS, STEP_MODELS
+from tests.support.join.events import EPOCH, HOUR, SECOND, Event
 from tests.support.join.flags import GROWING, STEADY
 
 ALLOWED_LATENESS: Final = HOUR
@@ -147,16 +151,18 @@ def draw_events(
     span = choices.pick((72, 24, 48))
     variations = choices.pick((1, 2, 3))
     events: list[Event] = []
-    times: list[int] = []
-    for _ in range(choices.number(least, size)):
-        event_time = _time(choices, times, span, contracts)
-        is_copy = choices.pick((False, False, False, True))
-        if events and is_copy:
-            event = _copy(choices, choices.pick(events), contracts, event_time)
+    count = choices.number(least, size)
+    while len(events) < count:
+        event_time = _time(choices, [event.event_time for event in events], span, contracts)
+        unit = f"u{choices.number(1, units)}"
+        contract = choices.pick(contracts)
+        form = choices.pick(("single",) * 11 + ("copy",) * 4 + ("request",))
+        if form == "copy" and events:
+            events.append(_copy(choices, choices.pick(events), contracts, event_time))
+        elif form == "request":
+            events += _request(choices, unit, variations, contract, event_time)[: count - len(events)]
         else:
-            event = _event(choices, f"u{choices.number(1, units)}", variations, contracts, event_time)
-        events.append(event)
-        times.append(event.event_time)
+            events.append(_single_event(choices, unit, variations, contract, event_time))
     if by_body:
         first = {(e.topic, e.event_time, e.value): e.contract_version for e in reversed(events)}
         events = [replace(e, contract_version=first[e.topic, e.event_time, e.value]) for e in events]
@@ -172,50 +178,112 @@ def _time(choices: Choices, times: Sequence[int], span: int, contracts: Sequence
     return choices.pick(times) + choices.pick(edges)
 
 
-def _event(choices: Choices, unit: str, variations: int, contracts: Sequence[Contract], event_time: int) -> Event:
-    contract = choices.pick(contracts)
+def _request(choices: Choices, unit: str, variations: int, contract: Contract, start: int) -> list[Event]:
+    """Return the exposure and the call outcome of each step of one request, such as an agent's or a retried one."""
+    names = _names(choices, unit, variations, contract)
+    request = choices.pick(({"user_request_id": "r1"}, {"user_request_id": None, "trace_id": "t1"}))
+    events = []
+    for step in range(choices.number(2, 3)):
+        attempt_id = choices.pick((None, f"{start}-{step}"))
+        attempt = names | _exposure_fields(choices, contract, names["variation"]) | request | {"event_id": attempt_id}
+        events.append(_event(choices, "exposure", attempt, contract, start))
+
+        seconds = choices.pick((1, 2, 8))
+        values = {"latencyMs": 1_000.0 * seconds, "estimatedCost": 0.25, "refused": choices.pick((0.0, 1.0))}
+        call = names | {"event": contract.call_event, "event_id": attempt_id and f"{attempt_id}.call", "values": values}
+        events.append(_event(choices, "outcome", call, contract, start + seconds * SECOND))
+        start += (seconds + choices.pick((0, 5, 6))) * SECOND  # a pause of over 5 s divides a trace
+    return events
+
+
+def _single_event(choices: Choices, unit: str, variations: int, contract: Contract, event_time: int) -> Event:
     kind = choices.pick(("exposure", "outcome", "guardrail", "exposure", "outcome"))
-    body: dict[str, Any] = {
-        "flag_key": contract.flag_key,
-        "unit_id": unit,
-        "variation": choices.pick(sorted(contract.variations)[:variations]),
-        "event_id": choices.pick((None, None, None, "e1", "e2")),
-        "event": choices.pick(("done", "done", "asked")),
-    }
+    body = _names(choices, unit, variations, contract)
     if kind == "exposure":
-        route = contract.variations[body["variation"]]
-        body |= {
-            "model_route": choices.pick((route.model_route, route.model_route, "model_z")) or "model_a",
-            "prompt_version": choices.pick((route.prompt_version, route.prompt_version, "p9")) or "p1",
-            "retrieval_profile": choices.pick((route.retrieval_profile, route.retrieval_profile, "rich")) or "plain",
-            **choices.pick(({}, {}, {}, {"model_route": None}, dict.fromkeys(ROUTE_DIMENSIONS))),
-            "assignment_unit": choices.pick(("conversation", "conversation_id", "conversationId", "user")),
-            "fallback_used": choices.pick((False, False, True)),
-            "failed": choices.pick((None, False, True)),
-            "segments": choices.pick((None, (), ("paid",), ("free",), ("paid", "incident"))),
-            "attributes": choices.pick((None, {}, {"locale": "de"}, {"locale": "fr", "plan": "pro"})),
-        }
+        body |= _exposure_fields(choices, contract, body["variation"])
     elif kind == "outcome":
-        numbers = (None, 0.0, 1.0, 0.25, 2.5)  # sums of these are exact in any order
-        values = {"solved": choices.pick(numbers), "cost": choices.pick(numbers)}
-        body |= {"values": {name: number for name, number in values.items() if number is not None}}
-        body |= {"attributes": choices.pick((None, None, {"status": "open"}, {"status": "shut", "plan": "pro"}))}
+        body |= _outcome_fields(choices)
     else:
         body |= {
             "guardrail": choices.pick(("unsafe_answer", "complaint")),
             "severity": choices.pick(("info", "severe")),
             "confirmed": choices.pick((None, False, True)),
             "values": {"value": choices.pick((0.0, 1.0))},
+            "attributes": choices.pick((None, {"status": "open", "plan": "pro"})),
         }
+    return _event(choices, kind, body, contract, event_time)
+
+
+def _names(choices: Choices, unit: str, variations: int, contract: Contract) -> dict[str, Any]:
+    """Return the fields that all kinds of event have."""
+    return {
+        "flag_key": contract.flag_key,
+        "unit_id": unit,
+        "variation": choices.pick(sorted(contract.variations)[:variations]),
+        "event_id": choices.pick((None, None, None, "e1", "e2")),
+        "event": choices.pick(("done", "done", "asked")),
+        "trace_id": choices.pick((None, None, "t1", "t2")),
+        "segments": choices.pick((None, (), ("paid",), ("free",), ("paid", "incident"))),
+    }
+
+
+def _exposure_fields(choices: Choices, contract: Contract, variation: str) -> dict[str, Any]:
+    """Return what ran. Most calls differ from their route in at most one way, so that no cause hides another."""
+    route = contract.variations[variation]
+    deviations = (
+        {"model_route": "model_z"},
+        {"prompt_version": "p9"},
+        {"retrieval_profile": "rich"},
+        {"settings": json.dumps({"effort": "low"})},
+        {"settings": json.dumps({STEP_MODELS: "model_z"})},
+        {"settings": json.dumps({HELPER_MODELS: "model_z"})},
+        {"model_route": None},
+        dict.fromkeys(ROUTE_COLUMNS),
+    )
+    fields = {
+        "model_route": route.model_route or "model_a",
+        "prompt_version": route.prompt_version or "p1",
+        "retrieval_profile": route.retrieval_profile or "plain",
+        "settings": choices.pick((None, json.dumps({"effort": "high"}))),
+        "assignment_unit": choices.pick(("conversation", "conversation_id", "conversationId", "user")),
+        "fallback_used": choices.pick((False, False, False, True)),
+        "failed": choices.pick((None, None, False, True)),
+        "cancelled": choices.pick((None, None, False, True)),
+        "user_request_id": choices.pick((None, None, "r1", "r2")),
+        "attributes": choices.pick((None, {}, {"locale": "de"}, {"locale": "fr", "plan": "pro", "status": "open"})),
+    }
+    for _ in range(choices.pick((0, 1, 1, 2))):
+        fields |= choices.pick(deviations)
+    return fields
+
+
+def _outcome_fields(choices: Choices) -> dict[str, Any]:
+    numbers = (None, 0.0, 1.0, 0.25, 2.5)  # sums of these are exact in any order
+    values = {
+        "solved": choices.pick((*numbers, 1.0, 1.0)),
+        choices.pick(("cost", "cost", "cost", UNREADABLE_PREFIX + "cost")): choices.pick(numbers),
+        choices.pick(("replyCount", "reply_count")): choices.pick(numbers),
+        VERSION_MARKER: choices.pick((None, None, 0.0, 2.0)),
+    }
+    return {
+        "values": {name: number for name, number in values.items() if number is not None},
+        "attributes": choices.pick((None, None, {"status": "open"}, {"status": "shut", "plan": "pro"})),
+    }
+
+
+def _event(choices: Choices, kind: str, body: dict[str, Any], contract: Contract, event_time: int) -> Event:
     stamped = {"timestamp": event_time} if choices.pick((True, True, False)) else {}
+    value = json.dumps({**body, **stamped}, sort_keys=True).encode()
     return Event(
         kind=kind,
         topic=f"{kind}s",
         offset=-1,
         event_time=event_time,
+        record_time=event_time // SECOND * SECOND,
         contract_version=contract.version,
-        value=json.dumps({**body, **stamped}, sort_keys=True).encode(),
-        key=unit.encode(),
+        value=value,
+        checksum=c_int32(zlib.crc32(value)).value,
+        key=body["unit_id"].encode(),
         headers=choices.pick(((), (("trace", b"\x00\xff"), ("empty", None)), ((REPLAYED_HEADER, b"a/0/1"),))),
         **body,
     )

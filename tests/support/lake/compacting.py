@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import cache
 from uuid import uuid4
 
+from sinks.committing.archives import table_files
 from sinks.committing.commit import COMPACTION_MARKER, recover_partition
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.formats.tables import TABLES
@@ -93,7 +94,7 @@ def assert_published(lab: Lab) -> None:
         assert not there
         return
     staged = {file.name for file in newest.unpublished_files()}
-    named = {file.name for file in newest.files}
+    named = {file.name for file in table_files(lab.storage, newest)}
     assert named - staged <= there <= named | {*newest.replaced}
     for directory in {_directory(name) for name in newest.replaced} - marked:
         small = {name for name in newest.replaced if _directory(name) == directory}
