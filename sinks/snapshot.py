@@ -1,6 +1,8 @@
 """Selects from the newest manifests the contracts and files that a query reads, for all flags or for one flag."""
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial, reduce
 from operator import or_
@@ -92,13 +94,15 @@ class LakeSnapshot:
 
     def of_flag(self, flag: str) -> Self:
         """Return one flag's part of the snapshot, with all records that name no flag."""
-        tags = {flag_tag(flag), flag_tag(None), ANY_FLAG}
+        return replace(self.with_files_of({flag}), flag=flag, contracts=self.versions_by_flag[flag])
+
+    def with_files_of(self, flags: AbstractSet[str]) -> Self:
+        """Return the snapshot without the files that have only rows of other flags."""
+        tags = {*map(flag_tag, flags), flag_tag(None), ANY_FLAG}
         return replace(
             self,
-            flag=flag,
-            contracts=self.versions_by_flag[flag],
             files=[file for file in self.files if tags.intersection((file.flag_tags or ANY_FLAG).split())],
-            segments=[(manifest, segment) for manifest, segment in self.segments if flag in segment.flags],
+            segments=[(manifest, file) for manifest, file in self.segments if not flags.isdisjoint(file.flags)],
         )
 
     def during(self, selection: TimeSelection | None) -> Self:
@@ -249,17 +253,18 @@ def group_partitions(snapshot: LakeSnapshot, min_rows: int) -> list[LakeSnapshot
     return [_only_partitions(snapshot, partitions[first::count]) for first in range(count)]
 
 
-def active_flags(storage: Storage, flags: Sequence[str], since: Instant) -> list[str]:
-    """Return the `flags` that may have events since a time. Reads only the manifests."""
-    manifests = newest_manifests(storage)
+def count_recent_rows(
+    storage: Storage, manifests: Sequence[Manifest], flags: Iterable[str], since: Instant
+) -> dict[str, int]:
+    """Return for each flag the rows of the files that may have its events since a time. Reads only the manifests."""
     recent = _list_files(storage, manifests).filter(_is_since(since) & (pc.field("table") != "unit_events"))
-    tags = set[str]()
-    for file_tags in recent["flag_tags"].unique().to_pylist():
-        tags.update((file_tags or ANY_FLAG).split())
+    rows = Counter[str]()
+    for files in recent.group_by("flag_tags").aggregate([("rows", "sum")]).to_pylist():
+        rows.update(dict.fromkeys((files["flag_tags"] or ANY_FLAG).split(), files["rows_sum"]))
     for manifest in manifests:
         for segment in manifest.segments:
-            tags.update(flag_tag(flag) for flag, latest in segment.flags.items() if latest >= since)
-    return [flag for flag in flags if ANY_FLAG in tags or flag_tag(flag) in tags]
+            rows.update({flag_tag(flag): segment.rows for flag, latest in segment.flags.items() if latest >= since})
+    return {flag: rows[flag_tag(flag)] + rows[ANY_FLAG] for flag in flags}
 
 
 def longest_window_of(contract: Contract) -> Duration:
