@@ -2,7 +2,6 @@
 
 import atexit
 import fcntl
-import gc
 import os
 import re
 import shutil
@@ -18,7 +17,6 @@ import pytest
 
 from contracts.errors import KafkaUnavailable
 from operations.demo.broker import embedded_broker
-from operations.memory import gc_disabled
 from pipeline.runtime.settings import PREFIX, Settings
 from tests.support import ROOT
 from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
@@ -26,7 +24,7 @@ from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
 from tests.support.parts import Part, is_slow_file, part_of, uses_broker
 from tests.support.requirements import CI, missing
 
-pytest_plugins = ["tests.support.durations", "tests.support.lake.declared_folders"]
+pytest_plugins = ["tests.support.durations", "tests.support.lake.declared_folders", "tests.support.shortcuts"]
 
 LONG_FILES = (
     "tests/chaos/test_killed.py",
@@ -47,6 +45,19 @@ LONG_FILES = (
 UNTIMED = hypothesis.settings(deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
 hypothesis.settings.register_profile("dev", UNTIMED, max_examples=50)
 hypothesis.settings.register_profile("ci", UNTIMED, max_examples=20, derandomize=True, print_blob=True)
+hypothesis.settings.register_profile(
+    "weekly",
+    UNTIMED,
+    max_examples=int(os.environ.get("HYPOTHESIS_EXAMPLES", "50")),
+    derandomize=False,  # on a CI server, the default would override --hypothesis-seed
+    print_blob=True,
+)
+hypothesis.settings.register_profile(
+    "mutants",
+    hypothesis.settings.get_profile("ci"),
+    phases=[hypothesis.Phase.explicit, hypothesis.Phase.generate],  # nobody reads the failures, so none is shrunk
+    report_multiple_bugs=False,
+)
 hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if CI else "dev"))
 
 
@@ -66,6 +77,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.kafka)
         if "embedded" in fixtures:
             item.add_marker(pytest.mark.embedded)
+        if item.get_closest_marker("slow_variations") and any(item.callspec.indices.values()):
+            item.add_marker(pytest.mark.slow)
 
         part = part_of(item)
         item.add_marker(pytest.mark.part(name=part.value))
@@ -74,32 +87,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: (not item.nodeid.startswith(LONG_FILES), not uses_broker(item)))
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Iterator[None]:
-    """Exempt the imported modules and collected tests from garbage collection, which would keep scanning them."""
-    with gc_disabled():
-        result = yield
-        gc.freeze()
-    return result
-
-
 @pytest.fixture(autouse=True)
 def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep the developer's own EVIDENCE_* variables out of the tests."""
     for name in os.environ:
         if name.startswith(PREFIX):
             monkeypatch.delenv(name)
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _no_waiting_for_the_disk() -> Iterator[None]:
-    """Make `fsync` only check its file descriptor, which saves 4% of the tests' time. Child processes still sync.
-
-    Only a power loss could show the difference, and its test records the calls.
-    """
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(os, "fsync", os.fstat)
-        yield
 
 
 @pytest.fixture(scope="session")

@@ -3,17 +3,14 @@
 import json
 import re
 from contextlib import closing
-from datetime import UTC, date, datetime
-from pathlib import Path
+from datetime import UTC, datetime
 
 import nbclient
 import nbformat
 import pytest
 from obstore.store import from_url
 
-from contracts.flags import load_contract
 from hatch_build import PACKAGES
-from operations.demo.demo import EXAMPLE, contract_for, run_demo
 from operations.demo.ramp import RAMP, STAGES, TEST
 from operations.demo.traffic import RESOLVED
 from readout.decide.readout import readout
@@ -23,7 +20,8 @@ from tests.support.installation import installed
 from tests.support.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
 from unit_metrics.views import connect
 
-pytestmark = pytest.mark.timeout(900)  # the first test also builds a wheel and runs the demo, maybe on a busy machine
+# The first test also builds a wheel and runs the demo, maybe on a busy machine.
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")
@@ -52,13 +50,11 @@ def test_the_demo_prints_what_the_manual_shows(demo: tuple[Terminal, str]) -> No
     assert_shown(answer, output)
 
 
-@pytest.mark.slow
 def test_the_plan_matches_the_manual(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     rehearse(terminal, exchanges("How long a test takes", docs("planning")))
 
 
-@pytest.mark.slow
 def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("analysing")
@@ -74,7 +70,6 @@ def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[
         assert rows(terminal.type("python analyse.py")) == rows(shown.text)
 
 
-@pytest.mark.slow
 def test_the_recipes_for_maps_and_for_one_file_print_what_the_page_shows(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("other-tools")
@@ -89,7 +84,6 @@ def test_the_recipes_for_maps_and_for_one_file_print_what_the_page_shows(demo: t
         assert figures.findall(terminal.type("python analyse.py")) == figures.findall(shown.text)
 
 
-@pytest.mark.slow
 def test_the_export_and_the_scripts_on_the_results_page_work(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("results")
@@ -115,7 +109,6 @@ def rows(table: str) -> list[tuple[str, ...]]:
     return found
 
 
-@pytest.mark.slow
 def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str], bucket_lake: str) -> None:
     """The audit and the scripts of the page on other tools read it; DuckDB does so through our file system."""
     terminal, _ = demo
@@ -140,7 +133,6 @@ def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str
         assert terminal.type("python analyse.py").split() == [str(len(connection.table("facts")))] * 6
 
 
-@pytest.mark.slow
 def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.MonkeyPatch) -> None:
     terminal, _ = demo
     monkeypatch.setenv("EVIDENCE_LAKE", str(terminal.directory / "lake"))
@@ -151,7 +143,6 @@ def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.Monke
     assert any("image/png" in output.get("data", {}) for output in shown)
 
 
-@pytest.mark.slow
 def test_a_ratio_metric_in_growthbook_is_the_figure_of_the_readout(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("other-tools")
@@ -217,26 +208,3 @@ def test_the_query_that_the_demo_prints_works(demo: tuple[Terminal, str]) -> Non
     [query] = re.findall("evidence query .+", output)
     answer = terminal.type(f"EVIDENCE_LAKE=lake {query} --json")
     assert {json.loads(line)["variation"] for line in answer.splitlines()} == {*RESOLVED}
-
-
-def test_the_demo_does_not_overwrite_an_existing_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(Exception, match="name a new directory"):
-        run_demo(tmp_path)
-    assert capsys.readouterr().out == ""
-    assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.parametrize("today", [date(2026, 2, 28), date(2028, 2, 29), date(2031, 12, 31)], ids=str)
-def test_the_ab_test_of_the_contract_is_running_today(today: date) -> None:
-    contract = load_contract(contract_for(EXAMPLE.read_text(), today), "flag.yaml")
-    noon = int(datetime(today.year, today.month, today.day, 12, tzinfo=UTC).timestamp()) * 1_000_000
-    three_days = 72 * 3_600_000_000
-    begun = [state for state, since in contract.states if since <= noon - three_days]
-    assert begun[-1] == "ab"
-    assert dict(contract.states)["decision"] > noon
-
-
-def test_the_contract_of_the_demo_differs_from_the_example_in_dates_only() -> None:
-    example = EXAMPLE.read_text()
-    moved = contract_for(example, date(2030, 1, 1))
-    assert contract_for(moved, date(2026, 6, 9)) == example

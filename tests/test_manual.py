@@ -91,6 +91,7 @@ def test_the_flag_file_of_a_short_trial_is_valid_and_takes_minutes() -> None:
     assert [*contract.variations] == [*yaml.safe_load(flag_file())["flag"]["variations"]]
 
 
+@pytest.mark.slow
 def test_the_edits_for_a_short_trial_leave_the_file_of_init_valid(tmp_path) -> None:
     edits = dict(re.findall(r"`(\w+): (\w+%?)`", docs("short-trial").partition("| what takes time")[2]))
     file = yaml.safe_load(flag_file())

@@ -202,6 +202,7 @@ def test_five_thousand_random_calls_never_raise_or_produce_invalid_events() -> N
     assert set(counts.dropped) == {"invalid"}
 
 
+@pytest.mark.slow
 @given(
     st.text(min_size=1, max_size=1024),
     st.dictionaries(st.text(min_size=1, max_size=256), st.text(), max_size=3),

@@ -179,6 +179,7 @@ def serve_many(views: Views, client: GrowthBook, plan: str) -> Counter[str | Non
     return variations
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("rules", "expected"),
     [

@@ -24,6 +24,7 @@ MATCHES = [
 ]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(("wanted", "matching"), MATCHES)
 @pytest.mark.parametrize("is_negated", [False, True])
 def test_where_conditions_give_the_same_result_in_python_arrow_and_sql(wanted, matching, is_negated):

@@ -68,7 +68,7 @@ def test_model_names_match_with_any_date_or_provider_unless_the_flag_file_names_
 
 
 @pytest.mark.slow
-@settings(max_examples=100, derandomize=True, deadline=None)
+@settings(max_examples=5 * settings().max_examples)
 @given(st.lists(st.sampled_from([*"a/.:@-(*\\[|é \n", "openai", "0613", "latest", "-v1:0"]), min_size=1).map("".join))
 def test_a_model_name_matches_itself_literally(name):
     assert accepts(Route(name), name)

@@ -24,6 +24,7 @@ def test_a_long_window_has_a_row_at_once_and_says_when_it_is_final(tmp_path):
     assert [*row.values()] == [1, False, "2026-07-05 01:01:00+00"]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("condition", "units", "joined_events"),
     [
@@ -48,6 +49,7 @@ def test_a_query_of_one_unit_joins_only_its_events(tmp_path, monkeypatch, condit
     assert sum(counts) == joined_events
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("seed", range(3))
 def test_the_rows_are_the_facts_after_all_windows_have_closed(tmp_path, seed):
     """Events are duplicated, late, and of both variations."""

@@ -85,6 +85,7 @@ def names_and_labels(metrics) -> set[str]:
     return metrics.keys() | labels
 
 
+@pytest.mark.slow
 def test_the_gate_keeps_its_fields() -> None:
     example = ROOT / "examples" / "gate"
     gate = run({}, "gate", str(example / "answer_model.yaml"), str(example / "results.csv"), "--json")
@@ -162,6 +163,7 @@ def test_tables_and_views_keep_their_columns(lake: Path) -> None:
     assert_kept(views)
 
 
+@pytest.mark.slow
 def test_backtests_and_signals_keep_their_fields(lake: Path) -> None:
     """What the commands print with --json, without the commands."""
     detectors = detectors_of(CONTRACT)
@@ -190,6 +192,7 @@ def test_the_python_api_keeps_its_names_and_columns(lake: Path) -> None:
     assert_kept(things | {"api metrics": {f"{column.name} {column.type}" for column in metrics.schema}})
 
 
+@pytest.mark.slow
 def test_exported_results_keep_their_columns(lake: Path, tmp_path: Path) -> None:
     destination = ExportDestination(str(tmp_path), str(lake))
     exported = FlagExport(str(lake), CONTRACT.flag_key, destination).run(datetime.now(UTC))

@@ -35,6 +35,7 @@ def test_a_subgroup_blocks_a_win_only_if_its_loss_exceeds_the_accepted_overall_l
     assert (readout(with_metric(observed, "reopened", **{where: subgroups})).next_step != "expand") == is_held
 
 
+@pytest.mark.slow
 def test_segment_checks_rarely_block_a_harmless_candidate_and_usually_block_a_harmful_candidate():
     assert segment_holds(8_000, 0.04, experiments=100) <= 0.05
     assert segment_holds(8_000, -0.1, experiments=100) >= 0.65

@@ -169,6 +169,7 @@ def test_a_brief_rollback_is_not_a_sample_ratio_mismatch_but_scattered_losses_ar
     assert {period.is_declared for period in periods} == {is_declared}
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(("per_minute", "seconds"), [(2, {"candidate": 1_200}), (10, {})])
 def test_the_page_of_a_thin_candidate_says_how_long_an_outage_could_go_unnoticed(tmp_path, per_minute, seconds):
     play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})
@@ -180,6 +181,7 @@ def test_the_page_of_a_thin_candidate_says_how_long_an_outage_could_go_unnoticed
     assert ("could go unnoticed for about 20 minutes" in describe_protection(protection, at(1))) == bool(seconds)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(("minutes_apart", "is_thin"), [(60, True), (0.05, False)])
 def test_a_candidate_without_a_request_in_the_last_hour_is_judged_by_earlier_ones(tmp_path, minutes_apart, is_thin):
     play = Play(tmp_path, rollbackWhen={"gross_harm": {"unusable": True}})

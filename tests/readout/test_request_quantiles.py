@@ -61,6 +61,7 @@ def test_a_field_that_contradicts_the_aggregate_is_refused(tmp_path, changes, er
         Play(tmp_path, **flag(**changes))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("traffic", ["one request per user", "15 requests per user", "uneven use and slow bots"])
 @pytest.mark.parametrize("error_rate", [false_verdicts, false_passes])
 def test_repeated_looks_keep_the_error_budget(traffic, error_rate):

@@ -80,6 +80,7 @@ def test_a_service_may_open_half_an_hour_late(minutes_late, expected):
     assert times_of(warnings(found, 5))[2:] == expected
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(("minutes_early", "expected"), [(20, []), (40, [(4, 16)]), (180, [(4, 14)])])
 def test_a_service_may_close_half_an_hour_early(minutes_early, expected):
     found = service(*office_hours(4), (4 * 24 + 9, 4 * 24 + 17 - minutes_early / 60))

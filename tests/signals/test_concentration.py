@@ -18,6 +18,7 @@ from tests.support.readout.lakes import joined
 from tests.support.signals.example import SIGNAL
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("name", EVERYWHERE)
 def test_harm_that_is_everywhere_has_no_place(name):
     assert count_answers(EVERYWHERE[name], 5) == {"nothing": 5}

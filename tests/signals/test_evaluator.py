@@ -153,6 +153,7 @@ def test_a_clustered_sample_skips_files_and_has_the_same_units_with_any_partitio
     assert set(kept.unit % PARTITIONS) == {0}
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("detector", DETECTORS, ids=lambda detector: detector.key)
 def test_sampling_while_reading_keeps_the_same_events(detector, monkeypatch: pytest.MonkeyPatch) -> None:
     lake = Lake(EVENTS, flag_key=CONTRACT.flag_key)

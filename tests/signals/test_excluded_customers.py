@@ -80,6 +80,7 @@ class Worker:
         return self.store.all()
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("contract", "variation", "mark", "segment"),
     [
@@ -125,6 +126,7 @@ def test_the_warning_ends_when_its_exclusion_is_removed():
     assert warning.ended is not None
 
 
+@pytest.mark.slow
 def test_a_backtest_shows_the_warning_and_its_query_counts_only_the_segment(tmp_path):
     contract = flag()
     storage, lab = LocalStorage(tmp_path), Lab(contracts=(contract,))

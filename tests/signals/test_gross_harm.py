@@ -235,6 +235,7 @@ def test_an_absurd_cost_in_control_does_not_hide_harm():
     assert signals_of(harmed(requests, cost=0.1))
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("cancelled", [0.45, 0.6, 0.95])
 @pytest.mark.parametrize("death", ["fails at once", "fails unless cancelled", "hangs"])
 def test_a_dead_canary_is_stopped_however_many_requests_users_cancel(cancelled, death):
@@ -262,6 +263,7 @@ def test_shared_trouble_that_leaves_control_a_little_earlier_rolls_nothing_back(
     assert not signals_of(requests.changed(~requests.is_candidate & requests.during(0, 130), **values))
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("values", "suggestion", "quiet"),
     [

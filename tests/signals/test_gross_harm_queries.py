@@ -36,6 +36,7 @@ def write_lake(lake, requests):
     lab.checkpoint(writer, close=False)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("left_out", "harmed"),
     [

@@ -61,6 +61,7 @@ def test_a_slow_first_call_fires_all_rules_on_the_latency_of_calls():
     assert fired(latency, rules, sent("exposure"), *calls) == ["threshold", "worse", "segment"]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(("script", "users", "rules"), [(9_000, 1_000, []), (1_000, 9_000, ["threshold", "worse"])])
 @pytest.mark.parametrize("aggregate", ["each", "each_weighted"])
 def test_one_bot_neither_fakes_harm_nor_hides_it(aggregate, script, users, rules):
@@ -73,6 +74,7 @@ def test_one_bot_neither_fakes_harm_nor_hides_it(aggregate, script, users, rules
     assert fired(latency, [THRESHOLD("above: 4000"), WORSE], sent("exposure"), sent("exposure", **own), *calls) == rules
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("aggregate", "queued", "rules"),
     [("each_weighted", 0.08, ["threshold", "worse", "segment"]), ("each_weighted", 0.03, []), ("mean", 0.08, [])],

@@ -27,6 +27,7 @@ def calls(contract, before, after, **columns):
     )
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("contract", "before", "after"),
     [

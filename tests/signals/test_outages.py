@@ -29,6 +29,7 @@ def follow(events, seconds):
     return signals
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("hang", [0, 40, 300, 1_800])
 @pytest.mark.parametrize(("share", "delay"), [(1, 40), (0.4, 40)])
 def test_a_signal_comes_promptly_and_states_the_rate_of_the_incident(share, delay, hang):

@@ -57,18 +57,21 @@ def test_a_retry_that_is_still_running_is_no_failure(rule, duration, share):
     assert first_signal(rule, duration, share, Ending.USABLE) is None
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.parametrize("duration", [2, 60])
 def test_failed_retries_are_stopped_once_another_retry_would_have_ended(rule, duration):
     assert first_signal(rule, duration, 1, Ending.FAILED) <= duration + 60
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("rule", RULES_ON_FAILURES)
 @pytest.mark.parametrize(("key", "backoff"), [("trace_id", 45), ("user_request_id", 90)])
 def test_a_retry_after_the_usual_backoff_is_no_failure(rule, key, backoff):
     assert first_signal(rule, 2, 1, Ending.USABLE, backoff=backoff, key=key) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES_ON_FAILURES)
 def test_with_request_ids_even_the_first_backoff_is_awaited(rule):
     first_retries = {"key": "user_request_id", "usual_share": 0}
@@ -77,6 +80,7 @@ def test_with_request_ids_even_the_first_backoff_is_awaited(rule):
     assert first_signal(rule, 2, 1, Ending.FAILED, **first_retries) <= 80
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", [Ending.REFUSED, Ending.EMPTY])
 def test_an_unusable_answer_may_be_retried_too(ending):
     assert first_signal(RULES[0], 60, 1, Ending.USABLE, first_ending=ending) is None

@@ -16,6 +16,7 @@ def test_healthy_traffic_raises_nothing() -> None:
     assert raised(traffic()) == []
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("rule", "harm", "summary"),
     [

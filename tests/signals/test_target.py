@@ -83,6 +83,7 @@ def follow_live(*changes, until=400):
     return [signal for signal in signals.values() if signal.variation == "candidate"]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("takes", [0.3, 2, 30])
 def test_the_rollback_follows_at_once_when_the_target_recovers_alone(takes):
     shared, own = follow_live(("candidate", 0, 400, takes), ("control", 0, 120, takes), until=240)

@@ -47,7 +47,7 @@ def expected(seen: Sequence[tuple[int, int, int, int]], aggregate: str, end: int
     ),
     st.sampled_from([*AGGREGATES]),
 )
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=10 * settings().max_examples)
 def test_a_sliding_window_counts_each_unit_once(seconds: list[tuple[int, int, int, int]], aggregate: str) -> None:
     seen = [
         (second * 500_000, unit, variation, value or aggregate == "count") for second, unit, variation, value in seconds

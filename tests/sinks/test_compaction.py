@@ -225,6 +225,7 @@ def test_archived_files_are_merged_and_their_archive_is_deleted_later(monkeypatc
     assert audited(lab).clean
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("table", [*TABLES])
 def test_a_damaged_input_is_an_error_and_nothing_is_replaced(table: str) -> None:
     lab = lab_with_small_files()

@@ -75,6 +75,7 @@ def test_all_views_read_the_lake(release: Release) -> None:
     assert_sound(release)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("release", ["0.0.1", "0.0.2", "0.1.0"], indirect=True)  # before and with duplicate keys
 def test_closing_the_windows_changes_no_event_of_events_once(release: Release) -> None:
     def read_events():
@@ -88,6 +89,7 @@ def test_closing_the_windows_changes_no_event_of_events_once(release: Release) -
     assert read_events() == before
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("release", ["0.0.1", "0.0.2"], indirect=True)  # without and with these columns in its files
 def test_units_have_the_partition_and_checkpoint_of_their_facts(release: Release) -> None:
     with connect(release.lake) as lake:
@@ -109,6 +111,7 @@ def test_a_selection_by_time_finds_every_row(release: Release) -> None:
             assert TimeSelection([(time, time + 1)]).has_file(file, snapshot.fact_window), file.name
 
 
+@pytest.mark.slow_variations
 def test_open_events_give_the_same_facts_after_a_crash_at_any_upgrade_step(release: Release) -> None:
     newest = Lineage(release.storage, 0).newest()
     assert newest is not None

@@ -77,6 +77,7 @@ def test_the_manual_counts_an_event_once_across_flags(tmp_path):
     assert play.ask(query.text) == [(4, 15)]
 
 
+@pytest.mark.slow_variations
 def test_each_event_has_one_row_whatever_its_fate(play):
     assert play.ask(PAYMENTS) == [
         ("ada", 1, "joined", None),
@@ -90,6 +91,7 @@ def test_each_event_has_one_row_whatever_its_fate(play):
     assert play.ask("SELECT unit_id FROM events_once WHERE kind = 'exposure' ORDER BY ALL") == [("ada",), ("bob",)]
 
 
+@pytest.mark.slow
 def test_the_manual_reads_the_same_from_the_files(play, monkeypatch):
     assert_files_have_the_closed_events(play, monkeypatch)
 

@@ -39,7 +39,7 @@ def refund(amount):
 
 
 @pytest.mark.slow
-@settings(max_examples=200, derandomize=True, deadline=None)
+@settings(max_examples=10 * settings().max_examples)
 @given(st.lists(st.lists(st.text("ab'\"#\\,;|\t\n", min_size=1), min_size=3, max_size=3)), st.sampled_from(",;|\t"))
 def test_any_cells_survive_a_csv_round_trip(rows, separator):
     text = io.StringIO()
@@ -94,6 +94,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("problem", REFUSED)
 def test_a_file_error_is_short_and_names_the_right_line(tmp_path, problem):
     with pytest.raises(UnreadableTable, match=rf"r\.csv:5: .*{re.escape(problem)}") as error:

@@ -62,6 +62,7 @@ def either_decoder(request, monkeypatch):
     monkeypatch.setattr("unit_metrics.lake.records.MAX_SMALL_FILES", request.param)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.usefixtures("either_decoder")
 @pytest.mark.parametrize(("since_day", "rows_per_batch"), [(-1, 3), (0.5, 100_000), (2.2, 3)])
 def test_each_selection_gets_the_rows_of_the_view(tmp_path, monkeypatch, since_day, rows_per_batch):
@@ -145,6 +146,7 @@ def test_duplicates_are_left_out_unless_they_are_versions_of_a_row(tmp_path):
     assert ids == {"repeated": 1, "updated": 4}
 
 
+@pytest.mark.slow_variations
 @pytest.mark.usefixtures("either_decoder")
 def test_facts_are_those_of_the_snapshot(tmp_path):
     play = play_all_fates(tmp_path)
@@ -165,6 +167,7 @@ def test_facts_are_those_of_the_snapshot(tmp_path):
     assert not read_units(snapshot, flag_key="other")
 
 
+@pytest.mark.slow_variations
 @pytest.mark.usefixtures("either_decoder")
 @pytest.mark.parametrize("pattern", ["tables/events/*/*.parquet", "segments/*/*[0-9].arrow"])
 @pytest.mark.parametrize("damage", ["delete", "truncate"])

@@ -295,6 +295,7 @@ def with_test_from(hour, window="24h", **more):
     return flag(metric("m", "mean", window, **more), states)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("closed", [True, False])
 def test_after_a_restart_the_units_are_those_of_the_readout(tmp_path, closed):
     """Some users of the failed attempt return within their first window."""
@@ -310,6 +311,7 @@ def test_after_a_restart_the_units_are_those_of_the_readout(tmp_path, closed):
     assert lake.ask(query.format("units_route")) == lake.ask(query.format("comparison_route")) == expected
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("view", ["facts", "open_units"])
 def test_only_candidates_are_marked_before_the_first_state(tmp_path, view):
     lake = Lake(tmp_path, with_test_from(5))

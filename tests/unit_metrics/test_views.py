@@ -108,6 +108,7 @@ def test_every_column_is_documented(lake: _Lake) -> None:
     assert page == columns
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("name", sorted(TABLES))
 def test_a_table_has_the_same_types_with_files_and_without(lake: _Lake, name: str) -> None:
     with lake.open() as connection:
@@ -136,6 +137,7 @@ def test_times_are_utc_in_any_time_zone(lake: _Lake, monkeypatch: pytest.MonkeyP
     assert lake.ask("SELECT window_start::VARCHAR FROM facts") == [("2026-06-07 12:00:00+00",)]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("name", ["it's a lake", "[a]*?", 'say "lake"'])
 def test_a_lake_may_have_any_path(tmp_path: Path, name: str) -> None:
     lake = _Lake(tmp_path / name)
@@ -474,6 +476,7 @@ def test_a_unit_counts_in_each_epoch_that_it_took_part_in(lake: _Lake) -> None:
     assert lake.ask("SELECT epoch, variation FROM units_f ORDER BY ALL") == [(1, "a"), (2, "b")]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("mark", [mark for mark in MARKS_OF_ALL_RELEASES if mark != "wrong_state"])
 def test_only_units_that_should_not_have_been_assigned_are_left_out(lake: _Lake, mark: str) -> None:
     unit = store_flag(lake)

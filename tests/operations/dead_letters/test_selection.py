@@ -77,6 +77,7 @@ def test_filters_apply_to_expired_letters(lab, chosen, offsets):
     assert [letter.offset for letter in select(lab, chosen)] == offsets
 
 
+@pytest.mark.slow
 def test_a_dismissed_letter_that_has_expired_is_found_only_by_its_position_or_to_undo(lab):
     ReplayLedger(lab.storage, "a").dismiss(PositionSet(letter.position for letter in select(lab)), NOON)
 
@@ -93,6 +94,7 @@ def test_many_letters_are_read_in_parts(tmp_path, monkeypatch):
     assert [letter.offset for letter in select(lab)] == [*range(130)]
 
 
+@pytest.mark.slow
 def test_orphans_without_a_letter_are_selected_only_on_request_and_outcomes_that_count_never(tmp_path):
     lab = lab_on_disk(tmp_path)
     lab.contracts = (contract(LONG_METRIC),)
@@ -109,6 +111,7 @@ def test_orphans_without_a_letter_are_selected_only_on_request_and_outcomes_that
     assert count_orphans(str(tmp_path), since=0) == []
 
 
+@pytest.mark.slow
 def test_the_early_outcome_of_a_returning_user_is_selected_although_an_earlier_visit_may_count_it(tmp_path):
     lab = lab_on_disk(tmp_path)
     lab.contracts = (contract(LONG_METRIC),)

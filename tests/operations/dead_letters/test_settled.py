@@ -55,6 +55,7 @@ def test_a_late_replay_settles_its_records_and_the_outcomes_that_waited(tmp_path
     assert [each.code for each in judge_of(lab).decide(waiting, PositionSet(), NOON)] == ["counted", "unjoined"]
 
 
+@pytest.mark.slow
 def test_an_outcome_that_a_longer_metric_may_count_is_no_dead_letter_but_orphans_are_counted(tmp_path):
     lab = lab_on_disk(tmp_path)
     lab.contracts = (contract(FLAG.replace("24h", "7d") + "  factWindow: 1d\n"),)

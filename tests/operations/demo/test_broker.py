@@ -33,6 +33,7 @@ def test_a_held_port_is_free_for_a_server_but_not_for_a_client():
             assert is_listening(port)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
 def test_the_broker_ends_when_its_owner_is_killed(ending, tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))

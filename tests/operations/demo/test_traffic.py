@@ -189,6 +189,7 @@ def test_a_harm_affects_only_the_candidate_and_only_after_its_start(harm: HarmNa
     assert seen(after, "control")[harm] == pytest.approx(HEALTHY[harm] if harm != "silence" else -1, abs=0.1)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("harm", "field", "ratio"),
     [("quality", "solved", 0.46), ("latency", "latencyMs", 3), ("cost", "estimatedCost", 1.5)],

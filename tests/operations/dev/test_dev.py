@@ -129,6 +129,7 @@ def test_an_exposure_that_is_older_than_its_window_is_named(contract):
     assert line.startswith("route: exposures of control, dated 2026-01-01. Their fact window has ended")
 
 
+@pytest.mark.slow
 def test_init_takes_names_and_a_goal(tmp_path):
     options = ["init", "answer", "--control", "a", "--candidate", "b", "--canary", "5%", "--flags", str(tmp_path)]
     assert "two different names" in run({}, *options, "--names", "v1").stderr
@@ -138,6 +139,7 @@ def test_init_takes_names_and_a_goal(tmp_path):
     assert "0 errors, 0 warnings" in run({}, "contracts", "check", str(tmp_path)).stdout
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("options", "guardrail", "field"),
     [

@@ -55,6 +55,7 @@ def test_no_record_crashes_the_doctor_or_injects_control_characters(logs: list[l
     json.dumps(report.as_json(), allow_nan=False)
 
 
+@pytest.mark.slow
 def test_refused_records_are_not_reported_as_accepted() -> None:
     sent = [one.with_body(event=None) if one.kind == "outcome" else one for one in healthy()]
     report = examined(topics_of(sent))
@@ -62,6 +63,7 @@ def test_refused_records_are_not_reported_as_accepted() -> None:
     assert not [line for line in text(report) if "are accepted" in line]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("generation", "unresolved", "findings"),
     [(1, 0, []), (1, 10, ["refused_records"]), (2, 0, ["refused_records"])],

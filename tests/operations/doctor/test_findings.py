@@ -130,6 +130,7 @@ def test_a_small_sample_fails_if_all_records_are_refused(count: int) -> None:
     assert "refused_records" in found(sent)
 
 
+@pytest.mark.slow
 def test_a_rule_that_never_has_enough_units_is_reported() -> None:
     rule = CONTRACT.text.replace("{above: 0.05, window: 15m}", "{above: 0.05, window: 15m, minimumUnits: 200}")
     contracts = [load_contract(rule, "route.yaml")]
@@ -163,6 +164,7 @@ def test_records_from_the_future_show_a_wrong_clock() -> None:
     assert found(sent, now=sent[-100].at - 7 * MINUTE) == ["clock_skew"]
 
 
+@pytest.mark.slow
 def test_partitions_that_were_added_are_not_blamed_on_a_partitioner() -> None:
     assert "murmur2 over 8 partitions" in details(lambda sent: sent.but(place=lambda key, _: placed_by_murmur2(key, 8)))
 
@@ -222,6 +224,7 @@ def test_outcomes_without_a_flag_produce_no_finding() -> None:
     assert found([*sent, *others]) == []
 
 
+@pytest.mark.slow
 def test_events_with_customer_ids_produce_no_finding_if_a_metric_joins_by_customer() -> None:
     metric = "refunds: {event: refund, kind: mean, aggregate: count, window: 1h, goal: decrease, unit: plan}"
     contract = load_contract(CONTRACT.text.replace("  metrics:\n", f"  metrics:\n    {metric}\n", 1), "route.yaml")
@@ -281,6 +284,7 @@ def test_steps_that_only_pauses_tell_apart_are_reported(field, failed, expected)
     assert {"requests_from_pauses", "attempts_without_trace"}.intersection(findings) == expected
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("model", "expected"),
     [("openai/support_model_b-2026-01-01", []), ("gpt-4.1", ["route_drift", "unmatched_model_names"])],
@@ -290,6 +294,7 @@ def test_model_names_are_compared_as_workers_do(model: str, expected: list[str])
     assert sorted(found(map(fault, healthy()))) == expected
 
 
+@pytest.mark.slow
 def test_a_model_that_is_not_among_the_listed_models_of_its_variation_is_reported() -> None:
     listed = load_contract(
         CONTRACT.text.replace("support_model_b", "support_model_b\n      models: [o3]"), "route.yaml"
@@ -298,6 +303,7 @@ def test_a_model_that_is_not_among_the_listed_models_of_its_variation_is_reporte
     assert "unmatched_model_names" in found(map(fault, healthy()), contracts=(listed,))
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("where", "hint"),
     [
@@ -317,6 +323,7 @@ def test_a_condition_that_no_event_can_meet_is_reported(where, hint) -> None:
     assert [hint in str(finding.details) for finding in findings] == ([True] if hint else [])
 
 
+@pytest.mark.slow
 def test_only_candidate_traffic_is_reported_before_the_first_live_state() -> None:
     offline = [replace(CONTRACT, states=(("offline", 0),))]
     assert "early_traffic" in found(healthy(), contracts=offline)

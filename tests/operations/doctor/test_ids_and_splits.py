@@ -123,6 +123,7 @@ def is_pro(_, traits):
     return traits["attributes"]["plan"] == "pro"
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("first", "second"),
     [
@@ -137,6 +138,7 @@ def test_flags_with_one_hash_are_named(first, second):
     assert detail.startswith("route and summary: all ")
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     "among",
     [

@@ -52,6 +52,7 @@ def read_as_advised(topics, report, subject, contracts=(CONTRACT,)):
     return longer
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("fault", "expected"),
     [

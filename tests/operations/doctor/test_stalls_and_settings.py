@@ -41,6 +41,7 @@ def test_a_stalled_canary_is_found_although_control_has_units():
     assert any("evidence doctor --since 25h" in seen for seen in report.texts_of(NotChecked))
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("severity", "findings"), [("error", ["topic_loses_events"]), ("warning", ["topic_may_lose_events"]), ("note", [])]
 )

@@ -135,6 +135,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("shape", SHAPES)
 def test_common_file_layouts_give_the_measured_values(gate, shape):
     document, options = SHAPES[shape]
@@ -195,6 +196,7 @@ LONG = ["case,variation,correct,cost", *(f"{row['case']},{row['variation']},{row
 WIDE = ["case,control_correct,candidate_correct,control_cost,candidate_cost", "sum,1,1,2,2", "sort,0,0,2,2"]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("lines", "totals", "cases"),
     [

@@ -25,6 +25,7 @@ def test_the_weighted_means_of_the_units_are_the_readouts_figures(lake):
         assert abs(known["resolved"].mean() - value) > 0.01
 
 
+@pytest.mark.slow
 def test_a_readout_has_a_readable_representation(lake):
     readout = open_lake(lake).readout("answers")
     assert readout.headline in repr(readout)

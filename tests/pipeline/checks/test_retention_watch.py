@@ -76,6 +76,7 @@ def test_a_decision_date_is_known_from_the_first_day(play):
     assert advice(play, 0, events=14, files=[dated]) == {"events": 50}
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("states", [[("ab", MIDNIGHT)], [("canary", MIDNIGHT)], [("ab", -300)], []])
 def test_a_test_without_an_end_is_warned_days_before_its_first_units_are_deleted(tmp_path, states):
     play = Play(tmp_path, states=states, **OUTLASTS_FACTS)

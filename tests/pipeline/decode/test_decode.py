@@ -454,6 +454,7 @@ def test_metrics_are_kept_even_if_there_are_too_many_for_the_fast_reader() -> No
         assert all(len(each) == 5 for each in values)
 
 
+@pytest.mark.slow
 def test_the_decoder_does_not_cache_the_names_of_earlier_batches_forever() -> None:
     decoder = BatchDecoder(BOOK, 1 << 20, MAX_FUTURE)
     for first in range(0, 15_000, 5_000):
@@ -574,6 +575,7 @@ def test_a_row_names_the_version_of_its_contract() -> None:
     assert found["contract_version"] == changed.version != CONTRACT.version
 
 
+@pytest.mark.slow
 def test_a_served_value_maps_to_its_variation_with_any_number_of_variations() -> None:
     """The fast reader learns a few hundred variations. Beyond that limit, it accepts any text as a variation."""
     names = {f"v{number}": f"model {number}" for number in range(300)}

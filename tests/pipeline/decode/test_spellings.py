@@ -115,6 +115,7 @@ def draw_records(rng, kind):
     return records
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("kind", MODELS)
 @pytest.mark.parametrize("seed", [*range(10), 37, 81])
 def test_the_decoder_agrees_with_pydantic_whatever_records_it_read_before(kind, seed) -> None:
@@ -170,6 +171,7 @@ def draw_insights(rng, kind):
     return records
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("kind", ["exposure", "outcome"])
 @pytest.mark.parametrize("seed", range(3))
 def test_the_decoder_agrees_with_full_validation_on_featbit_insights(kind, seed) -> None:

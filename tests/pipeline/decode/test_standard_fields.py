@@ -53,6 +53,7 @@ def decode(kind, *events):
     return stored[0]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("kind", EVENT_FIELDS)
 def test_a_field_of_events_is_stored_alike_in_every_spelling(kind):
     for field in sorted(EVENT_FIELDS[kind]):

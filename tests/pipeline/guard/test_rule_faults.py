@@ -93,6 +93,7 @@ def crash(*_):
     raise ZeroDivisionError
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("denied", ["writes", "everything"])
 def test_denied_folders_stop_no_signal_and_all_is_saved_after_the_repair(monkeypatch, caplog, denied):
     folders = {"signals", "route-histories", "comparisons", "rule-progress"}
@@ -175,6 +176,7 @@ def test_a_signal_that_kafka_refuses_is_a_problem_of_its_flag(monkeypatch):
     assert (worker.messages(), worker.progress().problem) == ([False], "")
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("requests", [3_000, 1], ids=["traffic", "no traffic"])
 def test_a_healthy_worker_records_recent_progress_every_minute_even_after_a_restart(monkeypatch, requests):
     worker = Worker(monkeypatch, outages.requests(0, per_second=1).slice(0, requests))

@@ -246,6 +246,7 @@ def test_a_window_closes_when_the_watermark_reaches_its_end_and_the_lateness(wat
     assert len(close_all(exposure(0), watermark=watermark).facts) == facts
 
 
+@pytest.mark.slow
 def test_a_chain_of_hundreds_of_windows_closes_at_once() -> None:
     chain = close_all(*(exposure(h, value=str(h)) for h in range(0, 24 * 300, 6)), watermark=10_000)
     assert [start for _, start, _ in spans(chain)] == list(range(0, 24 * 300, 24))

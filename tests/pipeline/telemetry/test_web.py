@@ -92,6 +92,7 @@ async def test_other_requests_are_errors() -> None:
         assert (await get(port, "/livez", "POST"))[0] == 405
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_thousand_half_sent_requests_take_few_connections_and_one_log_line(
     caplog: pytest.LogCaptureFixture,

@@ -206,6 +206,13 @@ def test_facts_are_counted_once_although_the_retry_fails_too(fault, expected) ->
     assert_complete(writer.lab, expected)
 
 
+@pytest.mark.parametrize("large_rows", [1, 3])
+def test_a_retry_loses_and_doubles_nothing_if_flags_have_their_own_files(large_rows, expected, monkeypatch) -> None:
+    monkeypatch.setattr("sinks.formats.flag_groups.LARGE_IN_SEGMENTS", large_rows)
+    monkeypatch.setattr("sinks.formats.flag_groups.LARGE_IN_TABLES", large_rows)
+    assert check_fault(Fault("publish", 2, "later", StorageUnavailable), "recovers", "due", expected)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("effect", "error"), [("at once", StorageUnavailable), ("never", None)])
 def test_another_writer_may_close_during_any_call(effect, error, expected) -> None:

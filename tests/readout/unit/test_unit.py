@@ -110,11 +110,13 @@ def test_a_metric_names_the_record_that_gave_its_value(path: Callable[[str], Pat
     assert (metric.value, metric.is_known, metric.records) == (1.0, True, ["outcomes/0/1"])
 
 
+@pytest.mark.slow
 def test_a_late_record_counts_for_its_metric(path: Callable[[str], PathOfUnit]) -> None:
     (metric,) = path("too late").flags[0].metrics
     assert (metric.value, metric.records) == (1.0, ["outcomes/0/9"])
 
 
+@pytest.mark.slow
 def test_a_metric_of_an_open_window_is_not_known(path: Callable[[str], PathOfUnit]) -> None:
     (metric,) = path("open").flags[0].metrics
     assert (metric.value, metric.is_known) == (None, False)
@@ -141,6 +143,7 @@ def test_a_unit_under_two_flags_has_a_timeline_for_each(path: Callable[[str], Pa
     ]
 
 
+@pytest.mark.slow
 def test_a_record_without_a_flag_counts_for_each_flag(path: Callable[[str], PathOfUnit]) -> None:
     metrics = [metric for under in path("both").flags for metric in under.metrics]
     assert [(each.name, each.value, each.records) for each in metrics] == [

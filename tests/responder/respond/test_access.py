@@ -19,6 +19,7 @@ LIVE = FLAG.replace("key: route\n", "key: a/b\n") + "  rollbackWhen:\n    toxic:
 BOOK = ContractBook([load_contract(LIVE, "route.yaml")])
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("name", ["featbit", "growthbook", "launchdarkly", "unleash"])
 def test_a_token_that_expires_is_reported_once_within_a_day(name):
     double, chat = DOUBLES[name]("2026-01-01T00:00:00Z"), webhook()

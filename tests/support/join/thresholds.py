@@ -8,7 +8,7 @@ from pipeline.decode import event_batch, fast_reader, spellings
 from pipeline.join import close, fates, parts, selection
 from pipeline.write import segment_plans, staging
 from sinks.committing import archives
-from sinks.formats import file_index, parquet, segments
+from sinks.formats import file_index, flag_groups, parquet, segments
 from sinks.maintenance import compaction, forgetting, generations, retention
 from unit_metrics.lake import batches, segment_rows
 
@@ -53,6 +53,8 @@ SMALL = (
     (generations, "_CHUNK_ROWS", (1, 7)),
     (generations, "_CHUNK_BYTES", (1, 3_000)),
     (forgetting, "_PIECE_BYTES", (1, 500)),
+    (flag_groups, "LARGE_IN_SEGMENTS", (1, 3)),
+    (flag_groups, "LARGE_IN_TABLES", (1, 3)),
 )
 """Each threshold, with small values for it."""
 

@@ -17,9 +17,6 @@ from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 
-from moto.s3.responses import S3Response
-from moto.server import ThreadedMotoServer
-
 from operations.demo.broker import free_port
 from tests.support.waiting import until
 
@@ -30,6 +27,9 @@ CREDENTIALS: Final = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "tes
 @contextmanager
 def moto_server() -> Iterator[str]:
     """Run an S3 server; yield its address."""
+    from moto.s3.responses import S3Response  # noqa: PLC0415 - takes a second, and every run imports this module
+    from moto.server import ThreadedMotoServer  # noqa: PLC0415
+
     logging.getLogger("werkzeug").setLevel(logging.ERROR)  # it logs each request
     server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()

@@ -34,14 +34,14 @@ def _indented(lines: str) -> str:
 def events(**columns: object) -> pa.Table:
     """Return events with these columns; a single value stands for all rows, and columns that are missing are null."""
     rows = max(len(values) for values in columns.values() if isinstance(values, list | np.ndarray))
-    return pa.table(
-        [
-            pa.array(values if isinstance(values, list | np.ndarray) else [values] * rows, field.type)
-            for field in _SCHEMA
-            for values in [columns.get(field.name)]
-        ],
-        schema=_SCHEMA,
-    )
+
+    def column(field: pa.Field) -> pa.Array:
+        values = columns.get(field.name)
+        if isinstance(values, list | np.ndarray):
+            return pa.array(values, field.type)
+        return pa.nulls(rows, field.type) if values is None else pa.repeat(pa.scalar(values, field.type), rows)
+
+    return pa.table([*map(column, _SCHEMA)], schema=_SCHEMA)
 
 
 def traffic(

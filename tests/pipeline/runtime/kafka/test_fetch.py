@@ -160,6 +160,7 @@ def test_a_small_batch_with_gigabytes_in_it_takes_little_memory(codec: str) -> N
     assert peak < 3 * MAX_UNPACKED_BYTES
 
 
+@pytest.mark.slow
 def test_a_value_that_is_too_long_is_cut() -> None:
     """Its size and digest are kept for the dead letter; the other records are complete."""
     long = b"0123456789" * (MAX_VALUE_BYTES // 4)

@@ -114,6 +114,7 @@ def test_a_letter_that_is_too_large_is_shortened_until_it_fits(
     assert taken == [1_000]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("first", ["waiting_s", "flush"], ids=["the page of metrics", "a checkpoint"])
 def test_a_producer_is_replaced_after_a_fatal_error(
     outbox: Callable[..., RetryingProducer], first: str, caplog
