@@ -43,12 +43,27 @@ def respond(  # noqa: PLR0913 - the options of the command
         ),
     ] = None,
     url: Annotated[str, typer.Option(envvar="FLAGS_URL", help="The flag service's URL, or flagd's file.")] = "",
-    project: Annotated[str, typer.Option(envvar="FLAGS_PROJECT", help="The project in the flag service.")] = "",
+    project: Annotated[
+        str, typer.Option(envvar="FLAGS_PROJECT", help="The project of flags whose file names none.")
+    ] = "",
     environment: Annotated[
         str, typer.Option(envvar="FLAGS_ENVIRONMENT", help="The environment in the flag service.")
     ] = "",
+    project_environment: Annotated[
+        list[str] | None,
+        typer.Option(
+            envvar="FLAGS_PROJECT_ENVIRONMENTS",
+            metavar="PROJECT=NAME",
+            help="A project's own environment; can be repeated.",
+        ),
+    ] = None,
     notify: Annotated[
-        list[str] | None, typer.Option(envvar="APPRISE_URLS", metavar="URL", help="An Apprise URL; can be repeated.")
+        list[str] | None,
+        typer.Option(
+            envvar="APPRISE_URLS",
+            metavar="URL",
+            help="An Apprise URL, or OWNER=URL for one owner's flags; can be repeated.",
+        ),
     ] = None,
     pages_url: Annotated[
         str, typer.Option(envvar="PAGES_URL", metavar="URL", help="The address of `evidence serve`, for links.")
@@ -86,7 +101,8 @@ def respond(  # noqa: PLR0913 - the options of the command
         print_result("No responder is expected any more. One that still runs registers again within a minute.")
         return
 
-    flags = _flag_service(service, url, project, environment)
+    connect = partial(_flag_service, service, url, project, environment, _parse_environments(project_environment or []))
+    flags = connect()
     if apply and flags is None:
         raise SettingsError("--apply needs a flag service; set --service")
     policy = ResponsePolicy(
@@ -112,7 +128,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     world = ResponderConnections(
         storage=open_storage(settings.lake),
         open_reader=partial(KafkaReader, settings),
-        release_service=_flag_service(service, url, project, environment),
+        release_service=connect(),
         publish=partial(publish_copy, settings),
         compute=partial(compute_in_child, children, settings),
         refresh=partial(refresh_in_child, refreshing, settings),
@@ -130,7 +146,19 @@ def respond(  # noqa: PLR0913 - the options of the command
         refreshing.stop()
 
 
-def _flag_service(name: ServiceName | None, url: str, project: str, environment: str) -> FlagService | None:
+def _parse_environments(options: list[str]) -> dict[str, str]:
+    environments = {}
+    for option in options:
+        project, _, environment = option.partition("=")
+        if not project or not environment:
+            raise SettingsError("--project-environment needs a project and its environment; write it as search=live")
+        environments[project] = environment
+    return environments
+
+
+def _flag_service(
+    name: ServiceName | None, url: str, project: str, environment: str, project_environments: dict[str, str]
+) -> FlagService | None:
     """Return the configured flag service. The variables FEATBIT_URL and ROLLBACK_WEBHOOK also select a service."""
     token = os.getenv("FLAGS_TOKEN", "")
     if name in {None, "featbit"} and os.getenv("FEATBIT_URL"):
@@ -143,7 +171,9 @@ def _flag_service(name: ServiceName | None, url: str, project: str, environment:
         url = url or os.environ["ROLLBACK_WEBHOOK"]
     if name is None:
         return None
-    return flag_service(name, url=url, token=token, project=project, environment=environment)
+    return flag_service(
+        name, url=url, token=token, project=project, environment=environment, project_environments=project_environments
+    )
 
 
 def _as_text(update: Update) -> str:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from contracts.durations import Duration
+from responder.flag_services.base import HttpService
 from responder.flag_services.rollback import FlagService
 from responder.flag_services.splits import SplitService
 from sinks.folders import Folder
@@ -24,6 +25,11 @@ class ResponsePolicy:
     def splits(self) -> SplitService | None:
         """The flag service, if the responder may and can set splits in it."""
         return self.service if self.apply and isinstance(self.service, SplitService) else None
+
+    @property
+    def project(self) -> str:
+        """The default project in the flag service, if any. In FeatBit, the environment stands for its project."""
+        return (self.service.project or self.service.environment) if isinstance(self.service, HttpService) else ""
 
     @property
     def directory(self) -> str:

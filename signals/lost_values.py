@@ -193,6 +193,7 @@ def _begin(  # noqa: PLR0913, PLR0917
         id=signal_id(watched.scope, time),
         flag_key=contract.flag_key,
         experiment_key=contract.experiment_key,
+        owner=contract.owner,
         rule=watched.scope.rule,
         kind="telemetry_missing",
         time=time,

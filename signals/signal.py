@@ -96,6 +96,7 @@ class Signal(_Part):
     )
     flag_key: str
     experiment_key: str | None = None
+    owner: str | None = Field(None, description="The flag's owner when the rule fired. Absent up to version 0.11.0.")
     rule: str = Field(description="The name of the rule in the flag file.")
     kind: RuleKind
     variation: str | None = Field(None, description="The harmful variation; absent if the whole flag is affected.")

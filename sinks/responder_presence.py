@@ -63,6 +63,8 @@ class ResponderPresence(msgspec.Struct, frozen=True):
     sets_splits: bool = False
     """Whether the responder takes the steps of release plans in the flag service."""
     variations: Sequence[WatchedVariation] = ()
+    project: str = ""
+    """Its default project in the flag service."""
 
     def is_running(self, now: datetime) -> bool:
         return now - self.seen_at <= MAX_SILENCE

@@ -62,6 +62,11 @@ VariationName = Annotated[
     BeforeValidator(_restore_variation_name),
     WithJsonSchema({"type": ["string", "boolean", "integer"], "minLength": 1, "maxLength": 256}),
 ]
+ProjectName = Annotated[
+    Name,
+    BeforeValidator(lambda project: str(project) if type(project) is int else project),  # some services number them
+    WithJsonSchema({"type": ["string", "integer"], "minLength": 1, "maxLength": 256}),
+]
 WindowLength = Annotated[DurationText, AfterValidator(_validate_window)]
 Day = Annotated[
     date, BeforeValidator(_parse_date), WithJsonSchema({"type": "string", "format": "date", "pattern": _DAY_FORM})
@@ -136,6 +141,9 @@ class Flag(_Block):
         description="What the flag returns: `json`, `string`, `boolean` or `number`."
     )
     owner: Text | None = Field(None, description="Team that owns the flag.")
+    project: ProjectName | None = Field(
+        None, description="The flag's project in the flag service. By default, the responder's `--project`."
+    )
     description: Text | None = Field(None, description="What the flag is for.")
     variations: dict[Name, Variation] = Field(
         min_length=1,

@@ -1,4 +1,4 @@
-# Makes one page of each need for a person. Add your pager and your ticket queue to the two receivers at the end.
+# Makes one page of each need for a person. Add your pager and your ticket queue to the receivers at the end.
 # To use an Alertmanager that you already have, copy `routes` and `inhibit_rules`; they match only these alerts.
 
 route:
@@ -21,9 +21,22 @@ route:
           group_by: [severity]
         - matchers: [alertname = "EvidenceRulesBehind"]
           group_by: [alertname]
+        # The pages about one team's flags. Copy this route and its receiver for each team.
+        - matchers: [owner = "example_team"]
+          receiver: example-team-page
+          routes:
+            - &bad-deploy # one deploy may break the records of several flags
+              matchers: [alertname =~ "Evidence(RecordsRefused|RecordsLate|ExposuresMissing)"]
+              group_by: [alertname, owner]
+        - *bad-deploy
     - receiver: evidence-ticket
       matchers: [alertname =~ "Evidence.*"]
       group_by: [alertname, flag_key]
+      routes:
+        - matchers: [owner = "example_team"]
+          receiver: example-team-ticket
+          routes: [*bad-deploy]
+        - *bad-deploy
 
 # A cause silences its effects.
 inhibit_rules:
@@ -57,3 +70,5 @@ receivers:
   - name: evidence-ticket
     # slack_configs:
     #   - {api_url: YOUR_WEBHOOK_URL, send_resolved: true}
+  - name: example-team-page
+  - name: example-team-ticket

@@ -88,6 +88,14 @@ groups:
           summary: The relay cannot use {{ $value | humanizePercentage }} of the records that it should relay from {{ $labels.topic }}.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerelaydeadletters'
 
+      - alert: EvidenceSourceFileInvalid
+        expr: max by (file) (evidence_relay_invalid_source_files) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: The source file {{ $labels.file }} has an error; a relay that starts with it does not read its topics.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencesourcefileinvalid'
+
       - alert: EvidenceResponderDown
         expr: >-
           up{job="evidence-respond"} == 0 or evidence_responder_lag_seconds > 120
@@ -102,7 +110,12 @@ groups:
         expr: time() - evidence_responder_rollback_failure_timestamp_seconds < 900
         for: 1m
         keep_firing_for: 2m # a restart of the responder must not resolve the page
-        labels: {severity: page}
+        labels:
+          severity: page
+          # The owner that workers have last reported, even if they are down. Unlike a join, this loses no alert without an owner.
+          owner: &owner >-
+            {{ range printf "topk(1, last_over_time(evidence_flag_owner_timestamp_seconds{flag_key=%q}[1d]))" $labels.flag_key | query
+            }}{{ .Labels.owner }}{{ end }}
         annotations:
           summary: The rollback of {{ $labels.flag_key }} has failed.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbackfailed'
@@ -111,7 +124,7 @@ groups:
         expr: max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1
         for: 1m
         keep_firing_for: 2m
-        labels: {severity: page}
+        labels: {severity: page, owner: *owner}
         annotations:
           summary: More users get the candidate of {{ $labels.flag_key }} than were approved.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunapprovedtraffic'
@@ -119,7 +132,7 @@ groups:
       - alert: EvidenceReleaseStuck
         expr: max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1
         for: 1m
-        labels: {severity: ticket}
+        labels: {severity: ticket, owner: *owner}
         annotations:
           summary: The release of {{ $labels.flag_key }} needs a person ({{ $labels.problem }}).
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencereleasestuck'
@@ -137,7 +150,7 @@ groups:
       - alert: EvidenceFlagAccessFailing
         expr: evidence_responder_flag_access == 0
         for: 15m
-        labels: {severity: ticket}
+        labels: {severity: ticket, owner: *owner}
         annotations:
           summary: A dry run shows that a rollback of {{ $labels.flag_key }} would fail.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceflagaccessfailing'
@@ -164,7 +177,7 @@ groups:
         expr: max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"})
         for: 30s
         keep_firing_for: 2m
-        labels: {severity: page}
+        labels: {severity: page, owner: *owner}
         annotations:
           summary: The rollback rules of {{ $labels.flag_key }} are not evaluated.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerulesbehind'
@@ -173,7 +186,7 @@ groups:
         expr: max by (flag_key) (evidence_responder_late_links{link="service"})
         for: 15s
         keep_firing_for: 2m
-        labels: {severity: page}
+        labels: {severity: page, owner: *owner}
         annotations:
           summary: The exposures of a variation in {{ $labels.flag_key }} have stopped.
           description: >-
@@ -266,21 +279,26 @@ groups:
           summary: All topics are unusually silent.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencealltopicssilent'
 
+      - record: evidence:refused:rate
+        expr: sum by (flag_key, reason) (rate(evidence_dead_letters_total{reason!~"late|no_exposure|misplaced|internal"}[10m]))
+
+      # Records without a known flag have the flag_key `other`, and can only be compared with all records.
       - alert: EvidenceRecordsRefused
         expr: >-
-          sum by (flag_key, reason) (
-            rate(evidence_dead_letters_total{reason!~"late|no_exposure|misplaced|internal"}[10m])
-          ) / on () group_left sum(rate(evidence_records_total[10m])) > 0.001
+          (
+            evidence:refused:rate / on (flag_key) group_left sum by (flag_key) (rate(evidence_events_total[10m]))
+            or evidence:refused:rate / on () group_left sum(rate(evidence_records_total[10m]))
+          ) > 0.001
           and sum by (flag_key, reason) (increase(evidence_dead_letters_total[1h])) >= 5
         for: 2m
-        labels: {severity: page}
+        labels: {severity: page, owner: *owner}
         annotations:
           summary: "Records of the flag {{ $labels.flag_key }} are rejected: {{ $labels.reason }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordsrefused'
 
       - alert: EvidenceMetricWithoutValues
         expr: max by (flag_key, event, field, type) (evidence_valueless_fields) == 1
-        labels: {severity: page}
+        labels: {severity: page, owner: *owner}
         annotations:
           summary: "{{ $labels.flag_key }} gets no values: {{ $labels.field }} in {{ $labels.event }} is {{ $labels.type }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemetricwithoutvalues'
@@ -315,22 +333,24 @@ groups:
 
       - alert: EvidenceRecordsLate
         expr: >-
-          sum(rate(evidence_unjoined_total{reason="late"}[30m])) / sum(rate(evidence_records_total[30m])) > 0.01
-          and sum(increase(evidence_unjoined_total{reason="late"}[30m])) >= 5
+          sum by (flag_key) (rate(evidence_dead_letters_total{reason="late"}[30m]))
+          / sum by (flag_key) (rate(evidence_events_total[30m])) > 0.01
+          and sum by (flag_key) (increase(evidence_dead_letters_total{reason="late"}[30m])) >= 5
         for: 5m
-        labels: {severity: ticket}
+        labels: {severity: ticket, owner: *owner}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the records arrived after their window had closed."
+          summary: Over 1% of the records of {{ $labels.flag_key }} arrived after their window had closed.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordslate'
 
       - alert: EvidenceExposuresMissing
         expr: >-
-          sum(rate(evidence_dead_letters_total{reason="no_exposure"}[30m])) / sum(rate(evidence_records_total[30m])) > 0.05
-          and sum(increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
+          sum by (flag_key) (rate(evidence_dead_letters_total{reason="no_exposure"}[30m]))
+          / sum by (flag_key) (rate(evidence_events_total[30m])) > 0.05
+          and sum by (flag_key) (increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
         for: 5m
-        labels: {severity: ticket}
+        labels: {severity: ticket, owner: *owner}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the records have no exposure of their unit."
+          summary: Over 5% of the records of {{ $labels.flag_key }} have no exposure of their unit.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexposuresmissing'
 
       - alert: EvidenceFactsDoubtful
@@ -339,7 +359,7 @@ groups:
           / on (flag_key) group_left sum by (flag_key) (increase(evidence_facts_total[1h])) > 0.2
           and sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h])) >= 5
         for: 5m
-        labels: {severity: ticket}
+        labels: {severity: ticket, owner: *owner}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the facts of {{ $labels.flag_key }} are marked {{ $labels.mark }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencefactsdoubtful'
@@ -368,7 +388,7 @@ groups:
           ) unless on (flag_key, variation) max by (flag_key, variation) (
             last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
           ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
-        labels: {severity: page}
+        labels: {severity: page, owner: *owner}
         annotations:
           summary: "{{ $labels.flag_key }}: rollback rules report an incident{{ with $labels.variation }} of {{ . }}{{ end }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbacksignal'
@@ -380,7 +400,7 @@ groups:
           and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
           or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
         keep_firing_for: 1h
-        labels: {severity: page}
+        labels: {severity: page, owner: *owner}
         annotations:
           summary: "{{ $labels.flag_key }}: requests of {{ $labels.variation }} fail in the excluded segment {{ $labels.segment }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexcludedusersfailing'
@@ -392,7 +412,7 @@ groups:
           and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
           or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
         keep_firing_for: 1h
-        labels: {severity: ticket}
+        labels: {severity: ticket, owner: *owner}
         annotations:
           summary: "{{ $labels.flag_key }}{{ with $labels.variation }} has no telemetry for {{ . }}{{ else }} has no telemetry{{ end }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetelemetrymissing'
@@ -404,7 +424,7 @@ groups:
           and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
           or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
         keep_firing_for: 1h
-        labels: {severity: ticket}
+        labels: {severity: ticket, owner: *owner}
         annotations:
           summary: "{{ $labels.flag_key }}: {{ $labels.variation }} is far slower or costlier than usual."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemodelunusual'

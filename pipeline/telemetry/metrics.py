@@ -6,6 +6,7 @@ Counters change with each fetch, dead letter or checkpoint, never with each even
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import product
 from typing import Final, cast, get_args
 
 import prometheus_client
@@ -42,6 +43,10 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
         "1 for a topic's setting that loses events (`error`) or may do so; see `evidence topics check`.",
     ),
     "evidence_records_total": PrometheusMetric("counter", ("topic",), "Records read."),
+    "evidence_events_total": PrometheusMetric("counter", ("flag_key",), "Valid events that name this flag."),
+    "evidence_flag_owner_timestamp_seconds": PrometheusMetric(
+        "gauge", ("flag_key", "owner"), "The present time. Alerts take a flag's `owner` from its highest value."
+    ),
     "evidence_dead_letters_total": PrometheusMetric(
         "counter",
         ("flag_key", "variation", "reason"),
@@ -156,7 +161,7 @@ class WorkerMetrics(Collector):
         prometheus_client.disable_created_metrics()  # type: ignore[no-untyped-call]  # these series are not used
         self._state = state
         self._dead_letter_counter = lru_cache(self._find_dead_letter_counter)
-        self._variations: Mapping[str, frozenset[str]] = {}
+        self._contracts = ContractBook()
         self._named_fields = set[tuple[str, str, str]]()
         self._signals: dict[tuple[str, ...], tuple[int, int]] = {}
         """By label values: when a rollback signal was last raised, and when a signal last ended, in µs."""
@@ -212,9 +217,20 @@ class WorkerMetrics(Collector):
             self._signals = self._signals | {labels: (max(raised, since), max(ended, signal.ended or 0))}
 
     def set_contracts(self, contracts: ContractBook) -> None:
-        """Use the flags and variations of the flag files in force as labels."""
-        self._variations = {key: frozenset(contract.variations) for key, contract in contracts.flags.items()}
+        """Use the flags, variations and owners of the flag files in force as labels."""
+        self._contracts = contracts
         self._dead_letter_counter.cache_clear()
+
+        # A close sends its dead letters at once, and Prometheus sees no increase in the first sample of a series.
+        for flag_key, contract in contracts.flags.items():
+            self.count("evidence_events_total", flag_key, by=0)
+            for variation, reason in product([*contract.variations, OTHER], ["late", "no_exposure"]):
+                self.count("evidence_dead_letters_total", flag_key, variation, reason, by=0)
+
+    def record_events(self, events: pa.RecordBatch) -> None:
+        """Count valid events. Only flags with a flag file have any."""
+        for row in events["flag_key"].value_counts().to_pylist():
+            self.count("evidence_events_total", row["values"], by=row["counts"])
 
     def record_dead_letter(self, headers: Iterable[tuple[str, bytes | None]]) -> None:
         """Count a dead letter that a broker accepted, by its headers."""
@@ -223,11 +239,11 @@ class WorkerMetrics(Collector):
 
     def _find_dead_letter_counter(self, *texts: bytes | None) -> Counter:
         """Return the counter for the values of `_LABEL_HEADERS`. Names that no flag file has share a label."""
-        flag, variation, reason = ((text or b"").decode() for text in texts)
-        if variation not in self._variations.get(flag, ()):
+        key, variation, reason = ((text or b"").decode() for text in texts)
+        contract = self._contracts.find(flag_key=key, experiment_key=key)
+        flag = contract.flag_key if contract else OTHER
+        if contract is None or variation not in contract.variations:
             variation = OTHER
-        if flag not in self._variations:
-            flag = OTHER
         return self._counters["evidence_dead_letters_total"].labels(flag, variation, reason)
 
     def record_checkpoint(self, base: Manifest, now: Manifest, unsaved: PartitionBuffer, seconds: float) -> None:
@@ -292,6 +308,8 @@ class WorkerMetrics(Collector):
         )
         for name, labels in _faults(worker):
             families[name].add_metric(labels, 1)
+        for contract in self._contracts:
+            add((contract.flag_key, contract.owner or ""), flag_owner_timestamp_seconds=now / _US_PER_SECOND)
         for flag_and_rules, lag in worker.rule_lags.items():
             add(flag_and_rules, rules_lag_seconds=lag / _US_PER_SECOND)
         for owned in worker.partitions:

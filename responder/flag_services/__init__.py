@@ -1,6 +1,7 @@
 """The flag services that can roll a flag back, one module per service. Start with `HttpService` in `base.py`."""
 
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, Literal, get_args
 
@@ -26,8 +27,14 @@ ServiceName = Literal[
 SERVICE_NAMES: Final[tuple[ServiceName, ...]] = get_args(ServiceName)
 
 
-def flag_service(  # noqa: C901 - a case for each service
-    name: ServiceName, *, url: str, token: str, project: str, environment: str
+def flag_service(  # noqa: C901, PLR0913 - a case for each service
+    name: ServiceName,
+    *,
+    url: str,
+    token: str,
+    project: str,
+    environment: str,
+    project_environments: Mapping[str, str] | None = None,
 ) -> FlagService:
     """Return the client of the named flag service. Raises SettingsError if a setting that it needs is missing."""
     service: type[HttpService]
@@ -58,7 +65,7 @@ def flag_service(  # noqa: C901 - a case for each service
 
     token_header = {service.token_header: service.token_prefix + token.strip()} if token else {}
     api = ApiClient(url, {**service.headers, **token_header}, service.retried, service.pause_s)
-    return service(api, project, environment)
+    return service(api, project, environment, project_environments or {})
 
 
 def _base_url(name: ServiceName, service: type[HttpService], url: str) -> str:

@@ -44,6 +44,10 @@ class NotFound(HttpRefusal):
     """The service has nothing at this path."""
 
 
+class Unauthorized(HttpRefusal):
+    """The token is invalid, for all flags."""
+
+
 class Forbidden(HttpRefusal):
     """The token may not make this request."""
 
@@ -52,7 +56,7 @@ class BadRequest(HttpRefusal):
     """The service has rejected the content of a request."""
 
 
-_REFUSALS: Final[Mapping[int, type[HttpRefusal]]] = {400: BadRequest, 403: Forbidden, 404: NotFound}
+_REFUSALS: Final[Mapping[int, type[HttpRefusal]]] = {400: BadRequest, 401: Unauthorized, 403: Forbidden, 404: NotFound}
 
 
 @dataclass(slots=True)

@@ -2,16 +2,18 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 from urllib.parse import quote
 
 from contracts.durations import Instant
+from contracts.flags import Contract
 from responder.flag_services.api import ApiClient
 from responder.flag_services.rollback import RollbackRefused, RollbackRequest
 
 Json = Mapping[str, Any]
+_Service = TypeVar("_Service")
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +23,8 @@ class HttpService(ABC):
     api: ApiClient
     project: str
     environment: str
+    project_environments: Mapping[str, str] = field(default_factory=dict)
+    """By project: its environment, if that differs. In FeatBit and Flagsmith, no two projects share an environment."""
 
     default_url: ClassVar[str] = ""
     token_header: ClassVar[str] = "Authorization"  # noqa: S105 - no secret
@@ -34,6 +38,15 @@ class HttpService(ABC):
     @abstractmethod
     def roll_back(self, rollback: RollbackRequest) -> str:
         """Read the flag, call `rollback.authorize`, change the flag, and say what was done."""
+
+
+def in_project_of(contract: Contract | None, service: _Service) -> _Service:
+    """Return the client for the project that a flag file names. All projects share the token and the rate limit."""
+    if not isinstance(service, HttpService):
+        return service
+    project = (contract.flag.project if contract else None) or service.project
+    environment = service.project_environments.get(project, service.environment)
+    return replace(service, project=project, environment=environment)
 
 
 def check_environment(environment: str, known: Collection[str]) -> None:

@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
+from urllib.parse import unquote
 
 from contracts.errors import SettingsError
 from contracts.text.one_line import safe_text, shorten
@@ -14,6 +15,10 @@ from sinks.extras import install_hint
 
 log = logging.getLogger(__name__)
 
+GENERAL: Final = ""
+"""The audience of the channels without an owner."""
+
+_OWNER_PREFIX: Final = re.compile(r"((?:(?!://).)+)=")  # an equals sign before the URL's scheme
 _PAUSES_S: Final = (0, 5, 30, 120, 600)
 _MAX_LINE_LENGTH: Final = 1200
 _SPECIAL: Final = re.compile(
@@ -41,6 +46,10 @@ class Notification(NamedTuple):
 
     By default, the outbox makes each urgent notification a new need, and lets any other update the last alert.
     """
+    flag_key: str | None = None
+    """The flag whose owner it concerns; None for a problem of the pipeline."""
+    audience: str = GENERAL
+    """The owner whose channels get it; the outbox sets this."""
 
     @property
     def alert(self) -> str:
@@ -52,19 +61,32 @@ class Notifier:
     """Delivers to each channel independently, with retries. An exit waits for a running attempt, but for no retry."""
 
     def __init__(self, urls: Sequence[str], deployment: str = "") -> None:
-        """Raise SettingsError for a URL that Apprise does not understand. `deployment` is part of each alert's key."""
+        """Each URL may begin with `OWNER=`. `deployment` is part of each alert's key. Raises SettingsError."""
         self._channels = [_Channel(url, number, deployment) for number, url in enumerate(urls, 1)]
+        audiences = {channel.audience for channel in self._channels}
+        if audiences and GENERAL not in audiences:
+            raise SettingsError("no channel would get the problems of the pipeline; add a --notify URL without OWNER=")
+
+        self.owners = audiences - {GENERAL}
+        """The owners who have channels."""
+        self.owner_of: Callable[[str], str | None] = lambda _flag_key: None
+        """Returns the present owner of a flag. The responder sets it."""
         self._last_deliveries: dict[tuple[int, str], threading.Thread] = {}  # by channel and subject
         self.failed_at = dict.fromkeys(range(1, len(urls) + 1), 0.0)
         """By channel: when its last attempt failed, in seconds since the epoch; 0 if the last attempt succeeded."""
 
+    def audience_of(self, flag_key: str | None) -> str:
+        """Return who hears of a flag: its owner if that owner has channels, or else `GENERAL`."""
+        owner = self.owner_of(flag_key) if flag_key else None
+        return owner if owner in self.owners else GENERAL
+
     def send(self, notification: Notification, on_finished: Callable[[], None] = lambda: None) -> None:
-        """Deliver to all channels in the background. `on_finished` is called once each has succeeded or given up.
+        """Deliver to the audience's channels in the background. `on_finished` runs once each has succeeded or given up.
 
         A subject's notifications keep their order. Otherwise a retry could open an alert after its resolution.
         """
         deliveries = []
-        for channel in self._channels:
+        for channel in self._channels_of(notification.audience):
             if not channel.accepts(notification):
                 continue
             queue = channel.number, notification.subject or notification.title
@@ -83,6 +105,11 @@ class Notifier:
             threading.Thread(target=await_deliveries, daemon=True).start()
         else:
             on_finished()
+
+    def _channels_of(self, audience: str) -> list["_Channel"]:
+        """Return an audience's channels. A renamed owner has none, so their old alerts are resolved in all pagers."""
+        own = [channel for channel in self._channels if channel.audience == audience]
+        return own or [channel for channel in self._channels if channel.audience == GENERAL or channel.is_pager]
 
     def _deliver(self, channel: "_Channel", notification: Notification, previous: threading.Thread | None) -> None:
         """Send a notification to one channel, with up to five attempts, and record the result in `failed_at`."""
@@ -112,6 +139,11 @@ class _Channel:
         except ModuleNotFoundError:
             raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
 
+        self.audience = GENERAL
+        if prefix := _OWNER_PREFIX.match(url):
+            self.audience = unquote(prefix[1]).strip()
+            url = url[prefix.end() :]
+
         logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
         self._apprise = Apprise()
         if not self._apprise.add(url):
@@ -119,6 +151,10 @@ class _Channel:
         self.number = number
         self._pager = pager_of(self._apprise[0], deployment)
         self._pager_lock = threading.Lock()
+
+    @property
+    def is_pager(self) -> bool:
+        return self._pager is not None
 
     def accepts(self, notification: Notification) -> bool:
         """Return whether to send a notification here. Nothing would ever close an alert without a subject."""

@@ -19,7 +19,7 @@ from contracts.errors import StorageUnavailable
 from contracts.times import to_datetime
 from operations.lake_deadline import CallDeadline
 from readout.format import moment
-from responder.notifications.notifier import Notification, Notifier
+from responder.notifications.notifier import GENERAL, Notification, Notifier
 from sinks.committing.step_store import log_id
 from sinks.folders import Folder
 from sinks.storage import Storage
@@ -40,12 +40,19 @@ class _OpenAlert(msgspec.Struct):
     link: str
     is_urgent: bool
     need: str = ""
+    flag_key: str | None = None
+    audience: str = GENERAL
 
-    def resolution(self, subject: str) -> Notification:
-        """Return the end. Chats get it after an urgent lasting problem; other subjects have news of their own."""
+    def resolution(self, subject: str, present_audience: str) -> Notification:
+        """Return the end, for the audience of the alert.
+
+        Chats get it after an urgent lasting problem. Other subjects have their own news, which a former owner misses.
+        """
         lines = [f"This was reported on {moment(to_datetime(self.sent_at))} UTC, and is over. It needs no action."]
-        is_news = self.is_urgent and self.name == subject
-        resolution = Notification(f"Resolved: {self.title}", lines, self.link, needs_action=False, subject=subject)
+        is_news = (self.is_urgent and self.name == subject) or self.audience != present_audience
+        resolution = Notification(
+            f"Resolved: {self.title}", lines, self.link, needs_action=False, subject=subject, audience=self.audience
+        )
         return resolution._replace(effect="resolve" if is_news else "resolve_silently", need=self.need)
 
 
@@ -70,7 +77,7 @@ class Outbox:
 
     def __init__(self, storage: Storage, notifier: Notifier, deadline: CallDeadline | None = None) -> None:
         self._storage = storage
-        self._notifier = notifier
+        self.notifier = notifier
         self._deadline = deadline or CallDeadline()
         self._waiting: dict[str, _Waiting] = {}
         self._unrecorded: set[str] = set()
@@ -112,7 +119,7 @@ class Outbox:
             del self._waiting[name]
             self._unrecorded.add(name)
             waiting.on_sending()
-            self._notifier.send(self._open(name, waiting.notification, now), partial(self._delivered.add, name))
+            self.notifier.send(self._open(name, waiting.notification, now), partial(self._delivered.add, name))
         self._save_alerts()
         self._record_deliveries()
 
@@ -133,9 +140,14 @@ class Outbox:
                     self._end(subject, now)
 
     def _open(self, name: str, notification: Notification, now: Instant) -> Notification:
-        """Record that a notification opens its subject. Return it with its need."""
+        """Record that a notification opens its subject. Return it with its audience and its need."""
+        if notification.effect != "open":
+            return notification
+
+        audience = self.notifier.audience_of(notification.flag_key)
+        notification = notification._replace(audience=audience)
         subject = notification.subject
-        if subject is None or notification.effect != "open":
+        if subject is None:
             return notification
 
         self._ongoing_at[subject] = now
@@ -148,8 +160,18 @@ class Outbox:
         if notification.needs_action:
             self._last_needs[subject] = notification.need or log_id(name)
         notification = notification._replace(need=self._last_needs.get(subject, ""))
-        self._unsaved[notification.alert] = _OpenAlert(
-            name, now, notification.title, notification.link, notification.needs_action, notification.need
+
+        # After a change of the owner, an alert may be open for two audiences.
+        file = notification.alert if audience == GENERAL else f"{notification.alert}.for-{log_id(audience)}"
+        self._unsaved[file] = _OpenAlert(
+            name=name,
+            sent_at=now,
+            title=notification.title,
+            link=notification.link,
+            is_urgent=notification.needs_action,
+            need=notification.need,
+            flag_key=notification.flag_key,
+            audience=audience,
         )
         self._save_alerts()
         return notification
@@ -171,7 +193,7 @@ class Outbox:
         """Send the resolution of the alert in a file, and return whether it is delivered."""
         if opened := self._read(file):
             name = f"{Folder.RESPONSES}/resolved/{log_id(file.removesuffix(_OPEN))}-{opened.sent_at}"
-            self.send(name, opened.resolution(_subject_of(file)), now)
+            self.send(name, opened.resolution(_subject_of(file), self.notifier.audience_of(opened.flag_key)), now)
             if self.is_pending(name):
                 return False
             self._delete(file)

@@ -16,6 +16,7 @@ from contracts.times import to_datetime
 from readout.format import sentence
 from readout.observe.release.checks import write_check
 from readout.release_result import ReleaseCheck, ReleaseProblem
+from responder.flag_services.base import in_project_of
 from responder.flag_services.rollback import (
     RollbackRefused,
     malformed_answers_as_outage,
@@ -156,7 +157,7 @@ class ReleaseConductor:
         flag = PlannedFlag(situation.flag.file, (*situation.flag.records, step))
         try:
             with malformed_answers_as_outage():
-                service.set_split(flag, step, situation.service.split)
+                in_project_of(flag.file, service).set_split(flag, step, situation.service.split)
         except RollbackRefused as error:
             self._append(flag, step.settled("refused", to_datetime(clock()), sentence(str(error))))
             return
@@ -211,7 +212,7 @@ class ReleaseConductor:
         link = flag_link(self._policy.pages_url, flag_key)
         for notice in notices:
             subject = notice.subject and f"{self._policy.directory}/{notice.subject}"
-            notification = Notification(notice.title, notice.lines, link, notice.is_urgent, subject)
+            notification = Notification(notice.title, notice.lines, link, notice.is_urgent, subject, flag_key=flag_key)
             name = f"{self._policy.directory}/{notice.name}"
             self._outbox.send(name, notification, situation.now, partial(self._print, flag_key, notice))
 

@@ -11,6 +11,7 @@ from contracts.releases.steps import Step
 from operations.readouts.schedule import ReadoutDemand, ReadoutSchedule
 from readout.observe.release.step_readouts import keep_readout
 from readout.result import NextStep
+from responder.flag_services.base import in_project_of
 from responder.flag_services.rollback import (
     FlagDisabled,
     FlagServiceUnavailable,
@@ -102,7 +103,7 @@ class ReleaseWitnesses:
 
     def ask(self, service: SplitService, flag: PlannedFlag) -> ServiceReport:
         """Return what the flag service says about a flag, and keep it in `service_reports`."""
-        report = ask_service(service, flag)
+        report = ask_service(in_project_of(flag.file, service), flag)
         if not report.outage or flag.file.flag_key not in self.service_reports:
             self.service_reports[flag.file.flag_key] = report
         return report

@@ -10,6 +10,8 @@ from typing import Final
 
 from contracts.durations import DAY, MINUTE, Instant
 from contracts.flags import UNUSED_STATES, Contract, ContractBook
+from responder.flag_services.api import Unauthorized
+from responder.flag_services.base import in_project_of
 from responder.flag_services.rollback import (
     DryRun,
     FlagService,
@@ -59,7 +61,7 @@ class AccessChecks:
 
         self._due_at[contract.version] = now + _RETRY_INTERVAL  # unless the check passes
         try:
-            roll_back(self.service, _dry_run_request(contract, now))
+            roll_back(in_project_of(contract, self.service), _dry_run_request(contract, now))
         except DryRun as dry_run:  # a successful dry run ends with this exception
             log.info("flag %s can be rolled back: users would get %s", contract.flag_key, dry_run.served)
             self.results[contract.flag_key] = True
@@ -69,20 +71,23 @@ class AccessChecks:
             log.warning("flag %s cannot be rolled back: %s", contract.flag_key, error)
             self.results[contract.flag_key] = False
             if isinstance(error, RollbackRefused):  # an outage may pass, but a refusal needs a person
-                self._notify(contract.flag_key, str(error), now)
+                self._notify(contract.flag_key, error, now)
 
     def _next_check_at(self, contract: Contract) -> Instant:
         """Return when the flag's next check is due; 0 if this version of its file was never checked."""
         return self._due_at.get(contract.version, 0)
 
-    def _notify(self, flag_key: str, problem: str, now: Instant) -> None:
-        """Notify people that a rollback would fail, once for as long as the problem lasts."""
-        subject = f"{_DIRECTORY}/{log_id(problem)}"  # one expired token affects all flags
+    def _notify(self, flag_key: str, problem: RollbackRefused, now: Instant) -> None:
+        """Notify people that a rollback would fail, once per audience for as long as the problem lasts."""
+        concerned_flag = None if isinstance(problem, Unauthorized) else flag_key  # one expired token affects all flags
+        audience = self.outbox.notifier.audience_of(concerned_flag)
+        subject = f"{_DIRECTORY}/{log_id(f'{audience}{problem}')}"
         self._refusals[flag_key] = subject
         lines = [f"A routine check has failed: {problem}.", "This is no report of harm. The flag is unchanged."]
         link = f"{self.pages_url.rstrip('/')}/docs/alerts.md#evidenceflagaccessfailing"
         title = f"Rollbacks would fail: {flag_key}"
-        self.outbox.send(subject, Notification(title, lines, link, needs_action=False, subject=subject), now)
+        notification = Notification(title, lines, link, needs_action=False, subject=subject, flag_key=concerned_flag)
+        self.outbox.send(subject, notification, now)
 
 
 def _is_live(contract: Contract, now: Instant) -> bool:

@@ -68,7 +68,11 @@ class PipelineWatch:
         lasting = self._problems(now, patience=self._health.read_interval)
         due = (ongoing if now >= self._recovers_until else {_MAIN_OUTAGE}) - self._told.keys()
         if untold := [problem for problem in lasting if _outage_name(problem) in due]:
-            self._tell([problem for problem in untold if problem.link == untold[0].link], now)
+            self._tell([problem for problem in untold if self._group_of(problem) == self._group_of(untold[0])], now)
+
+    def _group_of(self, problem: PipelineProblem) -> tuple[str, str]:
+        """Return what the problems of one notification share: their link and their audience."""
+        return problem.link, self._outbox.notifier.audience_of(_flag_at_fault(problem))
 
     def _warn(self, now: Instant) -> None:
         """Tell people once of each silence that is only a guess, without waking them."""
@@ -76,7 +80,14 @@ class PipelineWatch:
         for subject in sorted(warnings.keys() - self._warned):
             warning = warnings[subject]
             log.warning("%s. %s", warning.title, warning.fix)
-            notification = Notification(warning.title, [warning.fix], self._link, needs_action=False, subject=subject)
+            notification = Notification(
+                warning.title,
+                [warning.fix],
+                self._link,
+                needs_action=False,
+                subject=subject,
+                flag_key=_flag_at_fault(warning),
+            )
             self._outbox.send(subject, notification, now)
         self._warned = {*warnings}
         self._outbox.resolve(_WARNINGS, warnings, now)
@@ -99,10 +110,16 @@ class PipelineWatch:
             lines.append(f"The same applies to {named}. This alert ends when all have recovered.")
 
         subject = _outage_name(first)
-        self._outbox.send(
-            subject, Notification(first.title, lines, self._link, needs_action=True, subject=subject), now
+        notification = Notification(
+            first.title, lines, self._link, needs_action=True, subject=subject, flag_key=_flag_at_fault(first)
         )
+        self._outbox.send(subject, notification, now)
         self._told |= dict.fromkeys(map(_outage_name, problems), subject)
+
+
+def _flag_at_fault(problem: PipelineProblem) -> str | None:
+    """Return the flag whose owner can fix a problem. All links but the flag's service belong to the pipeline."""
+    return problem.flag_key if problem.link == "service" else None
 
 
 def _outage_name(problem: PipelineProblem) -> str:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from contracts.durations import MINUTE, Duration, Instant
 from contracts.errors import EvidenceError
+from contracts.flags import ContractBook
 from contracts.times import to_datetime
 from operations.readouts.compute import ComputedReadout
 from operations.readouts.inputs import ReadoutInputs, ReadoutInputsReader
@@ -28,12 +29,13 @@ from responder.respond.next_steps import NextStepAnnouncer
 from responder.respond.pipeline_watch import PipelineWatch
 from responder.respond.rollback_loop import RollbackLoop
 from responder.respond.silence_watch import SilenceWatch
+from responder.respond.team_checks import TeamChecks
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.signal_feed import SignalFeed
 from responder.rollbacks.traffic_watch import TrafficWatch
 from signals.signal import Signal
 from sinks.health_reader import HealthReader
-from sinks.responder_presence import ResponderMode, ResponderPresence, write_presence
+from sinks.responder_presence import ResponderMode, ResponderPresence, read_presences, write_presence
 from sinks.storage import Storage
 
 log = logging.getLogger(__name__)
@@ -104,7 +106,14 @@ class ResponderProcess:
             self.access = AccessChecks(policy.service, lambda: self.rollbacks.book, outbox, policy.pages_url)
 
         self.pipeline = PipelineWatch(storage, self.health, world.notifier, policy.pages_url, self.clock())
+        self.notifier.owner_of = self._owner_of
+        self._team_checks = TeamChecks(storage, world.notifier, policy, self.clock())
         self._last_presence: object = None
+
+    @property
+    def _book(self) -> ContractBook:
+        """The workers' flag files, or else the local files."""
+        return self.tracker.released.book or self.rollbacks.book
 
     @property
     def succeeded_at(self) -> Instant:
@@ -125,7 +134,7 @@ class ResponderProcess:
         repeat_in_background("refresh the stored readouts", self.refresh_readouts, 2, stop)
         repeat_in_background("read the workers' reports", lambda: self.health.refresh(self.clock()), 1, stop)
         repeat_in_background("judge the pipeline's health", lambda: self.pipeline.step(self.clock()), 2, stop)
-        repeat_in_background("run the routine checks", self._check, 2, stop)
+        repeat_in_background("run the routine checks", self.run_checks, 2, stop)
 
         while not stop.is_set():
             self.signals.has_news.wait(1)
@@ -135,11 +144,10 @@ class ResponderProcess:
         self.signals.copy_stops(self.rollbacks.followed, self.clock())
 
     def update_traffic(self) -> None:
-        """Read the exposures by the workers' flag files, or else by the local files, and look for silent variations."""
+        """Read the exposures, and look for silent variations."""
         now = self.clock()
         flags = [*self.silences.flags(now), *(flag.file for flag in self.tracker.flags())]
-        book = self.tracker.released.book or self.rollbacks.book
-        exposures = self._witnesses.traffic.update(book, flags, self.rollbacks.followed, now)
+        exposures = self._witnesses.traffic.update(self._book, flags, self.rollbacks.followed, now)
         if exposures is not None:
             self.silences.update(exposures, self.rollbacks.withdrawn, now)
 
@@ -161,6 +169,12 @@ class ResponderProcess:
     def refresh_readouts(self) -> None:
         self._refresher.step(self._witnesses.readout_demands(self.clock()), self.clock())
 
+    def run_checks(self) -> None:
+        self.record_presence()
+        if self.access:
+            self.access.step(self.clock())
+        self._team_checks.check_owners(self._book, self.clock())
+
     def record_presence(self) -> None:
         """Tell readers that a responder is running: once a minute, and when an access check or a silence has news."""
         access = dict(self.access.results) if self.access else {}
@@ -174,8 +188,10 @@ class ResponderProcess:
         policy = self._witnesses.policy
         mode: ResponderMode = "rolls_back" if policy.apply else "notifies"
         seen_at = to_datetime(self.succeeded_at)
-        presence = ResponderPresence(seen_at, mode, access, policy.splits is not None, variations)
+        presence = ResponderPresence(seen_at, mode, access, policy.splits is not None, variations, policy.project)
         try:
+            if policy.project:  # before the write, which replaces the other responder's presence
+                self._team_checks.check_responders(read_presences(self._witnesses.storage), self.clock())
             write_presence(self._witnesses.storage, presence)
         except EvidenceError as error:
             log.warning("the status and the pages will say that no responder is working: %s", error)
@@ -186,7 +202,6 @@ class ResponderProcess:
         rollbacks = (rollback for rollback in self.rollbacks.followed if rollback.flag_key == readout.flag_key)
         return any(to_datetime(rollback.changed_at) > readout.now for rollback in rollbacks)
 
-    def _check(self) -> None:
-        self.record_presence()
-        if self.access:
-            self.access.step(self.clock())
+    def _owner_of(self, flag_key: str) -> str | None:
+        contract = self._book.flags.get(flag_key) or self.rollbacks.book.flags.get(flag_key)
+        return contract.owner if contract else None

@@ -17,6 +17,7 @@ from contracts.flags import Contract, ContractBook
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
 from contracts.times import MAX_TIME, to_microseconds
+from responder.flag_services.base import in_project_of
 from responder.flag_services.rollback import (
     ChangedAfterSignal,
     ChangeUnconfirmed,
@@ -223,7 +224,7 @@ class RollbackLoop:
         if self._stop_of(rollback) != stop:  # another responder has written it, or a restart was approved
             return rollback
 
-        payload = stop_payload(stop, rollback.variation, clock())
+        payload = stop_payload(stop, rollback.variation, clock(), owner=flag.file.owner)
         request = RollbackRequest(
             payload, rollback.target, apply=True, contract=flag.roles, own_changes=[(0, MAX_TIME)], may_restart=True
         )
@@ -245,7 +246,7 @@ class RollbackLoop:
 
         changes = self._own_changes.setdefault(rollback.flag_key, [])
         try:
-            change = roll_back(self._policy.service, request)
+            change = roll_back(in_project_of(self._contract(rollback.flag_key), self._policy.service), request)
         except (FlagServiceUnavailable, RollbackRefused) as error:
             if self._policy.apply:
                 self.failed_at[rollback.flag_key] = began
@@ -330,7 +331,8 @@ class RollbackLoop:
         return evidence._replace(is_shown_by_readout=is_shown)
 
     def _is_served(self, flag: PlannedFlag) -> bool | None:
-        split = ask_service(self._policy.splits, flag).split
+        present_file = self._contract(flag.file.flag_key)  # its project may have been corrected since the stop
+        split = ask_service(in_project_of(present_file, self._policy.splits), flag).split
         return split.served.serves_candidate if split else None
 
     def _is_watched(self, rollback: Rollback, now: Instant) -> bool:

@@ -110,7 +110,8 @@ class RollbackReports:
                 f"It had {extent}: {describe_rules(incident)}.",
             ]
             link = incident_link(self._policy.pages_url, incident.id)
-            notification = Notification(f"{STATUS_TITLES['over']}: {incident.subject}", lines, link, needs_action=False)
+            title = f"{STATUS_TITLES['over']}: {incident.subject}"
+            notification = Notification(title, lines, link, needs_action=False, flag_key=incident.flag_key)
             update = RollbackUpdate(incident.main_signal, "over", " ".join(lines))
             name = self._file_name(incident.signals[-1].id, "over")
             self._outbox.send(name, notification, now, on_sending=partial(self.show, update))
@@ -177,7 +178,7 @@ class RollbackReports:
             lines = [f"The release was {_first_order(rollback, now).summary}.", _describe(rollback)]
             link = flag_link(self._policy.pages_url, rollback.flag_key)
             subject = self._subject(rollback.flag_key) if needs_action else None
-            return Notification(title, lines, link, needs_action, subject)
+            return Notification(title, lines, link, needs_action, subject, flag_key=rollback.flag_key)
 
         lines = [f"Rule {signal.rule}: {signal.summary}." for signal in rollback.signals]
         lines.append(_describe(rollback))
@@ -196,7 +197,8 @@ class RollbackReports:
         # Variations that fail together share a page. A rollback that goes wrong is always a new need.
         first = self.incidents.first_of_outage(rollback.signals[0])
         need = log_id(first.id) if rollback.state is RollbackState.DECLINED else ""
-        return Notification(title, lines, link, is_urgent, self._subject(rollback.flag_key), need=need)
+        subject = self._subject(rollback.flag_key)
+        return Notification(title, lines, link, is_urgent, subject, need=need, flag_key=rollback.flag_key)
 
     def _subject(self, flag_key: str) -> str:
         """Return the subject of a flag's incidents. They share it, since one outage may harm several variations."""

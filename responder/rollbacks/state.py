@@ -250,12 +250,13 @@ class Rollback:
         return self
 
 
-def stop_payload(stop: Step, variation: str | None, time: Instant) -> Signal:
+def stop_payload(stop: Step, variation: str | None, time: Instant, owner: str | None = None) -> Signal:
     """Return a stop in the form in which webhooks and the lines of `evidence respond --json` get every rollback."""
     return Signal(
         id=str(stop.signal_id),
         flag_key=stop.flag_key,
         experiment_key=stop.experiment_key,
+        owner=owner,
         rule=STOP_RULE,
         kind="severe_issue",
         variation=variation,

@@ -334,6 +334,7 @@ class Detector(ABC, Generic[Rule]):
             id=signal_id(scope, until),
             flag_key=contract.flag_key,
             experiment_key=contract.experiment_key,
+            owner=contract.owner,
             rule=self.name,
             kind=self.kind,
             variation=variation,

@@ -10,7 +10,7 @@ NEWS = Notification("News: route", [], "", needs_action=False)
 OUTAGE = Notification("No worker", [], "", needs_action=True, subject="responses/links/worker")
 
 
-class Hanging:
+class Hanging(Inbox):
     """A notifier whose process dies during the delivery."""
 
     def send(self, _notification, _on_finished):

@@ -19,6 +19,7 @@ from readout.observe.lake import observe
 from readout.observe.release.checks import read_check
 from readout.observed import ObservedRelease, ObservedSignal
 from readout.release_result import ObservedPlan, SplitTraffic
+from responder.notifications.notifier import Notifier
 from responder.policy import ResponsePolicy
 from responder.release.approvals import approve, new_step, split_without, step_to_advance
 from responder.release.desk import ReleaseDesk
@@ -59,16 +60,13 @@ experiment:
 """
 
 
-class Inbox(list):
+class Inbox(list, Notifier):
     """A notifier that keeps what a chat would get, and the alerts that a pager would have open."""
 
     def __init__(self, *notifications):
         super().__init__(*notifications)
+        Notifier.__init__(self, ())
         self.alerts = {}
-
-    @property
-    def failed_at(self):
-        return {}
 
     def send(self, notification, on_finished=lambda: None):
         if notification.effect.startswith("resolve"):
