@@ -25,6 +25,21 @@ export interface Assignment {
   promised?: Route;
 }
 
+/** One flag's assignment, or those of all flags that a request is under. */
+export type Assignments = Assignment | null | undefined | readonly (Assignment | null | undefined)[];
+
+/** Returns one assignment or unit ID, or several, as a list. An empty list stands for no assignment. */
+export function asList<U>(units: U | readonly U[]): (U | undefined)[] {
+  if (!Array.isArray(units)) return [units as U];
+  return units.length ? [...units] : [undefined];
+}
+
+/** Returns the route that flags promise together. Each part comes from the first assignment that has it. */
+export function promisedRoute(assignments: Assignments): Route {
+  const parts = asList(assignments).flatMap((assignment) => Object.entries(assignment?.promised ?? {}));
+  return Object.fromEntries(parts.filter(([, part]) => part !== undefined).reverse());
+}
+
 export interface FlagOptions {
   unit: string;
   /** The context's string fields to publish as attributes. Other fields stay private. */

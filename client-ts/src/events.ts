@@ -52,12 +52,19 @@ export function exposure(assignment: Assignment, ran: Exposure, options: EventOp
 }
 
 /** Builds an outcome. Only numbers and booleans are kept, so that no text leaves the service. */
-export function outcome(unit: Assignment | string, event: string, metrics: Metrics, options: OutcomeOptions): Message {
+export function outcome(
+  unit: Assignment | string,
+  event: string,
+  metrics: Metrics,
+  options: OutcomeOptions,
+  defaultId: string,
+): Message {
   const values = Object.entries(metrics).filter(([, value]) => isValue(value));
   for (const [name] of values) {
     if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
   }
-  return encode("outcome", unit, event, options, { ...Object.fromEntries(values), ...versionField(options) });
+  const fields = { ...Object.fromEntries(values), ...versionField(options) };
+  return encode("outcome", unit, event, { at: options.at, eventId: options.eventId ?? defaultId }, fields);
 }
 
 function versionField({ version, eventId, at }: OutcomeOptions): object {

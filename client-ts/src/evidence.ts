@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { AiSdk, type Middleware } from "./ai-sdk.ts";
-import type { Assignment } from "./assignments.ts";
+import { type Assignment, type Assignments, asList, promisedRoute } from "./assignments.ts";
 import * as events from "./events.ts";
 import { unfinished } from "./exit.ts";
 import { HeartbeatSchedule } from "./heartbeats.ts";
@@ -40,8 +40,10 @@ export interface RunOptions {
   allowEmpty?: boolean;
 }
 
-/** An assignment, or a unit ID where the flag is not known. Without either, nothing is recorded. */
-type Unit = Assignment | string | null | undefined;
+type Maybe<T> = T | null | undefined;
+
+/** Assignments, or a unit ID where the flag is not known. Without either, nothing is recorded. */
+type Unit = Assignments | string;
 
 /** Records exposures, outcomes and guardrails. Create one instance per service. */
 export class Evidence {
@@ -64,10 +66,14 @@ export class Evidence {
     this.#waitUntil = waitUntil;
   }
 
-  /** Calls the handler of one request, and passes on its result or error. The run lasts until its streams end. */
-  run<T>(assignment: Assignment | null | undefined, handler: (run: Run) => T, options?: RunOptions): T {
+  /**
+   * Calls the handler of one request, and passes on its result or error. The run lasts until its streams end.
+   *
+   * With several assignments, each flag gets a copy of the events. The copies share their IDs, so they can count once.
+   */
+  run<T>(assignment: Assignments, handler: (run: Run) => T, options?: RunOptions): T {
     checkOptions("evidence.run()", options, ["traceId", "userRequestId", "allowEmpty"]);
-    const request: Request = new Request({ ...assignment?.promised }, Boolean(options?.allowEmpty), () => {
+    const request: Request = new Request(promisedRoute(assignment), Boolean(options?.allowEmpty), () => {
       this.#open.delete(request);
       unfinished.requests.delete(request);
       this.#record(assignment, request, options ?? {});
@@ -116,11 +122,11 @@ export class Evidence {
   /** Records numbers and booleans by the field names that the flag file's metrics read, at any time after the run. */
   outcome(unit: Unit, event: string, metrics: events.Metrics = {}, options: events.OutcomeOptions = {}): void {
     checkOptions("evidence.outcome()", options, ["at", "eventId", "version"]);
-    this.#publish(unit, (known) => {
+    this.#publish<Assignment | string>(unit, (known, newId) => {
       for (const [name, value] of Object.entries(metrics)) {
         if (!events.isValue(value ?? 0)) this.#publisher.skip("odd_value", `${name} should be a number or a boolean`);
       }
-      return [events.outcome(known, event, metrics, options)];
+      return [events.outcome(known, event, metrics, options, newId)];
     });
     this.#keepRunning();
   }
@@ -128,7 +134,9 @@ export class Evidence {
   /** Records the result of a check for something that must not happen. */
   guardrail(unit: Unit, name: string, value: number | boolean, options: events.Guardrail): void {
     checkOptions("evidence.guardrail()", options, ["severity", "confirmed", "at", "eventId"]);
-    this.#publish(unit, (known) => [events.guardrail(known, name, value, options)]);
+    this.#publish<Assignment | string>(unit, (known, newId) => [
+      events.guardrail(known, name, value, { ...options, eventId: options.eventId ?? newId }),
+    ]);
     this.#keepRunning();
   }
 
@@ -178,22 +186,22 @@ export class Evidence {
     if (!isSent) this.#publisher.warnOfUnsent();
   }
 
-  #record(assignment: Assignment | null | undefined, request: Request, options: RunOptions): void {
+  #record(assignment: Assignments, request: Request, options: RunOptions): void {
     if (!request.hasRun) {
       this.#publisher.skip("not_executed", "use evidence.middleware(), run.answered() or run.executed() in the run");
       return;
     }
-    this.#publish(assignment, (known) => {
-      const eventId = randomUUID();
+    this.#publish<Assignment>(assignment, (known, eventId) => {
       this.#heartbeats.noteExposure(known.flagKey, Date.now());
       const { traceId } = options;
       const userRequestId = options.userRequestId || this.#requestId(known, request, eventId, traceId);
       return [
         events.exposure(known, { ...request.exposure(), traceId, userRequestId }, { eventId, at: request.beganAt }),
-        events.outcome(known, "ai_model_call", request.measure(this.#pricing), { eventId: `${eventId}.call` }),
+        events.outcome(known, "ai_model_call", request.measure(this.#pricing), {}, `${eventId}.call`),
       ];
     });
-    if (!assignment && request.ending === "answered") this.#publish(request, () => this.#dueHeartbeats(request));
+    const isUnassigned = !asList(assignment).every(Boolean);
+    if (isUnassigned && request.ending === "answered") this.#publish(request, () => this.#dueHeartbeats(request));
   }
 
   #requestId({ flagKey, unitId, variation }: Assignment, request: Request, runId: string, traceId?: string): string {
@@ -213,12 +221,16 @@ export class Evidence {
     this.#publisher.skip("outside_run", `a model call is outside a run, or its run has ended; ${fix}`);
   }
 
-  #publish<U>(unit: U | null | undefined, build: (unit: U) => Message[]): void {
-    try {
-      if (unit) for (const message of build(unit)) this.#publisher.publish(message);
-      else this.#publisher.skip("no_assignment");
-    } catch (error) {
-      this.#publisher.drop("invalid", String(error));
+  /** Publishes the events of each assignment or unit ID. All get the same new ID. */
+  #publish<U>(units: Maybe<U> | readonly Maybe<U>[], build: (unit: U, newId: string) => Message[]): void {
+    const newId = randomUUID();
+    for (const unit of asList<Maybe<U>>(units)) {
+      try {
+        if (unit) for (const message of build(unit, newId)) this.#publisher.publish(message);
+        else this.#publisher.skip("no_assignment");
+      } catch (error) {
+        this.#publisher.drop("invalid", String(error));
+      }
     }
   }
 }

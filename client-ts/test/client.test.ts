@@ -212,3 +212,31 @@ test("a reply ends the latency", (context) => {
   assert.equal(latencyOf("answer reply wait answer wait"), 100);
   assert.equal(latencyOf("answer reply wait fail"), 100);
 });
+
+test("each valid flag of a request gets a copy of its events, with the same IDs", () => {
+  const { published, evidence } = recording();
+  const prompt = { ...assignment, flagKey: "prompt", promised: { promptVersion: "p2" } };
+  const flags = [{ ...prompt, variation: "" }, prompt, undefined, assignment];
+  for (const _ of [1, 2]) {
+    evidence.run(flags, (run) => run.executed({}, { cost: 3 }));
+    evidence.outcome(flags, "purchase", { amount: 10 });
+    evidence.guardrail(flags, "toxicity", 0, { severity: "info" });
+  }
+
+  const events = [...published.exposures, ...published.outcomes, ...published.guardrails];
+  const idsOf = (flag: string) => events.filter(({ flagKey }) => flagKey === flag).map(({ eventId }) => eventId);
+  assert.deepEqual(idsOf("prompt"), idsOf("route"));
+  assert.equal(new Set(idsOf("prompt")).size, 8);
+  assert.equal(events.filter(({ estimatedCost }) => estimatedCost === 3).length, 4);
+  assert(published.exposures.every((ran) => ran.modelRoute === "gpt-4.1" && ran.promptVersion === "p2"));
+});
+
+test("a flag that a rollback disables gets a heartbeat while the other goes on", ({ mock }) => {
+  mock.timers.enable({ apis: ["Date"], now: Date.now() });
+  const { published, evidence } = recording();
+  for (const first of [assignment, undefined]) {
+    evidence.run([first, { ...assignment, flagKey: "prompt" }], (run) => run.executed({}));
+    mock.timers.tick(10_000);
+  }
+  assert.equal(published.outcomes.at(-1)?.unitId, "flag:route");
+});

@@ -3,9 +3,11 @@
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 
 from evidence_client.recent import ExpiringCache
+
+_Unit = TypeVar("_Unit")
 
 DAY_S: Final = 86_400.0
 _WIRE_NAMES = {"model_route": "modelRoute", "prompt_version": "promptVersion", "retrieval_profile": "retrievalProfile"}
@@ -70,6 +72,26 @@ class Assignment:
             return cls(**{**fields, "promised": Route(**fields.pop("promised", {}))})
         except (TypeError, ValueError, AttributeError, RecursionError):
             return None
+
+
+AssignmentList = Sequence[Assignment | None]
+"""A list or tuple with the assignments of all flags that one request or outcome is under."""
+
+
+def as_list(units: _Unit | AssignmentList) -> list[_Unit | Assignment | None]:
+    """Return one assignment or unit ID, or several assignments, as a list. An empty list stands for no assignment."""
+    if type(units) in (list, tuple):  # unlike `isinstance`, this cannot raise
+        return [*cast("AssignmentList", units)] or [None]
+    return [cast("_Unit", units)]
+
+
+def promised_route(assignments: Assignment | AssignmentList | None) -> Route:
+    """Return the route that flags promise together. Each part comes from the first assignment that has it."""
+    routes = [assignment.promised for assignment in as_list(assignments) if isinstance(assignment, Assignment)]
+    if len(routes) == 1:
+        return routes[0]
+    parts = {name: part for route in reversed(routes) for name in _WIRE_NAMES if (part := getattr(route, name, None))}
+    return Route(**parts)
 
 
 NamesOfVariations = Mapping[str, str | Mapping[str, str]]

@@ -6,13 +6,14 @@ No method blocks or raises in the request path, whatever its arguments are.
 import hashlib
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, SupportsFloat
+from typing import Final, SupportsFloat
 
 from evidence_client import events, heartbeats
-from evidence_client.assignments import Assignment, Route
+from evidence_client.assignments import Assignment, AssignmentList, Route, as_list
 from evidence_client.calls import CallState
 from evidence_client.events import InvalidEvent, Kind, Metrics, TooLarge
 from evidence_client.guard import never_raises
@@ -74,7 +75,7 @@ class Evidence:
 
     def run(
         self,
-        assignment: Assignment | None = None,
+        assignment: Assignment | AssignmentList | None = None,
         *,
         trace_id: str | None = None,
         hedged: bool = False,
@@ -87,6 +88,9 @@ class Evidence:
         `trace_id`, or else the current OpenTelemetry trace, if it is sampled. A `hedged` call is one of several calls
         that race for the same answer. It records nothing if it is cancelled before its answer is complete.
 
+        For a request under several flags, pass a list of assignments, as you can for outcomes and guardrails. Each flag
+        gets its own copy of the events, and the copies share their IDs, so that queries can count them once.
+
         Runs with the same `user_request_id` are steps or retries of one request, so use a new UUID for each request.
 
         A request without text, media, a tool call or a refusal has failed. Pass `allow_empty` for a feature whose
@@ -97,7 +101,7 @@ class Evidence:
     @never_raises
     def outcome(  # noqa: PLR0913  # the fields of an outcome
         self,
-        assignment: Assignment | str | None,
+        assignment: Assignment | AssignmentList | str | None,
         event: str,
         metrics: Metrics = NO_METRICS,
         *,
@@ -115,19 +119,19 @@ class Evidence:
         A system that does not know the flag passes the unit's ID in place of the assignment. Then the outcome counts
         for every flag that has a metric on this event.
         """
-        if assignment is None:
-            self._skip_unassigned()
+        units = self._known_units(assignment)
+        if not units:
             return
         values, problems = events.validate_metrics(metrics)
         values |= events.version_field(version, event_id, at)
-        self._publish("outcome", events.outcome(assignment, event, values), event_id, at)
+        self._publish("outcome", units, lambda unit: events.outcome(unit, event, values), event_id, at)
         for problem in problems:
             self.skip("odd_value", problem)
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
         self,
-        assignment: Assignment | str | None,
+        assignment: Assignment | AssignmentList | str | None,
         name: str,
         value: SupportsFloat,
         *,
@@ -141,11 +145,11 @@ class Evidence:
 
         `confirmed` is whether a person or a second system has confirmed it. Other arguments are as in `outcome`.
         """
-        if assignment is None:
-            self._skip_unassigned()
-        else:
-            body = events.guardrail(assignment, event, name, value, severity=severity, confirmed=confirmed)
-            self._publish("guardrail", body, event_id, at)
+        if units := self._known_units(assignment):
+            build = partial(
+                events.guardrail, event=event, name=name, value=value, severity=severity, confirmed=confirmed
+            )
+            self._publish("guardrail", units, build, event_id, at)
 
     def counts(self) -> Counts:
         """Return how many events were acknowledged, queued, dropped and skipped so far."""
@@ -161,32 +165,41 @@ class Evidence:
 
     # called by runs
 
-    def _record(self, assignment: Assignment | None, route: Route, call: CallState, *, hedged: bool = False) -> None:
-        """Record the exposure of a run that has ended, and its measurements. Raises InvalidEvent.
+    def _record(self, assignments: AssignmentList, route: Route, call: CallState, *, hedged: bool = False) -> None:
+        """Record the exposure of a run that has ended, and its measurements, for each of its flags.
 
         The measurements' event ID contains the exposure's ID, because timestamps cannot pair a unit's concurrent calls.
         """
         event_id = self._new_id()
-        self.expose(
-            assignment,
-            route,
-            call.began_at,
-            fallback_used=call.fell_back,
-            failed=call.failed,
-            cancelled=call.cancelled,
-            trace_id=call.trace_id,
-            may_repeat=call.is_measured,
-            event_id=event_id,
-            settings=call.settings(route),
-            user_request_id=call.user_request_id,
-            hedged=hedged,
-        )
-        if call.is_measured and assignment is not None:
+        exposed = []
+        for assignment in assignments:
+            try:
+                self.expose(
+                    assignment,
+                    route,
+                    call.began_at,
+                    fallback_used=call.fell_back,
+                    failed=call.failed,
+                    cancelled=call.cancelled,
+                    trace_id=call.trace_id,
+                    may_repeat=call.is_measured,
+                    event_id=event_id,
+                    settings=call.settings(route),
+                    user_request_id=call.user_request_id,
+                    hedged=hedged,
+                )
+            except InvalidEvent as error:  # the other flags still get their events
+                self.fail(error)
+                continue
+            if assignment is not None:
+                exposed.append(assignment)
+
+        if call.is_measured and exposed:
             bill = call.bill(self._prices)
             metrics = call.measure(bill)
             if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
                 metrics["hedged"] = True
-            self.outcome(assignment, self._call_event, metrics, event_id=f"{event_id}.call")
+            self.outcome(exposed, self._call_event, metrics, event_id=f"{event_id}.call")
             if bill.gaps:
                 self.skip("odd_value", f"a request has no cost: {bill.gaps[0]}")
 
@@ -212,8 +225,8 @@ class Evidence:
             if not (failed or cancelled):
                 attributes = heartbeats.route_attributes(route, settings)
                 for unit_id in self._heartbeats.take_due(repr(attributes), began_at):
-                    heartbeat = events.outcome(unit_id, heartbeats.EVENT, {"attributes": attributes})
-                    self._publish("outcome", heartbeat, None, None)
+                    heartbeat = partial(events.outcome, event=heartbeats.EVENT, values={"attributes": attributes})
+                    self._publish("outcome", [unit_id], heartbeat, None, None)
             return
         body = events.exposure(
             assignment, self._exposure_event, route, fallback_used=fallback_used, failed=failed, cancelled=cancelled
@@ -259,6 +272,25 @@ class Evidence:
     def _skip_unassigned(self) -> None:
         self.skip("no_assignment", "no flag assigned a variation, or its assignment was not kept")
 
-    def _publish(self, kind: Kind, body: dict[str, Any], event_id: str | None, at: datetime | None) -> None:
+    def _known_units(self, assignment: Assignment | AssignmentList | str | None) -> list[Assignment | str]:
+        units: list[Assignment | str] = [unit for unit in as_list(assignment) if unit is not None]
+        if not units:
+            self._skip_unassigned()
+        return units
+
+    def _publish(
+        self,
+        kind: Kind,
+        units: Sequence[Assignment | str],
+        build: Callable[[Assignment | str], events.Body],
+        event_id: str | None,
+        at: datetime | None,
+    ) -> None:
+        """Publish a copy of an event for each assignment or unit ID, all with the same ID and time."""
         identity = self._new_id() if event_id is None else event_id
-        self._publisher.publish(events.encode(kind, body, identity, events.time_of(at, self.now())))
+        timestamp = events.time_of(at, self.now())
+        for unit in units:
+            try:
+                self._publisher.publish(events.encode(kind, build(unit), identity, timestamp))
+            except InvalidEvent as error:  # noqa: PERF203 - the other flags still get their events
+                self.fail(error)

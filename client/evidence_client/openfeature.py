@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from openfeature.flag_evaluation import FlagEvaluationDetails
     from openfeature.track import TrackingEventDetails
 
-    from evidence_client.assignments import Assignment
-
 __all__ = ["EvidenceHook", "EvidenceProvider"]
 
 UNDECIDED: Final = frozenset({"ERROR", "DEFAULT", "DISABLED"})
@@ -154,10 +152,8 @@ class EvidenceProvider:
     @never_raises
     def _record(self, event: str, context: "EvaluationContext | None", details: "TrackingEventDetails | None") -> None:
         unit_id = context.targeting_key if context is not None else None
-        metrics = _metrics(details)
-        assignments: list[Assignment | str | None] = [*self._assignments.all_of(unit_id or "")]
-        for assignment in assignments or [unit_id or None]:
-            self._evidence.outcome(assignment, event, metrics)
+        assignments = self._assignments.all_of(unit_id or "")
+        self._evidence.outcome(assignments or unit_id or None, event, _metrics(details))
 
     def _on_error(self, error: Exception) -> None:
         self._evidence.fail(error)

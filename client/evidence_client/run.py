@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, SupportsFloat, TypeVar, cast, final
 
 from evidence_client import events
-from evidence_client.assignments import Assignment, Route
+from evidence_client.assignments import Assignment, AssignmentList, Route, as_list, promised_route
 from evidence_client.calls import CallState
 from evidence_client.events import Metrics
 from evidence_client.guard import never_raises
@@ -46,7 +46,7 @@ class Run:
     | `fell_back`, before or after those | the fallback | the fallback | the fallback, `failed` |
 
     Failed and cancelled calls are exposures: without them, a bad variation would lose its worst units and look better.
-    A block records at most one exposure, with the last route reported and the time when the block was entered.
+    A block records at most one exposure per flag, with the last route reported and the time when it was entered.
 
     Its methods may be called from any thread or task. It can be entered again after it has ended; a run that is entered
     while it is open records nothing (`overlapping`).
@@ -55,7 +55,7 @@ class Run:
     def __init__(  # noqa: PLR0913  # the options of a run
         self,
         evidence: "Evidence",
-        assignment: Assignment | None,
+        assignment: Assignment | AssignmentList | None,
         trace_id: str | None = None,
         *,
         hedged: bool = False,
@@ -63,7 +63,9 @@ class Run:
         user_request_id: str | None = None,
     ) -> None:
         """Without an assignment, the run records no exposure. `trace_id` defaults to the current trace."""
-        self.assignment = assignment
+        self.assignment: Assignment | None
+        """The run's assignment; the first one, if it has several."""
+        self.assignment, *self._other_assignments = as_list(assignment)
         self._evidence = evidence
         self._given_trace = trace_id
         self._hedged = hedged
@@ -77,7 +79,11 @@ class Run:
     @property
     def promised(self) -> Route:
         """The route that the service should run for this variation; empty without an assignment."""
-        return self.assignment.promised if isinstance(self.assignment, Assignment) else Route()
+        return promised_route(self._assignments)
+
+    @property
+    def _assignments(self) -> AssignmentList:
+        return [self.assignment, *self._other_assignments]
 
     def answered(
         self,
@@ -158,7 +164,7 @@ class Run:
         version: float | None = None,
     ) -> None:
         """Record an outcome, now or later; see `Evidence.outcome`."""
-        self._evidence.outcome(self.assignment, event, metrics, at=at, event_id=event_id, version=version)
+        self._evidence.outcome(self._assignments, event, metrics, at=at, event_id=event_id, version=version)
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
@@ -174,7 +180,14 @@ class Run:
     ) -> None:
         """Record the result of a check; see `Evidence.guardrail`."""
         self._evidence.guardrail(
-            self.assignment, name, value, severity=severity, confirmed=confirmed, event=event, at=at, event_id=event_id
+            self._assignments,
+            name,
+            value,
+            severity=severity,
+            confirmed=confirmed,
+            event=event,
+            at=at,
+            event_id=event_id,
         )
 
     def __enter__(self) -> "Run":
@@ -283,7 +296,7 @@ class Run:
         elif call.cancelled and self._hedged:
             self._evidence.skip("hedged", "a hedged call was cancelled")
         else:
-            self._evidence._record(self.assignment, route, call, hedged=self._hedged)  # noqa: SLF001 - internal
+            self._evidence._record(self._assignments, route, call, hedged=self._hedged)  # noqa: SLF001 - internal
 
     def _is_open(self) -> bool:
         if self._entered:
