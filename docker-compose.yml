@@ -131,6 +131,7 @@ services:
       FLAGS_TOKEN: ${FLAGS_TOKEN:-}
       FLAGS_PROJECT: ${FLAGS_PROJECT:-}
       FLAGS_ENVIRONMENT: ${FLAGS_ENVIRONMENT:-}
+      FLAGS_PROJECT_ENVIRONMENTS: ${FLAGS_PROJECT_ENVIRONMENTS:-}
     restart: unless-stopped
     depends_on:
       topics:

@@ -1,7 +1,10 @@
 """`evidence contracts`: checks flag files and source files, compares flag files, and prints JSON Schemas."""
 
 import json
+import os
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -22,7 +25,7 @@ from contracts.text.one_line import safe_text
 from contracts.yaml.lines import read_yaml
 from operations.schemas import event_schema, flag_file_schema, source_file_schema
 from operations.source_files.fields import Texts, check_sources, is_source_file
-from pipeline.flags.directory import load_contracts, read_flag_texts
+from pipeline.flags.directory import FlagFiles, find_nested_files, load_contracts, read_flag_files, read_flag_texts
 from pipeline.runtime.settings import Settings, load
 from signals.signal import Signal
 
@@ -42,6 +45,7 @@ _EFFECT_MEANINGS: Final[Mapping[ChangeEffect, str]] = {
     "epoch": ": your own queries must not pool facts from before and after the change",
 }
 _SECRET: Final = "looks like a key, a token or a password; remove it, and rotate the secret"  # noqa: S105 - a message
+_FLAG_BLOCK: Final = re.compile(r'^flag:|"flag":', re.MULTILINE)
 _EPOCH: Final = date(1970, 1, 1)
 
 
@@ -74,6 +78,10 @@ def check(
     """Check flag files and source files. Exits 1 for errors; docs/flag-fields.md explains each rule."""
     files, sources = _files_at(paths) if paths else _configured_files(load())
     findings, contracts = check_files(files, _parse_date(as_of))
+    findings += _subfolder_findings(paths or [load().flags], checked=[*files, *sources])
+    with suppress(SettingsError):  # files can be checked without valid settings
+        outlasting = FlagFiles(ContractBook(contracts)).within_retention(load().retention_problem).errors
+        findings += map(_finding_from_error, outlasting)
     if sources:
         findings += source_findings(sources, load())
     if any(part.table for contract in contracts for metric in contract.all_metrics for part in metric.parts):
@@ -162,7 +170,7 @@ def schema(
     elif name == "signal":
         document = Signal.json_schema()
     else:
-        document = event_schema(name, None if any_flag else load_contracts(load().flags))
+        document = event_schema(name, None if any_flag else read_flag_files(load().flags).usable_contracts())
     enable_lossless_output("ascii")
     print_result(json.dumps(document, indent=2, ensure_ascii=False))
 
@@ -207,6 +215,15 @@ def _configured_files(settings: Settings) -> tuple[Texts, Texts]:
     if sources and not settings.flags.exists():
         return {}, sources
     return read_flag_texts([settings.flags], may_be_empty=bool(sources)), sources
+
+
+def _subfolder_findings(directories: Iterable[Path], checked: Iterable[str]) -> Iterator[RuleFinding]:
+    """Yield a note for each flag file in a subfolder, unless it was checked, perhaps through a link."""
+    known = {*map(os.path.realpath, checked)}
+    for directory in directories:
+        for file, text in read_flag_texts(find_nested_files(directory), may_be_empty=True).items():
+            if os.path.realpath(file) not in known and _FLAG_BLOCK.search(str(text)):
+                yield _finding("subfolder", file, 0, "", f"workers do not read subfolders; move it to {directory}")
 
 
 def source_findings(sources: Texts, settings: Settings) -> Iterator[RuleFinding]:

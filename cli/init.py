@@ -11,7 +11,7 @@ from cli.console import print_result
 from contracts.errors import ContractError, SettingsError
 from contracts.flag_files.model_names import looks_self_hosted
 from contracts.releases.plan import ReleaseGoal
-from operations.dev.starter import TEST_LENGTH, Language, SpendingGuardrail, StarterFlag
+from operations.dev.starter import TEST_LENGTH, ComparedPart, Language, SpendingGuardrail, StarterFlag
 
 
 def init(  # noqa: PLR0913 - the options of the command
@@ -19,6 +19,9 @@ def init(  # noqa: PLR0913 - the options of the command
     *,
     control: Annotated[str, typer.Option(metavar="MODEL", help="The model that answers today.")],
     candidate: Annotated[str, typer.Option(metavar="MODEL", help="The model to test.")],
+    compare: Annotated[
+        ComparedPart, typer.Option(help="With prompts, --control and --candidate are prompt versions, for any model.")
+    ] = "models",
     canary: Annotated[
         str | None, typer.Option(metavar="PERCENT", help="Write a release plan that begins with a canary, such as 5%.")
     ] = None,
@@ -38,7 +41,7 @@ def init(  # noqa: PLR0913 - the options of the command
     ] = None,
     flags: Annotated[Path, typer.Option(envvar="EVIDENCE_FLAGS", help="The folder of flag files.")] = Path("flags"),
 ) -> None:
-    """Write a flag file that compares two models, and print the code that publishes its events.
+    """Write a flag file that compares two models or prompts, and print the code that publishes its events.
 
     Without --canary, the A/B test begins now.
     """
@@ -46,10 +49,18 @@ def init(  # noqa: PLR0913 - the options of the command
     control_name, _, candidate_name = map(str.strip, names.partition(","))
     if not control_name or candidate_name in {"", control_name} or "," in candidate_name:
         raise SettingsError("--names needs two different names, such as v1,v2")
-    self_hosted = [] if guardrail else [*filter(looks_self_hosted, (control, candidate))]
+    self_hosted = [] if guardrail or compare == "prompts" else [*filter(looks_self_hosted, (control, candidate))]
     guardrail = guardrail or ("tokens" if self_hosted else "cost")
     starter = StarterFlag(
-        flag, control, candidate, unit, plan, goal=goal, names=(control_name, candidate_name), guardrail=guardrail
+        flag,
+        control,
+        candidate,
+        unit,
+        plan,
+        goal=goal,
+        names=(control_name, candidate_name),
+        guardrail=guardrail,
+        compares=compare,
     )
     try:
         contract = starter.save(flags, datetime.now(UTC))

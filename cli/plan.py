@@ -16,7 +16,7 @@ from contracts.flags import Contract, load_contract
 from contracts.metrics.intervals import SummaryStats
 from contracts.metrics.margins import Margin
 from contracts.text.formatting import amount, count_of, in_unit
-from pipeline.flags.directory import load_contracts
+from pipeline.flags.directory import read_flag_files
 from pipeline.runtime.settings import load
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ def _load_flag(flag: str) -> "tuple[Contract, PlanningInputs]":
     from unit_metrics.tasks.choice import engine_for  # noqa: PLC0415
 
     settings = load()
-    files = load_contracts(settings.flags) if settings.flags.exists() else ()
+    files = read_flag_files(settings.flags).usable_contracts() if settings.flags.exists() else ()
     contract = next((contract for contract in files if contract.flag_key == flag), None)
     try:
         with delayed_progress() as progress:

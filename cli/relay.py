@@ -93,7 +93,11 @@ def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
     with serving_metrics(settings, instance), progress_bar("records") as progress:
         instance.run(progress)
     if not stop.is_set():
-        _report(instance.publisher.tallies, instance.sources, {}, as_json=as_json)
+        try:
+            _report(instance.publisher.tallies, instance.sources, {}, as_json=as_json)
+        finally:
+            if instance.files.errors:  # a job must not go on as if it had all records
+                raise instance.files.errors[0]
 
 
 def _enforce_stop_timeout(stop: threading.Event) -> None:

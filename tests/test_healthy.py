@@ -47,6 +47,8 @@ CATALOGUE = {
     "office hours of a winner": Habits(OFFICE_DAY * 2, split=1, telemetry_rule=DEFAULT_RULE, allowed_pages=1),
     "few large accounts, some of which take a break": Habits([EVEN, Phase(8, control=30), EVEN], accounts=4),
     "daily exports, and a long weekend": Habits([Phase(8 * 24 * 60, 0.02, 0.02)], export_days=[1, 2, 7, 8]),
+    # Several teams
+    "a model flag and a prompt flag share each request": Habits([Phase(8, 40, 40)], has_prompt_flag=True),
     # Forms of events
     "Go's unset event_id": Habits([EVEN], fields={"event_id": 0}),
     "a concert's ID in event_id": Habits([EVEN], fields={"event_id": 117}, accounts=100),
@@ -74,10 +76,10 @@ def test_a_healthy_deployment_is_left_alone(tmp_path, monkeypatch, habits):
     assert len(deployment.pages) <= habits.allowed_pages, deployment.pages
     assert not [record for record in deployment.topics.logs["rollback_signals"][0] if b'"severe"' in record.value]
 
-    readout = deployment.readout()
-    assert readout.proposal not in {"pause", "roll_back"}, readout.reasons
-    rows = readout.metrics if isinstance(readout, FullReadout) else ()
-    assert not [row.name for row in rows if row.verdict in {"unfit", "worse"}]
+    for readout in map(deployment.readout, deployment.book.flags):
+        assert readout.proposal not in {"pause", "roll_back"}, readout.reasons
+        rows = readout.metrics if isinstance(readout, FullReadout) else ()
+        assert not [row.name for row in rows if row.verdict in {"unfit", "worse"}]
 
     deployment.time += 7 * DAY
     deployment.run_worker_once()

@@ -17,6 +17,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from pathlib import PurePath
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
@@ -79,9 +80,7 @@ def changes(
     The step from one release to the next begins a new epoch, but loses nothing. `have_ended` says by flag whether the
     old file's release plan has ended. Where that is unknown, the new file shows it by retiring the loser.
     """
-    # Workers keep using a flag whose file was deleted, so a removed flag breaks nothing.
-    all_changes = [_change_of_whole_flag(contract, "removed") for contract in old if contract.flag_key not in new.flags]
-    all_changes += [_change_of_whole_flag(contract, "added") for contract in new if contract.flag_key not in old.flags]
+    all_changes = [*_changes_of_flag_keys(old, new)]
     for before in old:
         if (after := new.flags.get(before.flag_key)) is not None:
             differences = [*_compare_fields(before, after, now_us)]
@@ -158,11 +157,27 @@ def _after_release(change: ContractChange) -> ContractChange:
     return replace(change, restarts=False, effect="epoch" if change.field == "experiment.key" else change.effect)
 
 
-def _change_of_whole_flag(contract: Contract, action: str) -> ContractChange:
+def _changes_of_flag_keys(old: ContractBook, new: ContractBook) -> Iterator[ContractChange]:
+    """Yield the flags that were removed, renamed or added. A renamed flag keeps its experiment key or its file."""
+    added = {PurePath(contract.file).name: contract for contract in new if contract.flag_key not in old.flags}
+    renamed = set()
+    for before in old:
+        if before.flag_key in new.flags:
+            continue
+        if after := new.experiments.get(before.experiment_key or "") or added.get(PurePath(before.file).name):
+            renamed.add(after)
+            yield _change_of_key(after, "breaking", f"{before.flag_key} became {after.flag_key}")
+        else:  # workers keep using a flag whose file was deleted
+            yield _change_of_key(before, "additive", f"removed: {before.flag_key}")
+
+    for contract in new:
+        if contract.flag_key not in old.flags and contract not in renamed:
+            yield _change_of_key(contract, "additive", f"added: {contract.flag_key}")
+
+
+def _change_of_key(contract: Contract, effect: ChangeEffect, what: str) -> ContractChange:
     line = read_yaml(contract.text, contract.file).line(("flag", "key"))
-    return ContractChange(
-        "additive", contract.flag_key, contract.file, line, "flag.key", f"{action}: {contract.flag_key}"
-    )
+    return ContractChange(effect, contract.flag_key, contract.file, line, "flag.key", what)
 
 
 def _is_live(contract: Contract, now_us: Instant) -> bool:

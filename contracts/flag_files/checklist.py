@@ -73,6 +73,7 @@ RULES: Final[Mapping[str, Severity]] = {
     "cleanup": "error",
     "table": "warning",
     "topics": "error",
+    "subfolder": "note",
 }
 """The severity of each check.
 
@@ -194,13 +195,19 @@ def _check_routes(contract: Contract) -> Iterator[RuleViolation]:
         problem = "have no routes, so a wrong model goes unnoticed; write them as {modelRoute: support_model_a}"
         yield "route-complete", ("flag", "variations"), problem
         return
+
+    # A flag decides what its compared variations name. The other parts of the route may belong to another flag.
+    compared = contract.variations.keys() & {contract.control, *_tested_variations(contract)}
+    decided = {part for name in compared for part in contract.variations[name].parts}
     for name, route in contract.variations.items():
         path = ("flag", "variations", name)
-        missing = [wire for field, wire in ROUTE_DIMENSIONS.items() if getattr(route, field) is None]
-        if "modelRoute" in missing:
-            yield "route", path, "has no modelRoute; add it"
-        elif missing and not isinstance(contract.flag.variations[name], str):  # a string can name only its model
-            yield "route-complete", path, f"has no {' and no '.join(missing)}, so drift goes unnoticed; add it"
+        missing = [wire for part, wire in ROUTE_DIMENSIONS.items() if part in decided - route.parts.keys()]
+        is_model_name = isinstance(contract.flag.variations[name], str)
+        if not route.parts and not route.models:
+            yield "route", path, "names no part of a route; add what the flag decides, such as modelRoute"
+        elif missing and not is_model_name and name in compared:
+            rule = "route" if "modelRoute" in missing else "route-complete"
+            yield rule, path, f"has no {' and no '.join(missing)}, unlike another variation; add it"
         for value in route.parts.values():
             if len(value.split()) > _MAX_WORDS_IN_NAME:
                 yield "prompt", path, "holds a sentence; keep prompts in the service, and name their version here"
@@ -211,7 +218,7 @@ def _check_comparison(contract: Contract) -> Iterator[RuleViolation]:
     target = rollback.default_variation if rollback else None
     route = contract.variations.get(target or "", Route())
     if any(
-        name == target or (route == contract.variations[name] and route.model_route)
+        name == target or (route == contract.variations[name] and _is_named(route))
         for name in _tested_variations(contract)
     ):
         problem = f"{target!r} runs what is being tested; name the control or a fallback"

@@ -21,6 +21,7 @@ from operations.new_flag_file import AS_GOOD_MARGIN, format_flag_file, quality_r
 from pipeline.flags.directory import read_flag_files
 
 Language = Literal["python", "typescript"]
+ComparedPart = Literal["models", "prompts"]
 SpendingGuardrail = Literal["cost", "tokens"]
 
 BROKER_PORT: Final = 19_092
@@ -42,16 +43,16 @@ _COMMENTS: Final = {
 
 _SNIPPETS: Final[dict[Language, str]] = {
     "python": """\
-from evidence_client import Assignment, Evidence, KafkaPublisher
+from evidence_client import Assignment, Evidence, KafkaPublisher$imports
 from openai import OpenAI
 
 evidence = Evidence(KafkaPublisher({"bootstrap.servers": $broker}))
 openai = OpenAI(timeout=30, max_retries=0)  # each retry would wait another 30 s
-models = {$control_name: $control, $candidate_name: $candidate}
+$table = {$control_name: $control, $candidate_name: $candidate}
 
 # For each request. Your feature flag gives the variation: $control_name or $candidate_name.
-with evidence.run(Assignment($flag, unit_id, variation, assignment_unit=$unit)) as run:
-    run.answered(openai.chat.completions.create(model=models[variation], messages=messages))
+with evidence.run(Assignment($flag, unit_id, variation, assignment_unit=$unit$promised)) as run:
+    run.answered(openai.chat.completions.create($arguments))
 run.outcome("task_done", {"solved": True})
 """,
     "typescript": """\
@@ -63,21 +64,35 @@ const kafka = new kafkajs.Kafka({ brokers: [$broker] });
 const producer = kafka.producer({ createPartitioner: kafkajs.Partitioners.DefaultPartitioner });
 const evidence = new Evidence(kafkaPublisher(producer));
 const openai = new OpenAI({ timeout: 30_000, maxRetries: 0 }); // each retry would wait another 30 s
-const models = { $control_name: $control, $candidate_name: $candidate };
+const $table = { $control_name: $control, $candidate_name: $candidate };
 
 // For each request. Your feature flag gives the variation: $control_name or $candidate_name.
-const assignment = { flagKey: $flag, unitId, variation, assignmentUnit: $unit };
+const assignment = { flagKey: $flag, unitId, variation, assignmentUnit: $unit$promised };
 await evidence.run(assignment, (run) =>
-  run.answered(openai.chat.completions.create({ model: models[variation], messages })),
+  run.answered(openai.chat.completions.create({ $arguments })),
 );
 evidence.outcome(assignment, "task_done", { solved: true });
 """,
 }
 
+_SNIPPET_PARTS: Final[Mapping[tuple[Language, ComparedPart], Mapping[str, str]]] = {
+    ("python", "models"): {"arguments": "model=models[variation], messages=messages"},
+    ("typescript", "models"): {"arguments": "model: models[variation], messages"},
+    ("python", "prompts"): {
+        "imports": ", Route",
+        "promised": ", promised=Route(prompt_version=prompts[variation])",
+        "arguments": "model=model, messages=messages_for(prompts[variation])",
+    },
+    ("typescript", "prompts"): {
+        "promised": ", promised: { promptVersion: prompts[variation] }",
+        "arguments": "model, messages: messagesFor(prompts[variation])",
+    },
+}
+
 
 @dataclass(frozen=True, slots=True)
 class StarterFlag:
-    """A flag that compares two models."""
+    """A flag that compares two models, or two versions of a prompt."""
 
     key: str
     control: str
@@ -90,6 +105,7 @@ class StarterFlag:
     goal: ReleaseGoal = "better"
     names: tuple[str, str] = ("control", "candidate")
     guardrail: SpendingGuardrail = "cost"
+    compares: ComparedPart = "models"
 
     def save(self, directory: Path, now: datetime) -> Contract:
         """Write the flag file. Raises SettingsError if the flag already has a file."""
@@ -107,7 +123,8 @@ class StarterFlag:
         texts["control_name"], texts["candidate_name"] = self.names
         texts["broker"] = f"127.0.0.1:{BROKER_PORT}"
         literals = {name: json.dumps(text, ensure_ascii=False) for name, text in texts.items()}
-        return Template(_SNIPPETS[language]).substitute(literals)
+        code = {"table": self.compares, "imports": "", "promised": "", **_SNIPPET_PARTS[language, self.compares]}
+        return Template(_SNIPPETS[language]).substitute(literals | code)
 
     def _text(self, now: datetime) -> str:
         """Return the YAML of the flag file, with default metrics and rollback rules, and comments that explain them."""
@@ -122,6 +139,10 @@ class StarterFlag:
             "assignment": {"unit": self.unit},
             "rollback": {"defaultVariation": control},
         }
+        if self.compares == "prompts":  # without a model, so that another flag can decide that
+            routes = {control: {"promptVersion": self.control}, candidate: {"promptVersion": self.candidate}}
+            flag |= {"type": "json", "variations": routes}
+
         schedule = {
             "decisionDate": now.date() + TEST_LENGTH,
             "states": [{"state": "ab", "from": f"{now:%Y-%m-%dT%H:%M}:00Z"}],
@@ -133,7 +154,7 @@ class StarterFlag:
         experiment = {
             "key": f"{self.key}_test",
             "owner": "your_team",
-            "cleanup": "Remove the losing model from the code",
+            "cleanup": f"Remove the losing {self.compares.removesuffix('s')} from the code",
             **({} if control == "control" else {"control": control}),
             **({"release": {**self.plan, **goal}} if self.plan else schedule | goal),
             "allocation": {control: 0.5, candidate: 0.5},

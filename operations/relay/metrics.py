@@ -30,6 +30,7 @@ RELAY_METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_relay_lag_seconds": PrometheusMetric(
         "gauge", ("topic", "partition"), "Age of the newest relayed event while records wait; otherwise 0."
     ),
+    "evidence_relay_invalid_source_files": PrometheusMetric("gauge", ("file",), "1 for a source file with an error."),
     "evidence_relay_paused_partitions": PrometheusMetric("gauge", (), "Partitions that wait for the schema registry."),
 }
 
@@ -50,6 +51,9 @@ class RelayMetrics:
             yield "evidence_relay_dead_letters_total", [topic], sum([*tally.dead_letters.values()])
             for kind, count in tally.events.copy().items():
                 yield "evidence_relay_events_total", [topic, kind], count
+
+        for file in self._relay.files.invalid_files:
+            yield "evidence_relay_invalid_source_files", [file], 1
 
         absent = Counter[tuple[str, ...]]()
         for source in {*self._relay.sources.values()}:

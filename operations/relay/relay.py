@@ -77,14 +77,15 @@ class Relay:
     """Relays the source topics until it is stopped. With `stop_at_end`, it stops at their initial end offsets."""
 
     def __init__(self, settings: Settings, stop: threading.Event, *, stop_at_end: bool = False) -> None:
-        """Read the source files, check the topics, and create the consumer. Raises an error if anything is unusable."""
+        """Read the source files, check the topics, and create the consumer. Raises an error if no file is usable."""
         self._settings = settings
         self._stop = stop
         self._stop_at_end = stop_at_end
         self._clock = Clock()
         self._formats = SourceDecoders(settings)
         self._texts = source_texts(settings)
-        self.sources = load_sources(self._texts, settings, self._formats)
+        self.files = load_sources(self._texts, settings, self._formats)
+        self.sources = self.files.usable_sources()
         if not self.sources:
             raise no_sources_error(settings)
 
@@ -302,8 +303,8 @@ class Relay:
         self._is_assigned = True
         self._commit()
 
-        # If a topic's source file is gone, clear the metadata of its offsets, so that workers stop waiting for the
-        # topic.
+        # If a topic's source file is gone or invalid, clear the metadata of its offsets, so that workers stop waiting
+        # for the topic. Otherwise it would delay all flags.
         removed = [commit for commit in commits.values() if commit.metadata and commit.topic not in self.sources]
         self._send_offsets([TopicPartition(commit.topic, commit.partition, commit.offset) for commit in removed])
         log.info("relaying %d partitions of %s", len(assigned), ", ".join(sorted(self.sources)))
@@ -334,7 +335,7 @@ class Relay:
                 log.warning("cannot take over partitions yet: %s", error)
 
     def _reload(self) -> None:
-        """Load the source files if they have changed. If they are invalid, keep the last valid files."""
+        """Load the source files if they have changed. An invalid file keeps its last valid version."""
         if self._stop_at_end:
             return
         try:
@@ -342,10 +343,15 @@ class Relay:
             if str(texts) == str(self._texts):  # an unreadable file is an error object, which has no equality
                 return
             self._texts = texts
-            sources = load_sources(texts, self._settings, self._formats)
+            self.files = load_sources(texts, self._settings, self._formats)
         except EvidenceError as error:
             log.error("%s; the last valid source files stay in use", safe_text(str(error)))  # noqa: TRY400
             return
+
+        for problem in self.files.errors:
+            log.error("%s; its last valid version, if any, stays in use", safe_text(str(problem)))
+        kept = {topic: source for topic, source in self.sources.items() if source.file in self.files.invalid_files}
+        sources = kept | self.files.by_topic
         if not sources:
             log.error("%s has no source files; the last valid source files stay in use", self._settings.sources)
             return

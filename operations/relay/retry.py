@@ -36,7 +36,7 @@ class RelayRetry:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self.sources = load_sources(source_texts(settings), settings, SourceDecoders(settings))
+        self.sources = load_sources(source_texts(settings), settings, SourceDecoders(settings)).usable_sources()
         if not self.sources:
             raise no_sources_error(settings)
         topic_offsets(settings)  # raises if one of our own topics is missing

@@ -1,11 +1,13 @@
 """Reads the source files of a directory, and turns a source's Kafka records into events."""
 
+import logging
 from collections import ChainMap
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from confluent_kafka import Message
 
-from contracts.errors import SettingsError
+from contracts.errors import EvidenceError, SettingsError
+from contracts.text.one_line import safe_text
 from operations.relay.formats import SourceDecoders, printable
 from operations.relay.framing import UnreadableRecord
 from operations.source_files.fields import SourceFile, Texts, check_sources
@@ -13,6 +15,8 @@ from operations.source_files.mapping import MappedRecord, SourceMapping
 from operations.source_files.record_paths import Fields
 from pipeline.flags.directory import read_flag_texts
 from pipeline.runtime.settings import Settings
+
+log = logging.getLogger(__name__)
 
 _NOTHING: Final = MappedRecord([], None)
 _MAX_TOPIC_LENGTH: Final = 180  # topic names are cut to this length in event IDs, which are limited to 256 characters
@@ -96,13 +100,32 @@ def source_texts(settings: Settings) -> Texts:
     return read_flag_texts([settings.sources], may_be_empty=True) if settings.sources.exists() else {}
 
 
-def load_sources(texts: Texts, settings: Settings, formats: SourceDecoders) -> dict[str, RelaySource]:
-    """Return the sources by topic. Raises the first ContractError, or SettingsError."""
-    definitions, errors = check_sources(texts, settings.topics)
-    if errors:
-        raise errors[0]
-    sources = [RelaySource(file, definition, formats) for file, definition in definitions.items()]
-    return {topic: source for source in sources for topic in source.definition.topics}
+class LoadedSources(NamedTuple):
+    """The source files of a directory. An invalid file does not prevent the use of the others."""
+
+    by_topic: dict[str, RelaySource]
+    invalid_files: set[str]
+    errors: list[EvidenceError]
+
+    def usable_sources(self) -> dict[str, RelaySource]:
+        """Return the sources by topic, and log what is wrong with other files. Raises that if no file is valid."""
+        if self.errors and not self.by_topic:
+            raise self.errors[0]
+        for error in self.errors:
+            log.error("%s; its records wait in their topic", safe_text(str(error)))
+        return self.by_topic
+
+
+def load_sources(texts: Texts, settings: Settings, formats: SourceDecoders) -> LoadedSources:
+    definitions, contract_errors = check_sources(texts, settings.topics)
+    errors: list[EvidenceError] = [*contract_errors]
+    by_topic: dict[str, RelaySource] = {}
+    for file, definition in definitions.items():
+        try:
+            by_topic |= dict.fromkeys(definition.topics, RelaySource(file, definition, formats))
+        except SettingsError as error:
+            errors.append(error)
+    return LoadedSources(by_topic, texts.keys() - {source.file for source in by_topic.values()}, errors)
 
 
 def no_sources_error(settings: Settings) -> SettingsError:

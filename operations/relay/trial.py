@@ -93,7 +93,10 @@ class SourceTrial:
 def try_sources(settings: Settings, count: int, topics: Sequence[str]) -> list[SourceTrial]:
     """Try the newest `count` records of these topics; by default, of all topics that have a source file."""
     formats = SourceDecoders(settings)
-    sources = load_sources(source_texts(settings), settings, formats)
+    sources, _, errors = load_sources(source_texts(settings), settings, formats)
+    tries_only_valid_files = topics and sources.keys() >= {*topics}
+    if errors and not tries_only_valid_files:
+        raise errors[0]
     if not sources and not topics:
         raise no_sources_error(settings)
     try:

@@ -22,7 +22,7 @@ from readout.observe.data_quality.dead_letters import count_relay_letters
 from readout.show.web.dead_letters import dead_letters_page
 from readout.show.web.manual import manual_page, manual_pages
 from readout.show.web.model_health import health_section
-from readout.show.web.overview import FlagRow, by_urgency, overview_page, summarize, with_dead_letters
+from readout.show.web.overview import FlagRow, by_urgency, overview_page, owned_by, summarize, with_dead_letters
 from readout.show.web.pipeline import pipeline_page
 from readout.show.web.right_now import pending_page, replace_right_now, right_now_section
 from readout.show.web.signals import incident_page, incidents_page
@@ -73,21 +73,21 @@ class SiteRoutes:
         app.middlewares.extend([self._warn_of_pipeline_problem, self._explain_errors])
 
     async def _overview(self, request: web.Request) -> web.Response:
-        """Serve the list of all flags, or the page of one unit if the query has `?unit=ID`."""
+        """Serve the list of all flags, those of `?owner=NAME`, or the page of `?unit=ID`."""
         if unit_id := request.query.get("unit", "").strip():
             render_page = partial(render_unit, self._site.settings, unit_id, in_full="full" in request.query)
             return _html_response(await self._site.look_up(render_page))
         rows, letters = await self._overview_rows()
-        page = overview_page(rows, datetime.now(UTC), letters)
+        page = overview_page(rows, datetime.now(UTC), letters, request.query.get("owner", ""))
         return self._live_html(page, self._site.catalog.age)
 
-    async def _overview_json(self, _: web.Request) -> web.Response:
+    async def _overview_json(self, request: web.Request) -> web.Response:
         """Serve the overview as JSON: a row for each flag, and the number of dead letters without a known flag."""
         rows, letters = await self._overview_rows()
         catalog = self._site.catalog
         overview = {
             "as_of": catalog.computed_at,
-            "flags": rows,
+            "flags": owned_by(rows, request.query.get("owner", "")),
             "dead_letters_without_flag": letters,
             "pipeline_problem": self._site.health().problem,
         }
@@ -99,6 +99,8 @@ class SiteRoutes:
         catalog = await self._site.current_catalog()
         health = self._site.health()
         rows = [_overview_row(entry, health.guard_of(entry.flag_key)) for entry in entries]
+        owners = {flag_key: contract.owner for flag_key, contract in catalog.contracts.items()}
+        rows = [replace(row, owner=owners.get(row.flag_key)) for row in rows]  # a readout may be pending or older
         rows = by_urgency(rows, catalog.statuses, Clock().now())
 
         letters = await if_ready(self._site.dead_letters())

@@ -201,10 +201,14 @@ def read_source_file(text: str, file: str) -> tuple[SourceFile | None, list[Cont
 
 
 def check_sources(texts: Texts, own_topics: Iterable[str]) -> tuple[dict[str, SourceFile], list[ContractError]]:
-    """Return the valid source files by name, and all errors of the other files."""
-    definitions = {}
+    """Return the valid source files by name, and the errors.
+
+    Of two files with the same topic, neither is valid: the wrong one would skip the records of the other.
+    """
+    definitions: dict[str, SourceFile] = {}
     errors = []
     taken = dict.fromkeys(own_topics, "is a topic that the relay writes to; name the other system's topic")
+    contested = set()
     for file, text in texts.items():
         if isinstance(text, ContractError):
             errors.append(text)
@@ -216,9 +220,11 @@ def check_sources(texts: Texts, own_topics: Iterable[str]) -> tuple[dict[str, So
         for topic in definition.topics:
             if topic in taken:
                 errors.append(read_yaml(text, file).error(["topic"], f"{topic} {taken[topic]}"))
+                contested.add(topic)
             taken.setdefault(topic, f"is in {file} too; put all its events into one file")
-        definitions[file] = definition
-    return definitions, errors
+        if not invalid:
+            definitions[file] = definition
+    return {file: source for file, source in definitions.items() if contested.isdisjoint(source.topics)}, errors
 
 
 def _errors(yaml: YamlFile, invalid: ValidationError) -> list[ContractError]:

@@ -94,7 +94,10 @@ def truncated_partitions(
 
 
 def _check_retention(settings: Settings, contracts: Iterable[Contract]) -> None:
-    if problem := settings.retention_problem(contracts):
+    """Raise SettingsError if the retention is too short for every flag. Then the setting is wrong, and not one file."""
+    contracts = [*contracts]
+    suits_any = any(not settings.retention_problem([contract]) for contract in contracts)
+    if not suits_any and (problem := settings.retention_problem(contracts)):
         raise SettingsError(problem)
 
 

@@ -7,7 +7,7 @@ import logging
 import os
 import stat
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
@@ -26,6 +26,9 @@ _SUFFIXES: Final = (".yaml", ".yml")
 FlagOrigins = Mapping[str, tuple[str, str | None]]
 """By flag key: the name of the file that the flag comes from, and its experiment key."""
 
+RetentionCheck = Callable[[Iterable[Contract]], str | None]
+"""See `Settings.retention_problem`."""
+
 
 @dataclass(frozen=True, slots=True)
 class FlagFiles:
@@ -43,6 +46,17 @@ class FlagFiles:
         for error in self.errors:
             log.warning("%s; this file is left out", error)
         return self.contracts
+
+    def within_retention(self, retention_problem: RetentionCheck) -> "FlagFiles":
+        """Return the same files, where a file is invalid if its fact window outlasts the retention of the lake."""
+        valid = []
+        errors = [*self.errors]
+        for contract in self.contracts:
+            if problem := retention_problem([contract]):
+                errors.append(ContractError(contract.file, 0, "experiment.factWindow", problem))
+            else:
+                valid.append(contract)
+        return FlagFiles(ContractBook(valid), errors)
 
 
 def read_flag_files(directory: Path, sources: FlagOrigins = MappingProxyType({})) -> FlagFiles:
@@ -100,9 +114,9 @@ def read_flag_texts(paths: Sequence[Path], *, may_be_empty: bool = False) -> dic
     """
     files = dict.fromkeys(file for path in paths for file in _list_files(path))
     if not files and not may_be_empty:
-        raise SettingsError(
-            f"{', '.join(map(str, paths))}: no flag file (*.yaml) found; add one, or name another directory"
-        )
+        has_nested = any(map(find_nested_files, paths))
+        fix = "subfolders are not read, so move their files up" if has_nested else "add one, or name another directory"
+        raise SettingsError(f"{', '.join(map(str, paths))}: no flag file (*.yaml) found; {fix}")
     return {str(file): _read_text(file) for file in files}
 
 
@@ -113,6 +127,16 @@ def load_contracts(path: Path, *, may_be_empty: bool = False) -> ContractBook:
         if isinstance(text, ContractError):
             raise text
     return read_contracts({file: text for file, text in texts.items() if isinstance(text, str)})
+
+
+def find_nested_files(directory: Path) -> list[Path]:
+    """Return the YAML files in subfolders, which nothing reads. Hidden folders, as in a ConfigMap, are left out."""
+    nested = []
+    for folder, subfolders, names in os.walk(directory):
+        subfolders[:] = [name for name in subfolders if not name.startswith(".")]
+        if Path(folder) != directory:
+            nested += [Path(folder, name) for name in names if name.lower().endswith(_SUFFIXES)]
+    return sorted(nested)
 
 
 def _list_files(path: Path) -> list[Path]:

@@ -21,7 +21,7 @@ from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import Contract, ContractBook
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.times import format_time, to_microseconds
-from pipeline.flags.directory import FlagFiles, FlagOrigins, read_flag_files
+from pipeline.flags.directory import FlagFiles, FlagOrigins, RetentionCheck, read_flag_files
 from sinks.committing.contract_store import ContractRelease, ContractStore
 from sinks.storage import Storage
 
@@ -31,12 +31,19 @@ log = logging.getLogger(__name__)
 class FlagsInUse:
     """Synchronizes this worker's flag files with the lake, and provides the versions that all workers use."""
 
-    def __init__(self, directory: Path, store: ContractStore, clock: Callable[[], Instant]) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        store: ContractStore,
+        clock: Callable[[], Instant],
+        retention_problem: RetentionCheck = lambda _: None,
+    ) -> None:
         """Read the directory, not the lake. Raises SettingsError if it has no file."""
         self._directory = directory
         self._store = store
         self._clock = clock
-        self._local_files = read_flag_files(directory)
+        self._retention_problem = retention_problem
+        self._local_files = read_flag_files(directory).within_retention(retention_problem)
         self._book = ContractBook()
         self._in_use: Mapping[str, tuple[ContractRelease, str | None]] = {}
         """By flag key: the release in use, and the version of the local file."""
@@ -81,7 +88,8 @@ class FlagsInUse:
         problems = list[str]()
         local_versions: Collection[str] = ()
         try:
-            self._local_files = read_flag_files(self._directory, _sources(self._store, _latest_releases(releases)))
+            files = read_flag_files(self._directory, _sources(self._store, _latest_releases(releases)))
+            self._local_files = files.within_retention(self._retention_problem)
             local_versions = self._local_files.contracts.versions
         except SettingsError as error:
             problems.append(f"{error}; the previous flag files stay in use")

@@ -272,7 +272,7 @@ class Settings(BaseModel):
             ):
                 return (
                     f"{PREFIX}{name.upper()} is too short for the flag {longest.flag_key}: rows would be deleted "
-                    f"before its fact windows have closed; set at least {-(-needed // DAY)}d"
+                    f"before its fact windows have closed; shorten them, or set at least {-(-needed // DAY)}d"
                 )
         return None
 

@@ -96,8 +96,6 @@ class Upkeep:
     async def _reload_flags(self) -> None:
         book = await asyncio.to_thread(self.flags.reload)
         if book is not None:
-            if problem := self.settings.retention_problem(book):
-                log.error("%s", problem)
             self.on_contracts(book)
             await asyncio.to_thread(self.retention.check)
 

@@ -111,10 +111,9 @@ def test_facts_keep_all_attributes_if_none_are_listed() -> None:
     assert [change.effect for change in diff(without, EXAMPLE)] == ["breaking"]
 
 
-def test_renaming_a_flag_is_a_removal_and_an_addition() -> None:
-    added, removed = diff(EXAMPLE, edited(("key: support_answer_model_route\n", "key: other\n")))
-    assert (added.effect, added.flag_key, added.file, added.line) == ("additive", "other", "new.yaml", 3)
-    assert (removed.effect, removed.file, removed.line) == ("additive", "old.yaml", 3)
+def test_renaming_a_flag_is_breaking() -> None:
+    [renamed] = diff(EXAMPLE, edited(("key: support_answer_model_route\n", "key: other\n")))
+    assert (renamed.effect, renamed.what) == ("breaking", "support_answer_model_route became other")
 
 
 @pytest.mark.parametrize(

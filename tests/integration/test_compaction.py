@@ -7,6 +7,7 @@ import pytest
 
 from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from tests.support.deployment.deployment import Deployment, exposure, pair
+from tests.support.pipeline.lab import FLAG
 
 
 def test_a_worker_merges_the_files_of_a_past_day(
@@ -45,3 +46,22 @@ def test_a_worker_warns_before_it_deletes_the_units_of_a_test(embedded: str, dep
     without_setting = deployment.with_settings(keep_facts=None)
     assert "EVIDENCE_KEEP_FACTS=" in without_setting.evidence("doctor", "--json").stdout
     assert "EVIDENCE_KEEP_FACTS=" in without_setting.evidence("status").stdout
+
+
+def test_a_flag_that_outlasts_the_retention_stops_no_worker(embedded: str, deploy: Callable[..., Deployment]) -> None:
+    deployment = deploy(embedded, partitions=1)
+    file = deployment.settings.flags / "billing.yaml"
+    billing = FLAG.replace("route", "billing")
+    file.write_text(billing.replace("24h", "90d"))
+    deployment.publish([*pair("u", 0), exposure("v", 100)])
+    deployment.read_to_end()
+
+    short = deployment.with_settings(keep_facts="9d")
+    file.unlink()
+    short.read_to_end()
+    assert deployment.facts(), "the lake still has the flag, so retention is paused"
+
+    file.write_text(billing)
+    file.with_name("new.yaml").write_text(FLAG.replace("route", "new").replace("24h", "90d"))
+    short.read_to_end()
+    assert not deployment.facts(), "a new file with such a window is invalid, and cannot pause retention"

@@ -151,6 +151,22 @@ def test_relays_share_partitions_and_reload_changed_source_files(relayed, caplog
     assert len(relayed.read(relayed.settings.outcomes_topic)) == 51
 
 
+def test_an_invalid_source_file_fails_alone_and_its_records_wait(relayed):
+    misspelt = CALLS.replace("fields", "feilds")
+    support, billing = relayed.source("support", CALLS), relayed.source("billing", misspelt)
+    relayed.publish(billing, [call(0)])
+    relayed.publish(support, [call(1)])
+    with relayed.relaying() as relay:
+        until(lambda: relayed.units() == {"u1"})
+        assert relay.files.invalid_files == {str(relayed.settings.sources / "billing.yaml")}
+
+        relayed.source("support", misspelt)  # its last valid version stays in use
+        relayed.source("billing", CALLS)
+        until(lambda: "u0" in relayed.units())
+        relayed.publish(support, [call(2)])
+        until(lambda: "u2" in relayed.units())
+
+
 def expose_now(deployment):
     producer = deployment.producer()
     event = {"event": "called", "flagKey": "route", "assignmentUnit": "user", "variation": "control"}

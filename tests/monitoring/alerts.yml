@@ -275,37 +275,69 @@ tests:
       - {series: 'evidence_misplaced_total{instance="a",partitioner="crc32"}', values: 0x5 1x20}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceWrongPartitioner",alertstate="firing"}', eval_time: 10m}]
 
+  - name: EvidenceRecordsRefused judges each flag, and names the last owner that any worker has reported
+    interval: 1m
+    input_series:
+      - {series: 'evidence_records_total{topic="outcomes"}', values: 0+100000x30}
+      - {series: 'evidence_events_total{flag_key="large"}', values: 0+99000x30}
+      - {series: 'evidence_events_total{flag_key="small"}', values: 0x30}
+      - {series: 'evidence_events_total{flag_key="tiny"}', values: 0+1x30}
+      - {series: 'evidence_dead_letters_total{flag_key="large",reason="schema_violation"}', values: 0+3x30}
+      - {series: 'evidence_dead_letters_total{flag_key="small",reason="schema_violation"}', values: 0+3x30}
+      - {series: 'evidence_dead_letters_total{flag_key="tiny",reason="schema_violation"}', values: 0x10 4x20}
+      - {series: 'evidence_dead_letters_total{flag_key="other",reason="unknown_flag"}', values: 0+3x30}
+      - {series: 'evidence_flag_owner_timestamp_seconds{flag_key="small",owner="former"}', values: 1 2 stale}
+      - {series: 'evidence_flag_owner_timestamp_seconds{flag_key="small",owner="search"}', values: _ _ 3 4 stale}
+      - {series: 'evidence_flag_owner_timestamp_seconds{flag_key="large",owner="support"}', values: 1+1x30}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceRecordsRefused",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceRecordsRefused",alertstate="firing",flag_key="small",owner="search",reason="schema_violation",severity="page"}', value: 1}]
+
+  - name: EvidenceSourceFileInvalid fires until the file is corrected
+    interval: 1m
+    input_series: [{series: 'evidence_relay_invalid_source_files{instance="a",file="billing.yaml"}', values: 1x7 stale}]
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="EvidenceSourceFileInvalid",alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceSourceFileInvalid",alertstate="firing",file="billing.yaml",severity="page"}', value: 1}]
+      - {expr: 'ALERTS{alertname="EvidenceSourceFileInvalid",alertstate="firing"}', eval_time: 9m}
+
   - name: EvidenceRecordsLate fires
     interval: 1m
     input_series:
-      - {series: 'evidence_records_total{instance="a",topic="outcomes"}', values: 0+100x60}
-      - {series: 'evidence_unjoined_total{instance="a",reason="late"}', values: 0+2x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="large"}', values: 0+100000x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 0+100x60}
+      - {series: 'evidence_dead_letters_total{instance="a",flag_key="route",reason="late"}', values: 0+2x60}
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceRecordsLate",alertstate="firing"}'
         eval_time: 40m
-        exp_samples: [{labels: 'ALERTS{alertname="EvidenceRecordsLate",alertstate="firing",severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceRecordsLate",alertstate="firing",flag_key="route",severity="ticket"}', value: 1}]
   - name: EvidenceRecordsLate keeps quiet at one in a thousand, and for duplicates
     interval: 1m
     input_series:
-      - {series: 'evidence_records_total{instance="a",topic="outcomes"}', values: 0+1000x60}
-      - {series: 'evidence_unjoined_total{instance="a",reason="late"}', values: 0+1x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="large"}', values: 0+100000x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 0+1000x60}
+      - {series: 'evidence_dead_letters_total{instance="a",flag_key="route",reason="late"}', values: 0+1x60}
       - {series: 'evidence_unjoined_total{instance="a",reason="duplicate"}', values: 0+100x60}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceRecordsLate",alertstate="firing"}', eval_time: 40m}]
 
   - name: EvidenceExposuresMissing fires
     interval: 1m
     input_series:
-      - {series: 'evidence_records_total{instance="a",topic="outcomes"}', values: 0+100x60}
-      - {series: 'evidence_dead_letters_total{instance="a",reason="no_exposure"}', values: 0+8x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="large"}', values: 0+100000x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 0+100x60}
+      - {series: 'evidence_dead_letters_total{instance="a",flag_key="route",reason="no_exposure"}', values: 0+8x60}
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing"}'
         eval_time: 40m
-        exp_samples: [{labels: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing",severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing",flag_key="route",severity="ticket"}', value: 1}]
   - name: EvidenceExposuresMissing keeps quiet at one in a hundred
     interval: 1m
     input_series:
-      - {series: 'evidence_records_total{instance="a",topic="outcomes"}', values: 0+100x60}
-      - {series: 'evidence_dead_letters_total{instance="a",reason="no_exposure"}', values: 0+1x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="large"}', values: 0+100000x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 0+100x60}
+      - {series: 'evidence_dead_letters_total{instance="a",flag_key="route",reason="no_exposure"}', values: 0+1x60}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing"}', eval_time: 40m}]
 
   - name: EvidenceFactsDoubtful fires

@@ -69,6 +69,11 @@ def test_alerts_use_existing_metrics() -> None:
     assert used <= METRICS.keys() | RELAY_METRICS.keys() | RESPONDER_METRICS.keys()
 
 
+def test_each_alert_about_a_flag_has_its_owner() -> None:
+    for alert, rule in RULES.items():
+        assert ("owner" in rule["labels"]) == ("flag_key" in rule["annotations"]["summary"]), alert
+
+
 def test_each_alert_has_a_severity() -> None:
     assert {rule["labels"]["severity"] for rule in RULES.values()} == {"page", "ticket"}
 

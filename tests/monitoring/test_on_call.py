@@ -24,6 +24,7 @@ OUTAGES = {
     "a dead relay": [("Unguarded", {"link": "relay"}), ("RelayBehind", {})],
     "a dead responder": [("Unguarded", {"link": "responder"}), ("ResponderDown", {})],
     "a provider": [("RollbackSignal", CONTROL), ("ExcludedUsersFailing", CONTROL | {"segment": "plan=pro"})],
+    "a bad deploy": [("RecordsRefused", FLAG), ("RecordsRefused", {"flag_key": "prompt"})],
     "a silent variation": [("VariationSilent", FLAG), ("RecordsRefused", FLAG), ("AllTopicsSilent", {})],
 }
 NEW_NEEDS = [
@@ -55,7 +56,10 @@ def on_call(tmp_path_factory):
 def post(url, alerts, **fields):
     """Send alerts as Prometheus does, and return the groups of those that are neither resolved nor inhibited."""
     names = [(f"Evidence{name}", labels) for name, labels in alerts]
-    body = [{"labels": {"alertname": name, **RULES[name]["labels"], **labels}, **fields} for name, labels in names]
+    body = [
+        {"labels": {"alertname": name, "severity": RULES[name]["labels"]["severity"], **labels}, **fields}
+        for name, labels in names
+    ]
     request = urllib.request.Request(url, json.dumps(body).encode(), {"Content-Type": "application/json"})  # noqa: S310
     urllib.request.urlopen(request, timeout=60).close()  # noqa: S310 - our own server
     with urllib.request.urlopen(f"{url}/groups?inhibited=false", timeout=60) as answer:  # noqa: S310
@@ -90,6 +94,25 @@ def test_a_new_need_pages_while_another_page_is_open(on_call, alerts):
     post(url, alerts, endsAt=datetime.now(UTC).isoformat())
     until(lambda: len(pager.history) == 4, what="the resolutions")
     assert pager.history == ["urgent", "urgent", "resolved", "resolved"]
+
+
+@pytest.mark.parametrize(
+    ("name", "owner", "receiver"),
+    [
+        ("RollbackFailed", "example_team", "example-team-page"),
+        ("RecordsRefused", "example_team", "example-team-page"),
+        ("RecordsLate", "example_team", "example-team-ticket"),
+        ("RulesBehind", "example_team", "evidence-page"),
+        ("RollbackFailed", "another_team", "evidence-page"),
+    ],
+)
+def test_a_team_with_a_route_gets_the_alerts_about_its_flags(tmp_path, name, owner, receiver):
+    try:
+        with alertmanager(tmp_path, yaml.safe_load(ROUTES)) as url:
+            until(lambda: post(url, [(name, FLAG | {"owner": owner})]), what="the group")
+            assert [group["receiver"]["name"] for group in post(url, [])] == [receiver]
+    except PrometheusMissing as absent:
+        missing(str(absent))
 
 
 def test_the_routes_name_existing_alerts():

@@ -11,7 +11,6 @@ from itertools import count
 
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import KafkaUnavailable, StorageUnavailable
-from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
 from contracts.times import format_time, to_datetime
 from operations import status
@@ -84,7 +83,7 @@ class SimulatedWorker:
     def __init__(self, world, *, reports_rules=True):
         self._world, self._reports_rules = world, reports_rules
         storage, rules_storage = world.storage_of("worker"), world.storage_of("worker", "rules")
-        book = ContractBook([world.contract])
+        book = world.book
         self._writer = LocalWorker(storage, world.settings, world.now, world.new_id, first=new_partition())
         self._writer.use(book)
         self._writer.partition.resume_idle(self._writer.base, world.time, world.time)
@@ -187,7 +186,8 @@ class GuardedDeployment:
         self.worker, self.responder = SimulatedWorker(self), self.new_responder()
 
     def _load_flag_file(self):
-        [self.contract] = FlagsInUse(self.settings.flags, ContractStore(self.storage), self.now).read()
+        self.book = FlagsInUse(self.settings.flags, ContractStore(self.storage), self.now).read()
+        self.contract = self.book.flags[self.flag.key]
 
     def now(self):
         return self.time
@@ -258,8 +258,8 @@ class GuardedDeployment:
     def status(self):
         return status.read_status(self.settings, self.time)
 
-    def readout(self):
-        return readout(observe(self.settings.lake, self.flag.key, to_datetime(self.time)))
+    def readout(self, flag_key=None):
+        return readout(observe(self.settings.lake, flag_key or self.flag.key, to_datetime(self.time)))
 
     def late_links(self):
         """Return the links that the responder's metric names."""

@@ -8,7 +8,8 @@ from random import Random
 import yaml
 
 from contracts.durations import DAY, HOUR, MINUTE, SECOND
-from contracts.times import format_time
+from contracts.times import format_time, to_datetime
+from operations.dev.starter import StarterFlag
 from tests.support.guarded_deployment import GuardedDeployment, SimulatedWorker
 from unit_metrics.views import connect
 
@@ -44,6 +45,8 @@ class Habits:
     """The outcomes `shop` of a user who buys or does not, and the guardrail metric that reads them."""
     export_days: Sequence[int] = ()
     """If given, events are published only on these days, and a worker runs twice a day, without a responder."""
+    has_prompt_flag: bool = False
+    """Whether each request is also under another team's flag, which tests two prompts."""
     allowed_pages: int = 0
     """The false alarms that the manual states."""
 
@@ -55,6 +58,10 @@ class HealthyDeployment(GuardedDeployment):
         self._habits, self._random, self._waiting = habits, Random(1), []  # noqa: S311
         options = {"reads_split": habits.reads_split, "telemetry_rule": habits.telemetry_rule}
         super().__init__(folder, monkeypatch, share=habits.split, **options)
+        if habits.has_prompt_flag:
+            StarterFlag("prompt", "p1", "p2", compares="prompts").save(self.settings.flags, to_datetime(self.time))
+            super()._load_flag_file()
+            self.worker = SimulatedWorker(self)
 
     def play(self):
         start = self.time
@@ -133,8 +140,16 @@ class HealthyDeployment(GuardedDeployment):
         for time, variation in sorted(requests):
             unit = f"{variation} {self._random.randrange(self._habits.accounts)}"
             common = {"flagKey": self.flag.key, "unitId": unit, "variation": variation, **self._habits.fields}
+            copies = self._with_prompt_flag(common) if self._habits.has_prompt_flag else [common]
             for order, (topic, fields) in enumerate(self._request(variation)):
-                yield time, topic, fields | common | {"timestamp": format_time(time + order * 1_000)}
+                shared_id = {"eventId": f"{time}-{order}"} if self._habits.has_prompt_flag else {}
+                for copy in copies:
+                    yield time, topic, fields | copy | shared_id | {"timestamp": format_time(time + order * 1_000)}
+
+    def _with_prompt_flag(self, common):
+        variation, prompt = self._random.choice([("control", "p1"), ("candidate", "p2")])
+        common = common | {"promptVersion": prompt}
+        return [common, common | {"flagKey": "prompt", "variation": variation}]
 
     def _request(self, variation):
         random = self._random

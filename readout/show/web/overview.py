@@ -160,6 +160,22 @@ def by_urgency(rows: Iterable[FlagRow], statuses: Iterable[IncidentStatus], now:
     return sorted(rows, key=rank)
 
 
-def overview_page(rows: Sequence[FlagRow], now: datetime, letters_without_flag: int | None = None) -> str:
-    """Return the overview. `letters_without_flag` counts the dead letters that belong to no listed flag."""
-    return render("overview.html", "./", rows=rows, now=now, letters_without_flag=letters_without_flag)
+def owned_by(rows: Iterable[FlagRow], owner: str) -> list[FlagRow]:
+    """Return the rows of an owner's flags; all rows if `owner` is empty."""
+    return [row for row in rows if not owner or row.owner == owner]
+
+
+def overview_page(
+    rows: Sequence[FlagRow], now: datetime, letters_without_flag: int | None = None, owner: str = ""
+) -> str:
+    """Return the overview. `letters_without_flag` counts the dead letters that belong to no known flag."""
+    owners = sorted({row.owner for row in rows if row.owner})
+    return render(
+        "overview.html",
+        "./",
+        rows=owned_by(rows, owner),
+        owner=owner,
+        owners=owners,
+        now=now,
+        letters_without_flag=letters_without_flag,
+    )

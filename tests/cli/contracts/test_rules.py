@@ -149,7 +149,7 @@ def test_a_typo_in_any_line_does_not_crash_the_check() -> None:
 
 
 def test_every_rule_has_a_test() -> None:
-    assert {rule for rule, _ in BROKEN} == set(RULES) - {"table", "topics"}
+    assert {rule for rule, _ in BROKEN} == set(RULES) - {"table", "topics", "subfolder"}
 
 
 @pytest.mark.parametrize(

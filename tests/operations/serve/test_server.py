@@ -116,6 +116,18 @@ def test_links_keep_the_experiment_under_a_path_prefix(lake: Path) -> None:
         assert get(address.removesuffix("tools/evidence/")).status == 404
 
 
+def test_the_overview_can_show_one_owners_flags(lake: Path) -> None:
+    text = 'flag: {key: rank, type: string, owner: "R&D <b>", variations: {control: a}}'
+    ContractStore(LocalStorage(lake)).save(load_contract(text, "rank.yaml"))
+    query = "?owner=R%26D%20%3Cb%3E"
+    with served(lake) as address:
+        assert [row["flag_key"] for row in json.loads(get(f"{address}api/overview{query}").text)["flags"]] == ["rank"]
+        page = get(address + query).text
+        assert "No flag has this owner." in get(address + "?owner=nobody").text
+    assert f'href="./{query}" aria-current="page">R&amp;D &lt;b&gt;<' in page
+    assert 'href="./answers"' not in page
+
+
 def test_a_flag_key_is_escaped_in_pages(lake: Path) -> None:
     text = FLAG.replace("key: answers\n", 'key: "a/<b>{?#"\n')
     ContractStore(LocalStorage(lake)).save(load_contract(text, "odd.yaml"))

@@ -175,6 +175,7 @@ def test_counters_accumulate_increments() -> None:
     [
         pytest.param("route", "candidate", "route|candidate", id="known"),
         pytest.param("route", "canddiate", "route|other", id="unknown variation"),
+        pytest.param("route_test", "candidate", "route|candidate", id="experiment"),
         pytest.param("rout", "candidate", "other|other", id="unknown flag"),
         pytest.param(None, None, "other|other", id="no flag"),
     ],
@@ -182,11 +183,17 @@ def test_counters_accumulate_increments() -> None:
 def test_dead_letters_have_only_labels_from_flag_files(flag: str | None, variation: str | None, labels: str) -> None:
     """Each label value costs memory, and a record may name any flag."""
     registry = metrics()
-    names = {"evidence.dlq.flag": flag, "evidence.dlq.variation": variation, "evidence.dlq.reason": "late"}
+    names = {"evidence.dlq.flag": flag, "evidence.dlq.variation": variation, "evidence.dlq.reason": "too_large"}
     registry.record_dead_letter([(name, value.encode()) for name, value in names.items() if value])
-    assert {name: value for name, value in samples(registry).items() if "dead_letters" in name} == {
-        f"evidence_dead_letters_total|{labels}|late": 1
+    assert {name: value for name, value in samples(registry).items() if "too_large" in name} == {
+        f"evidence_dead_letters_total|{labels}|too_large": 1
     }
+
+
+def test_a_flag_has_its_owner_and_its_counters_before_its_first_record() -> None:
+    found = samples(metrics())
+    assert found["evidence_flag_owner_timestamp_seconds|route|ai_platform"] > 0
+    assert found["evidence_events_total|route"] == found["evidence_dead_letters_total|route|control|late"] == 0
 
 
 def _publish_facts(lab: Lab, registry: WorkerMetrics) -> None:

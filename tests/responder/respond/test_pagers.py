@@ -6,6 +6,9 @@ import pytest
 
 from responder.notifications import notifier
 from responder.notifications.notifier import Notification, Notifier
+from responder.notifications.outbox import Outbox
+from tests.support.flag_services.apis import webhook
+from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pagers import serving_pager
 from tests.support.responder_scene import NO_HEALTHIER, burst
 from tests.support.waiting import until
@@ -79,3 +82,16 @@ def test_deployments_that_share_a_pager_have_their_own_alerts(pager):
     expect(pager, "urgent", "urgent")
     if "@ada" in pager.channel:
         assert [len(alert["responders"]) for alert in pager.open.values()] == [2, 2]
+
+
+def test_the_alert_of_a_renamed_owner_is_resolved_in_their_pager(pager):
+    storage = MemoryStorage()
+    page = Notification("Harm", [], "link", needs_action=True, subject="responses/incidents/route", flag_key="route")
+    with webhook().serving() as chat:
+        old, new = (Notifier([chat.replace("http", "json"), f"{owner}={pager.channel}"]) for owner in ("old", "new"))
+        old.owner_of = lambda _: "old"
+        Outbox(storage, old).send("responses/page", page, 1)
+        until(lambda: pager.open)
+        outbox = Outbox(storage, new)
+        until(lambda: outbox.resolve("responses/incidents", [], 2) or not storage.list("responses/incidents"))
+    assert pager.history == ["urgent", "resolved"]
