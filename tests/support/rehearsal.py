@@ -116,7 +116,6 @@ class Process(ResponderProcess):
         self.tracker.refresh()
         self.update_traffic()
         self.update_readouts()
-        self.refresh_readouts()
         self.conductor.step(self.clock)
         self.rollbacks.step(self.clock)
 
