@@ -2,6 +2,16 @@
 # Links lead to `evidence serve`: set its address as the external label `evidence_url` of Prometheus.
 
 groups:
+  - name: who owns a flag
+    rules:
+      # 1 for each flag, with the owner that workers have last reported, even if they are down. Alerts are joined with it, so it
+      # also has the flags without a known owner. They use `topk`, since a restart of Prometheus may leave a former owner's series.
+      - record: evidence:flag:owner
+        expr: >-
+          group by (flag_key, owner) (topk by (flag_key) (1, last_over_time(evidence_flag_owner_timestamp_seconds[1d])))
+          or on (flag_key) group by (flag_key) ({__name__=~"evidence_.+", flag_key!=""})
+          or on (flag_key) group by (flag_key) (last_over_time(evidence_rollback_signal_timestamp_seconds[1d]))
+
   - name: evidence is stuck
     rules:
       - alert: EvidenceWorkerDown
@@ -107,32 +117,33 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceresponderdown'
 
       - alert: EvidenceRollbackFailed
-        expr: time() - evidence_responder_rollback_failure_timestamp_seconds < 900
+        expr: >-
+          (time() - evidence_responder_rollback_failure_timestamp_seconds < 900)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 1m
         keep_firing_for: 2m # a restart of the responder must not resolve the page
-        labels:
-          severity: page
-          # The owner that workers have last reported, even if they are down. Unlike a join, this loses no alert without an owner.
-          owner: &owner >-
-            {{ range printf "topk(1, last_over_time(evidence_flag_owner_timestamp_seconds{flag_key=%q}[1d]))" $labels.flag_key | query
-            }}{{ .Labels.owner }}{{ end }}
+        labels: {severity: page}
         annotations:
           summary: The rollback of {{ $labels.flag_key }} has failed.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbackfailed'
 
       - alert: EvidenceUnapprovedTraffic
-        expr: max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1
+        expr: >-
+          (max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 1m
         keep_firing_for: 2m
-        labels: {severity: page, owner: *owner}
+        labels: {severity: page}
         annotations:
           summary: More users get the candidate of {{ $labels.flag_key }} than were approved.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunapprovedtraffic'
 
       - alert: EvidenceReleaseStuck
-        expr: max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1
+        expr: >-
+          (max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 1m
-        labels: {severity: ticket, owner: *owner}
+        labels: {severity: ticket}
         annotations:
           summary: The release of {{ $labels.flag_key }} needs a person ({{ $labels.problem }}).
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencereleasestuck'
@@ -148,9 +159,11 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencenotificationsfailing'
 
       - alert: EvidenceFlagAccessFailing
-        expr: evidence_responder_flag_access == 0
+        expr: >-
+          (evidence_responder_flag_access == 0)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 15m
-        labels: {severity: ticket, owner: *owner}
+        labels: {severity: ticket}
         annotations:
           summary: A dry run shows that a rollback of {{ $labels.flag_key }} would fail.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceflagaccessfailing'
@@ -174,19 +187,23 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunguarded'
 
       - alert: EvidenceRulesBehind
-        expr: max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"})
+        expr: >-
+          (max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"}))
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 30s
         keep_firing_for: 2m
-        labels: {severity: page, owner: *owner}
+        labels: {severity: page}
         annotations:
           summary: The rollback rules of {{ $labels.flag_key }} are not evaluated.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerulesbehind'
 
       - alert: EvidenceVariationSilent
-        expr: max by (flag_key) (evidence_responder_late_links{link="service"})
+        expr: >-
+          (max by (flag_key) (evidence_responder_late_links{link="service"}))
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 15s
         keep_firing_for: 2m
-        labels: {severity: page, owner: *owner}
+        labels: {severity: page}
         annotations:
           summary: The exposures of a variation in {{ $labels.flag_key }} have stopped.
           description: >-
@@ -286,19 +303,24 @@ groups:
       - alert: EvidenceRecordsRefused
         expr: >-
           (
-            evidence:refused:rate / on (flag_key) group_left sum by (flag_key) (rate(evidence_events_total[10m]))
-            or evidence:refused:rate / on () group_left sum(rate(evidence_records_total[10m]))
-          ) > 0.001
-          and sum by (flag_key, reason) (increase(evidence_dead_letters_total[1h])) >= 5
+            (
+              evidence:refused:rate / on (flag_key) group_left sum by (flag_key) (rate(evidence_events_total[10m]))
+              or evidence:refused:rate / on () group_left sum(rate(evidence_records_total[10m]))
+            ) > 0.001
+            and sum by (flag_key, reason) (increase(evidence_dead_letters_total[1h])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 2m
-        labels: {severity: page, owner: *owner}
+        labels: {severity: page}
         annotations:
           summary: "Records of the flag {{ $labels.flag_key }} are rejected: {{ $labels.reason }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordsrefused'
 
       - alert: EvidenceMetricWithoutValues
-        expr: max by (flag_key, event, field, type) (evidence_valueless_fields) == 1
-        labels: {severity: page, owner: *owner}
+        expr: >-
+          (max by (flag_key, event, field, type) (evidence_valueless_fields) == 1)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+        labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }} gets no values: {{ $labels.field }} in {{ $labels.event }} is {{ $labels.type }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemetricwithoutvalues'
@@ -331,35 +353,46 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the records are in the wrong partition; the producer's partitioner is {{ $labels.partitioner }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencewrongpartitioner'
 
+      # A record is found late at the next close, up to an hour after it was read.
       - alert: EvidenceRecordsLate
         expr: >-
-          sum by (flag_key) (rate(evidence_dead_letters_total{reason="late"}[30m]))
-          / sum by (flag_key) (rate(evidence_events_total[30m])) > 0.01
-          and sum by (flag_key) (increase(evidence_dead_letters_total{reason="late"}[30m])) >= 5
+          (
+            sum by (flag_key) (rate(evidence_dead_letters_total{reason="late"}[90m]))
+            / sum by (flag_key) (rate(evidence_events_total[90m])) > 0.01
+            and sum by (flag_key) (increase(evidence_dead_letters_total{reason="late"}[30m])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 5m
-        labels: {severity: ticket, owner: *owner}
+        labels: {severity: ticket}
         annotations:
           summary: Over 1% of the records of {{ $labels.flag_key }} arrived after their window had closed.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordslate'
 
+      # Both counts are taken a fact window after the records were read, when the traffic may be far lower.
       - alert: EvidenceExposuresMissing
         expr: >-
-          sum by (flag_key) (rate(evidence_dead_letters_total{reason="no_exposure"}[30m]))
-          / sum by (flag_key) (rate(evidence_events_total[30m])) > 0.05
-          and sum by (flag_key) (increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
+          (
+            sum by (flag_key) (rate(evidence_dead_letters_total{reason="no_exposure"}[30m]))
+            / sum by (flag_key) (rate(evidence_joined_total[30m])) > 0.05
+            and sum by (flag_key) (increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 5m
-        labels: {severity: ticket, owner: *owner}
+        labels: {severity: ticket}
         annotations:
           summary: Over 5% of the records of {{ $labels.flag_key }} have no exposure of their unit.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexposuresmissing'
 
       - alert: EvidenceFactsDoubtful
         expr: >-
-          sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h]))
-          / on (flag_key) group_left sum by (flag_key) (increase(evidence_facts_total[1h])) > 0.2
-          and sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h])) >= 5
+          (
+            sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h]))
+            / on (flag_key) group_left sum by (flag_key) (increase(evidence_facts_total[1h])) > 0.2
+            and sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 5m
-        labels: {severity: ticket, owner: *owner}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the facts of {{ $labels.flag_key }} are marked {{ $labels.mark }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencefactsdoubtful'
@@ -378,17 +411,20 @@ groups:
       - alert: EvidenceRollbackSignal
         expr: >-
           (
-            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceRollbackSignal"})
-            and on (flag_key, variation) (
-              evidence:signals:open{severity="severe"}
-              or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
-            )
-            or on (flag_key, variation, segment) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe", segment=""})
-            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
-          ) unless on (flag_key, variation) max by (flag_key, variation) (
-            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
-          ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
-        labels: {severity: page, owner: *owner}
+            (
+              max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceRollbackSignal"})
+              and on (flag_key, variation) (
+                evidence:signals:open{severity="severe"}
+                or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
+              )
+              or on (flag_key, variation, segment) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe", segment=""})
+              or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
+            ) unless on (flag_key, variation) max by (flag_key, variation) (
+              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
+            ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+        labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }}: rollback rules report an incident{{ with $labels.variation }} of {{ . }}{{ end }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbacksignal'
@@ -396,11 +432,14 @@ groups:
 
       - alert: EvidenceExcludedUsersFailing
         expr: >-
-          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceExcludedUsersFailing"})
-          and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
-          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
+          (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceExcludedUsersFailing"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         keep_firing_for: 1h
-        labels: {severity: page, owner: *owner}
+        labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }}: requests of {{ $labels.variation }} fail in the excluded segment {{ $labels.segment }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexcludedusersfailing'
@@ -408,11 +447,14 @@ groups:
 
       - alert: EvidenceTelemetryMissing
         expr: >-
-          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
-          and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
-          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
+          (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         keep_firing_for: 1h
-        labels: {severity: ticket, owner: *owner}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.flag_key }}{{ with $labels.variation }} has no telemetry for {{ . }}{{ else }} has no telemetry{{ end }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetelemetrymissing'
@@ -420,11 +462,14 @@ groups:
 
       - alert: EvidenceModelUnusual
         expr: >-
-          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceModelUnusual"})
-          and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
-          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
+          (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceModelUnusual"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         keep_firing_for: 1h
-        labels: {severity: ticket, owner: *owner}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.flag_key }}: {{ $labels.variation }} is far slower or costlier than usual."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencemodelunusual'

@@ -259,17 +259,16 @@ class Settings(BaseModel):
             raise ValueError(f"{PREFIX}KAFKA_SSL_CERT and {PREFIX}KAFKA_SSL_KEY go together; set both or neither")
         return self
 
+    def retention_needed_by(self, contract: Contract) -> int:
+        """Return for how many µs a flag's rows must stay. It adds a day, because retention deletes whole days."""
+        return contract.window_us + self.allowed_lateness + DAY
+
     def retention_problem(self, contracts: Iterable[Contract]) -> str | None:
         """Return what is wrong if rows would be deleted before the windows of these contracts have closed."""
         longest = max(contracts, key=lambda contract: contract.window_us, default=None)
         for name in ("keep_events", "keep_facts"):
             retention = getattr(self, name)
-            # Add a day, because retention deletes a whole day as soon as its first row expires.
-            if (
-                retention is not None
-                and longest
-                and retention < (needed := longest.window_us + self.allowed_lateness + DAY)
-            ):
+            if retention is not None and longest and retention < (needed := self.retention_needed_by(longest)):
                 return (
                     f"{PREFIX}{name.upper()} is too short for the flag {longest.flag_key}: rows would be deleted "
                     f"before its fact windows have closed; shorten them, or set at least {-(-needed // DAY)}d"

@@ -111,6 +111,7 @@ METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_lake_free_bytes": PrometheusMetric("gauge", (), "Free space on the lake's disk."),
     "evidence_lake_size_bytes": PrometheusMetric("gauge", (), "Size of the lake's disk."),
     "evidence_facts_total": PrometheusMetric("counter", ("flag_key",), "Facts published."),
+    "evidence_joined_total": PrometheusMetric("counter", ("flag_key",), "Records in the published facts."),
     "evidence_marked_facts_total": PrometheusMetric(
         "counter", ("flag_key", "mark"), "Facts with this mark; a fact may have several."
     ),
@@ -224,6 +225,7 @@ class WorkerMetrics(Collector):
         # A close sends its dead letters at once, and Prometheus sees no increase in the first sample of a series.
         for flag_key, contract in contracts.flags.items():
             self.count("evidence_events_total", flag_key, by=0)
+            self.count("evidence_joined_total", flag_key, by=0)
             for variation, reason in product([*contract.variations, OTHER], ["late", "no_exposure"]):
                 self.count("evidence_dead_letters_total", flag_key, variation, reason, by=0)
 

@@ -134,6 +134,8 @@ def _add_variation(flag_block: CommentedMap, name: str, winner: str, changes: Ma
     base = variations[winner]
     route: Any
     if isinstance(base, dict):
+        if "modelRoute" in changes and base.keys().isdisjoint({"modelRoute", "models"}):
+            raise SettingsError("this flag decides no model; use --prompt, or first add modelRoute to its variations")
         route = inline(deepcopy(dict(base)) | dict(changes))
         if route.get("modelRoute") != base.get("modelRoute"):
             route.pop("models", None)  # they describe the winner's model route

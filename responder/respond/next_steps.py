@@ -82,7 +82,8 @@ class NextStepAnnouncer:
         link = flag_link(self._pages_url, readout.flag_key)
         lines = [reasons, f"The flag is unchanged; {readout.decision.owner or 'a person'} decides."]
         subject = None if step == "continue" else _subject(readout)
-        notification = Notification(f"{headline}: {readout.flag_key}", lines, link, step in _URGENT, subject)
+        title = f"{headline}: {readout.flag_key}"
+        notification = Notification(title, lines, link, step in _URGENT, subject, flag_key=readout.flag_key)
         change = StepChange(readout.flag_key, step, f"{headline}. {reasons}", link)
         self.outbox.send(name, notification, now, partial(self._show, change))
 

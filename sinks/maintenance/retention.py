@@ -12,7 +12,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from contracts.durations import DAY, Instant
+from contracts.durations import DAY, Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, Horizon, Manifest, ResidueRef, SegmentRef
 from sinks.formats.arrays import to_microseconds
@@ -44,10 +44,12 @@ class RetentionPolicy:
     def deletes_rows(self) -> bool:
         return self.events is not None or self.facts is not None
 
-    def cutoffs(self, now: Instant) -> dict[str, int]:
+    def cutoffs(self, now: Instant, min_period: Duration = 0) -> dict[str, int]:
         """Return each table's cutoff: the start of the first day (UTC) that is kept."""
         spans = {table: self.facts if table == "facts" else self.events for table in TABLES}
-        return {table: ((now - span) // DAY + 1) * DAY for table, span in spans.items() if span is not None}
+        return {
+            table: ((now - max(span, min_period)) // DAY + 1) * DAY for table, span in spans.items() if span is not None
+        }
 
 
 @dataclass(slots=True)
@@ -94,12 +96,13 @@ class RetentionEnforcer:
         self._clock = clock
         self._rewriter = PartitionRewriter(storage, "expire", clock, new_id, on_step)
 
-    def expire(self, base: Manifest) -> Manifest | None:
+    def expire(self, base: Manifest, min_period: Duration = 0) -> Manifest | None:
         """Delete the oldest expired days. Return the new manifest, or None if nothing has expired.
 
-        `base` is the newest manifest, and must be published. Raises like `PartitionRewriter.rewrite`.
+        `base` is the newest manifest, and must be published. `min_period` extends shorter periods of the policy.
+        Raises like `PartitionRewriter.rewrite`.
         """
-        cutoffs = self._policy.cutoffs(self._clock())
+        cutoffs = self._policy.cutoffs(self._clock(), min_period)
         if not cutoffs:
             return None
         return self._rewriter.rewrite(base, partial(self._stage_deletion, base, cutoffs))

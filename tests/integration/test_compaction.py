@@ -1,6 +1,7 @@
 """Workers merge small files of past days, and delete rows that are too old, while they continue to read."""
 
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -51,17 +52,19 @@ def test_a_worker_warns_before_it_deletes_the_units_of_a_test(embedded: str, dep
 def test_a_flag_that_outlasts_the_retention_stops_no_worker(embedded: str, deploy: Callable[..., Deployment]) -> None:
     deployment = deploy(embedded, partitions=1)
     file = deployment.settings.flags / "billing.yaml"
-    billing = FLAG.replace("route", "billing")
-    file.write_text(billing.replace("24h", "90d"))
-    deployment.publish([*pair("u", 0), exposure("v", 100)])
+    file.write_text(FLAG.replace("route", "billing").replace("24h", "90d"))
+
+    def days_ago(days: int) -> str:
+        return (datetime.now(UTC) - timedelta(days)).isoformat()
+
+    deployment.publish([exposure("old", 0, timestamp=days_ago(100)), exposure("recent", 0, timestamp=days_ago(30))])
+    deployment.publish([exposure("open", 0, flagKey="billing", timestamp=days_ago(20))])
     deployment.read_to_end()
 
-    short = deployment.with_settings(keep_facts="9d")
     file.unlink()
+    short = deployment.with_settings(keep_events="9d", keep_facts="9d")
     short.read_to_end()
-    assert deployment.facts(), "the lake still has the flag, so retention is paused"
+    assert [fact["unit_id"] for fact in deployment.facts()] == ["recent"]
 
-    file.write_text(billing)
-    file.with_name("new.yaml").write_text(FLAG.replace("route", "new").replace("24h", "90d"))
-    short.read_to_end()
-    assert not deployment.facts(), "a new file with such a window is invalid, and cannot pause retention"
+    short.read_to_end("--close-windows")
+    assert deployment.facts() == []

@@ -2,6 +2,7 @@
 
 rule_files: [../../monitoring/prometheus/alerts.yml]
 evaluation_interval: 1m
+group_eval_order: [who owns a flag, evidence is stuck, evidence falls behind, how many records are usual, telemetry is broken, a release does harm]
 
 tests:
   - name: EvidenceWorkerDown fires
@@ -303,6 +304,12 @@ tests:
         exp_samples: [{labels: 'ALERTS{alertname="EvidenceSourceFileInvalid",alertstate="firing",file="billing.yaml",severity="page"}', value: 1}]
       - {expr: 'ALERTS{alertname="EvidenceSourceFileInvalid",alertstate="firing"}', eval_time: 9m}
 
+  - name: EvidenceRecordsLate keeps quiet for a few records of a batch that an hourly close finds
+    interval: 1m
+    input_series:
+      - {series: 'evidence_events_total{flag_key="route"}', values: 0x5 10000x180}
+      - {series: 'evidence_dead_letters_total{flag_key="route",reason="late"}', values: 0x60 20x125}
+    promql_expr_test: [{expr: 'count_over_time(ALERTS{alertname="EvidenceRecordsLate",alertstate="firing"}[3h])', eval_time: 3h}]
   - name: EvidenceRecordsLate fires
     interval: 1m
     input_series:
@@ -325,18 +332,20 @@ tests:
   - name: EvidenceExposuresMissing fires
     interval: 1m
     input_series:
-      - {series: 'evidence_events_total{instance="a",flag_key="large"}', values: 0+100000x60}
-      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 0+100x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 9000x60}
+      - {series: 'evidence_joined_total{instance="a",flag_key="large"}', values: 0+100000x60}
+      - {series: 'evidence_joined_total{instance="a",flag_key="route"}', values: 0+100x60}
       - {series: 'evidence_dead_letters_total{instance="a",flag_key="route",reason="no_exposure"}', values: 0+8x60}
     promql_expr_test:
       - expr: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing"}'
         eval_time: 40m
         exp_samples: [{labels: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing",flag_key="route",severity="ticket"}', value: 1}]
-  - name: EvidenceExposuresMissing keeps quiet at one in a hundred
+  - name: EvidenceExposuresMissing keeps quiet at one in a hundred, also after the traffic has ended
     interval: 1m
     input_series:
-      - {series: 'evidence_events_total{instance="a",flag_key="large"}', values: 0+100000x60}
-      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 0+100x60}
+      - {series: 'evidence_events_total{instance="a",flag_key="route"}', values: 9000x60}
+      - {series: 'evidence_joined_total{instance="a",flag_key="large"}', values: 0+100000x60}
+      - {series: 'evidence_joined_total{instance="a",flag_key="route"}', values: 0+100x60}
       - {series: 'evidence_dead_letters_total{instance="a",flag_key="route",reason="no_exposure"}', values: 0+1x60}
     promql_expr_test: [{expr: 'ALERTS{alertname="EvidenceExposuresMissing",alertstate="firing"}', eval_time: 40m}]
 

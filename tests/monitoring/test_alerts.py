@@ -71,7 +71,7 @@ def test_alerts_use_existing_metrics() -> None:
 
 def test_each_alert_about_a_flag_has_its_owner() -> None:
     for alert, rule in RULES.items():
-        assert ("owner" in rule["labels"]) == ("flag_key" in rule["annotations"]["summary"]), alert
+        assert ("evidence:flag:owner" in rule["expr"]) == ("flag_key" in rule["annotations"]["summary"]), alert
 
 
 def test_each_alert_has_a_severity() -> None:

@@ -56,10 +56,7 @@ def on_call(tmp_path_factory):
 def post(url, alerts, **fields):
     """Send alerts as Prometheus does, and return the groups of those that are neither resolved nor inhibited."""
     names = [(f"Evidence{name}", labels) for name, labels in alerts]
-    body = [
-        {"labels": {"alertname": name, "severity": RULES[name]["labels"]["severity"], **labels}, **fields}
-        for name, labels in names
-    ]
+    body = [{"labels": {"alertname": name, **RULES[name]["labels"], **labels}, **fields} for name, labels in names]
     request = urllib.request.Request(url, json.dumps(body).encode(), {"Content-Type": "application/json"})  # noqa: S310
     urllib.request.urlopen(request, timeout=60).close()  # noqa: S310 - our own server
     with urllib.request.urlopen(f"{url}/groups?inhibited=false", timeout=60) as answer:  # noqa: S310

@@ -27,7 +27,7 @@ def test_a_prompt_flag_needs_no_model(file, route, exit_code):
     assert run("contracts", "check", "--strict").returncode == exit_code
 
 
-@pytest.mark.parametrize("command", [("plan", "tone", "--baseline", "0.5"), ("contracts", "schema", "outcome")])
+@pytest.mark.parametrize("command", [("plan", "tone", "--baseline", "0.5+-0.2"), ("contracts", "schema", "outcome")])
 def test_another_teams_broken_file_is_left_out(file, caplog, command):
     file.with_name("billing.yaml").write_text("flag: [")
     assert run(*command).returncode == 0

@@ -11,6 +11,7 @@ from contracts.flags import ContractBook, load_contract
 from contracts.releases.planned_flags import PlannedFlag
 from operations.dev.starter import StarterFlag
 from pipeline.flags.in_use import FlagsInUse, known_flags
+from pipeline.runtime.settings import load
 from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
 from tests.support.lake.memory_storage import MemoryStorage
@@ -261,3 +262,12 @@ def test_a_reverted_file_on_a_lake_with_only_its_steps_is_refused_with_the_fix(w
     workers.write("a", first.text)
     with pytest.raises(SettingsError, match="the later release next_test has users; restore its file"):
         workers.start("a")
+
+
+def test_a_file_that_outlasts_the_retention_is_invalid_and_stays_out_of_the_lake(workers: Workers) -> None:
+    workers.write("a", FLAG)
+    workers.write("a", OTHER.replace("24h", "90d"), "other.yaml")
+    folder = workers.home / "a"
+    flags = FlagsInUse(folder, ContractStore(workers.storage), lambda: NOON, load(keep_events="90d").retention_problem)
+    assert windows(flags.read()) == {"route": 24}
+    assert flags.invalid_files == [str(folder / "other.yaml")]

@@ -156,3 +156,10 @@ def test_a_comment_outlasts_the_field_before_it(plan):
     flag = ended(text=FILE.replace(" {canary: 5%, test: 14d}", f"\n    {plan}"))
     file = next_flag_file(flag, NextRelease(MODEL.route, plan={"test": "none"}))
     assert file.text == next_flag_file(flag, MODEL).text.replace("    test: 14d\n", "")
+
+
+def test_a_prompt_flag_gets_no_model():
+    flag = ended(text=FILE.replace('"gpt-4o"', "{promptVersion: p1}").replace("gpt-4.1", "{promptVersion: p2}"))
+    assert next_flag_file(flag, NextRelease({"promptVersion": "p3"})).variations["v3"].parts == {"prompt_version": "p3"}
+    with pytest.raises(EvidenceError, match="use --prompt"):
+        next_flag_file(flag, NextRelease({"modelRoute": "p3"}))

@@ -273,3 +273,22 @@ def test_a_stop_that_no_responder_may_apply_is_verified_once_a_person_has(releas
     release.serve(0.05, 20)
     release.respond(1)
     assert release.steps[-1] == ("stop", "verified")
+
+
+def test_steps_and_stops_reach_the_flags_project_and_its_owner(tmp_path):
+    class TeamsRelease(ScriptedRehearsal):
+        def write_file(self, directory, plan):
+            file = super().write_file(directory, plan)
+            file.write_text(file.read_text().replace("flag:\n", "flag:\n  project: search\n", 1))
+            return file
+
+    with FLAGS["launchdarkly"](tmp_path, lambda: 0) as flag:
+        read = flag.read
+        flag.read = lambda path: read(path) if "/search/" in path else (404, {})
+        release = TeamsRelease(tmp_path, flag)
+        release.begin_canary()
+        assert flag.served()
+        release.stop()
+        release.respond(2)
+        assert not flag.served()
+    assert {sent.flag_key for sent in release.inbox} == {flag.key}
