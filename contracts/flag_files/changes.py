@@ -17,7 +17,6 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from pathlib import PurePath
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
@@ -159,12 +158,12 @@ def _after_release(change: ContractChange) -> ContractChange:
 
 def _changes_of_flag_keys(old: ContractBook, new: ContractBook) -> Iterator[ContractChange]:
     """Yield the flags that were removed, renamed or added. A renamed flag keeps its experiment key or its file."""
-    added = {PurePath(contract.file).name: contract for contract in new if contract.flag_key not in old.flags}
+    added = {_file_name(contract): contract for contract in new if contract.flag_key not in old.flags}
     renamed = set()
     for before in old:
         if before.flag_key in new.flags:
             continue
-        if after := new.experiments.get(before.experiment_key or "") or added.get(PurePath(before.file).name):
+        if after := new.experiments.get(before.experiment_key or "") or added.get(_file_name(before)):
             renamed.add(after)
             yield _change_of_key(after, "breaking", f"{before.flag_key} became {after.flag_key}")
         else:  # workers keep using a flag whose file was deleted
@@ -173,6 +172,10 @@ def _changes_of_flag_keys(old: ContractBook, new: ContractBook) -> Iterator[Cont
     for contract in new:
         if contract.flag_key not in old.flags and contract not in renamed:
             yield _change_of_key(contract, "additive", f"added: {contract.flag_key}")
+
+
+def _file_name(contract: Contract) -> str:
+    return contract.file.rpartition("/")[2]
 
 
 def _change_of_key(contract: Contract, effect: ChangeEffect, what: str) -> ContractChange:
