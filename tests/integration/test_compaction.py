@@ -1,12 +1,14 @@
 """Workers merge small files of past days, and delete rows that are too old, while they continue to read."""
 
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
 from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from tests.support.deployment.deployment import Deployment, exposure, pair
+from tests.support.pipeline.lab import FLAG
 
 
 def test_a_worker_merges_the_files_of_a_past_day(
@@ -45,3 +47,24 @@ def test_a_worker_warns_before_it_deletes_the_units_of_a_test(embedded: str, dep
     without_setting = deployment.with_settings(keep_facts=None)
     assert "EVIDENCE_KEEP_FACTS=" in without_setting.evidence("doctor", "--json").stdout
     assert "EVIDENCE_KEEP_FACTS=" in without_setting.evidence("status").stdout
+
+
+def test_a_flag_that_outlasts_the_retention_stops_no_worker(embedded: str, deploy: Callable[..., Deployment]) -> None:
+    deployment = deploy(embedded, partitions=1)
+    file = deployment.settings.flags / "billing.yaml"
+    file.write_text(FLAG.replace("route", "billing").replace("24h", "90d"))
+
+    def days_ago(days: int) -> str:
+        return (datetime.now(UTC) - timedelta(days)).isoformat()
+
+    deployment.publish([exposure("old", 0, timestamp=days_ago(100)), exposure("recent", 0, timestamp=days_ago(30))])
+    deployment.publish([exposure("open", 0, flagKey="billing", timestamp=days_ago(20))])
+    deployment.read_to_end()
+
+    file.unlink()
+    short = deployment.with_settings(keep_events="9d", keep_facts="9d")
+    short.read_to_end()
+    assert [fact["unit_id"] for fact in deployment.facts()] == ["recent"]
+
+    short.read_to_end("--close-windows")
+    assert deployment.facts() == []
