@@ -265,9 +265,13 @@ class WorkerMetrics(Collector):
         self._size.labels(kind).observe(_bytes_written(base, now))
 
     def record_facts(self, facts: pa.Table) -> None:
-        """Count the facts of a close."""
-        for row in facts["flag_key"].value_counts().to_pylist():
-            self.count("evidence_facts_total", row["values"], by=row["counts"])
+        """Count the facts of a close, their records and their marks."""
+        sums = [(column, "sum") for column in ("exposures", "outcomes", "guardrails")]
+        for row in facts.unify_dictionaries().group_by("flag_key").aggregate([([], "count_all"), *sums]).to_pylist():
+            records = row["exposures_sum"] + row["outcomes_sum"] + row["guardrails_sum"]
+            self.count("evidence_facts_total", row["flag_key"], by=row["count_all"])
+            self.count("evidence_joined_total", row["flag_key"], by=records)
+
         flags = facts["flags"].combine_chunks()
         marked = pa.table(
             {"key": facts["flag_key"].take(pc.list_parent_indices(flags)), "mark": pc.list_flatten(flags)}

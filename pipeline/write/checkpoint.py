@@ -63,7 +63,7 @@ class CheckpointWriter:
     on_step: Callable[[str], None] = lambda _: None
     """Called with the name of each step as it begins, such as "stage" or "flush"."""
     on_close: Callable[[pa.Table], None] = lambda _: None
-    """Called with flag key and marks of the facts of a close, once they are committed."""
+    """Called with flag key, marks and record counts of the facts of a close, once they are committed."""
     on_events: Callable[[Sequence[pa.RecordBatch], int], None] = lambda _events, _partition: None
     """Called with the new events and the partition, before they are committed; again if an attempt is repeated."""
     tolerated: FailureHandler = lambda _step, _partition: nullcontext()

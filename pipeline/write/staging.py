@@ -123,7 +123,7 @@ class StagedCheckpoint:
         self.dead_letters: Iterable[pa.Table] = ()
         """The close's dead letters, as rows of `pipeline.join.close.DEAD_LETTERS`, read lazily."""
         self.facts: list[pa.Table] = []
-        """Flag key and marks of each fact."""
+        """Flag key, marks and record counts of each fact."""
         self._storage = storage
         self._stamp = stamp
         self._base = base
@@ -345,7 +345,7 @@ class StagedCheckpoint:
             windows = with_unit_hashes(rows.select(RESIDUE.names[:-1])).cast(RESIDUE)
             for windows_of_file in _rows_of_each_file([in_memory_segment(windows)], RESIDUE):
                 self._residue += self._write_file(write_residue, windows_of_file)
-            self.facts.append(rows.select(["flag_key", "flags"]))
+            self.facts.append(rows.select(["flag_key", "flags", "exposures", "outcomes", "guardrails"]))
             self._first_windows = merge_first_windows([self._first_windows, first_windows_of(rows)])
 
     def _write_file(self, write: _WriteFile[_F], rows: Iterable[pa.Table]) -> list[_F]:

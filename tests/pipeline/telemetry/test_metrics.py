@@ -137,6 +137,7 @@ def test_a_checkpoint_counts_facts_marks_and_unjoined_events() -> None:
     _publish_facts(lab, registry)
     found = samples(registry)
     assert found["evidence_facts_total|route"] == 2
+    assert found["evidence_joined_total|route"] == 2
     assert found["evidence_marked_facts_total|route|crossover"] == 2
     assert found["evidence_unjoined_total|no_exposure"] == 1
     assert found["evidence_misplaced_total|crc32"] == 5
