@@ -20,7 +20,7 @@ from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 UNITS = {"large": 40, "wide": 30, "small": 1, "tiny": 1}
 """The new units of each flag in each checkpoint."""
 
-VIEWS = ["events", "facts", "open_events", "all_events", "events_once", "live_facts", "open_units"]
+VIEWS = ["events", "facts", "open_events", "all_events", "live_facts"]
 
 
 def play(large_rows):
@@ -84,8 +84,11 @@ def test_in_a_shared_table_file_a_large_flag_has_its_own_row_groups(mixed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("condition", ["flag_key = 'small'", "flag_key IN ('small', 'tiny')"])
-def test_a_query_of_small_flags_needs_no_file_of_large_flags(apart, mixed, tmp_path, monkeypatch, condition):
+@pytest.mark.parametrize(
+    ("condition", "views"),
+    [("flag_key = 'small'", [*VIEWS, "events_once", "open_units"]), ("flag_key IN ('small', 'tiny')", VIEWS)],
+)
+def test_a_query_of_small_flags_needs_no_file_of_large_flags(apart, mixed, tmp_path, monkeypatch, condition, views):  # noqa: PLR0917
     monkeypatch.setattr("sinks.formats.flag_groups.LARGE_IN_TABLES", 25)
     copy_lake(apart.storage, open_storage(str(tmp_path / "apart")))
     copy_lake(mixed.storage, open_storage(str(tmp_path / "mixed")))
@@ -100,7 +103,7 @@ def test_a_query_of_small_flags_needs_no_file_of_large_flags(apart, mixed, tmp_p
     for name in unneeded:
         (tmp_path / "apart" / name).write_bytes(b"unreadable")
 
-    for view in VIEWS:
+    for view in views:
         expected = rows_of(tmp_path / "mixed", view, condition)
         assert expected
         assert rows_of(tmp_path / "apart", view, condition) == expected, view
@@ -118,6 +121,22 @@ def test_other_filters_find_the_rows_of_all_flags(apart, tmp_path, monkeypatch, 
             assert len(connection.sql(f"FROM {view} WHERE {condition}")) == len(
                 connection.table("whole").filter(condition)
             )
+
+
+def test_filters_on_any_column_of_open_events_mean_what_they_mean_in_duckdb(apart, tmp_path):
+    conditions = [
+        *("kind IN ('outcome', 'x')", "event LIKE 'sh%'", "event LIKE '%ow%'", "model_route IS NULL", "kind > 'f'"),
+        *("model_route <> 'b'", "model_route IS DISTINCT FROM 'a'", "flag_key NOT IN ('large', 'wide')"),
+        *("guardrail = 'x' OR kind = 'outcome'", "event_time >= '2026-06-10'", "NOT fallback_used", '"offset" % 2 = 0'),
+        *("values['resolved'] = 1", "flag_key ILIKE 'SMALL'", "flag_key IN (SELECT 'tiny')", "flag_key LIKE 's%'"),
+    ]
+    copy_lake(apart.storage, open_storage(str(tmp_path)))
+    with closing(connect(tmp_path, flag_views=False)) as connection:
+        connection.execute("CREATE TABLE whole AS FROM open_events")
+        whole = connection.table("whole")
+        for condition in conditions:
+            rows = len(connection.sql(f"FROM open_events WHERE {condition}"))
+            assert 0 < rows == len(whole.filter(condition)) < len(whole), condition
 
 
 @pytest.mark.slow

@@ -15,7 +15,6 @@ from typing import Final, TypeVar
 
 import duckdb
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from contracts.dead_letters import REASONS
 from contracts.durations import Instant
@@ -30,11 +29,10 @@ from sinks.snapshot import LakeSnapshot
 from sinks.sql_text import empty_select, literal, parquet_rows, select_list
 from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
-from unit_metrics.lake.batches import combine_batches
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
-from unit_metrics.lake.lazy import LazyDataset, flags_of_query
+from unit_metrics.lake.lazy import dataset_by_flag
 from unit_metrics.lake.open_events import MARKED_COLUMNS, OpenEvents
 from unit_metrics.lake.segment_rows import COLUMNS
 from unit_metrics.lake.templates import render
@@ -115,7 +113,7 @@ def create_views(connection: duckdb.DuckDBPyConnection, source: LakeSource, open
 def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
     """Return the query that reads the snapshot's rows of a table.
 
-    The own files of each large flag are a branch that names the flag. So a query for another flag opens none of them.
+    The own files of each large flag are a branch with a constant flag key, which a query for another flag skips.
     """
     files = [file for file in snapshot.files if file.table == table]
     if snapshot.flag is not None or not files:
@@ -123,9 +121,11 @@ def table_query(location: str, table: str, snapshot: LakeSnapshot) -> str:
 
     branches = []
     for tag, group in group_by_large_flag(files).items():
-        flags = ", ".join(literal(flag) for flag in snapshot.versions_by_flag if flag_tag(flag) == tag)
+        flags = [flag for flag in snapshot.versions_by_flag if flag_tag(flag) == tag]
         query = _files_query(location, table, snapshot, group)
-        branches.append(f"{query} WHERE flag_key IN ({flags})" if flags else query)
+        if len(flags) == 1:  # tags may collide
+            query = f"SELECT * REPLACE ({literal(flags[0])} AS flag_key) FROM ({query})"
+        branches.append(query)
     return " UNION ALL ".join(branches)
 
 
@@ -262,12 +262,8 @@ def _no_rows_of(table: str) -> str:
 
 def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEventsOf, source: LakeSource) -> None:
     """Create the views over the files of open events. A query reads only the files of the flags that it asks for."""
-
-    def events_for(condition: pc.Expression) -> OpenEvents:
-        return open_events(flags_of_query(source.snapshot, MARKED_COLUMNS, condition))
-
-    rows = LazyDataset(COLUMNS, lambda names, condition: combine_batches(events_for(condition).rows.read(names)))
-    marked = LazyDataset(MARKED_COLUMNS, lambda names, condition: combine_batches(events_for(condition).read(names)))
+    rows = dataset_by_flag(source.snapshot, COLUMNS, lambda flags, names: open_events(flags).rows.read(names))
+    marked = dataset_by_flag(source.snapshot, MARKED_COLUMNS, lambda flags, names: open_events(flags).read(names))
     connection.execute("USE source")
     connection.from_arrow(rows).create_view("segment_rows")
     connection.from_arrow(marked).create_view("marked_segment_rows")

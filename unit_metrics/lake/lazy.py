@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -11,8 +11,11 @@ import pyarrow.dataset as ds
 from pyarrow.fs import LocalFileSystem
 
 from sinks.snapshot import LakeSnapshot
+from unit_metrics.lake.batches import combine_batches
 
 _Key = TypeVar("_Key", bound=str | None)
+
+_PLAIN_VALUES: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.float64()}))
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +67,23 @@ class LazyDataset(ds.InMemoryDataset):  # type: ignore[misc]
         except pa.ArrowInvalid:
             return True
         return False
+
+
+def dataset_by_flag(
+    snapshot: LakeSnapshot,
+    schema: pa.Schema,
+    batches: Callable[[frozenset[str], Sequence[str]], Iterable[pa.RecordBatch]],
+) -> LazyDataset:
+    """Read only the events of the flags that a query's filter allows. `batches` takes these, and the needed columns."""
+    if snapshot.flag is None:  # DuckDB passes no filter to a data set that has a dictionary inside of a column
+        schema = schema.set(schema.names.index("values"), pa.field("values", _PLAIN_VALUES))
+
+    def compute(names: Sequence[str], condition: pc.Expression) -> Iterable[pa.RecordBatch]:
+        wanted = pa.schema(map(schema.field, names))
+        for rows in combine_batches(batches(flags_of_query(snapshot, schema, condition), names)):
+            yield rows if snapshot.flag else rows.cast(wanted)
+
+    return LazyDataset(schema, compute)
 
 
 def dataset_by_experiment(

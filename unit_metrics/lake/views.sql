@@ -132,7 +132,7 @@ CREATE MACRO source.may_lack_keys() AS true;
 CREATE VIEW source.records WITH (defer_binding) AS
 WITH keyless AS (
     -- A later copy of a row without a duplicate key is recognised by its content.
-    SELECT flag_key, unit_id, kind, event, variation, event_time
+    SELECT flag_key, unit_id, kind, event, variation, event_time, true AS has_keyless_copy
     FROM events
     WHERE checksum IS NULL AND source.may_lack_keys()
 ),
@@ -150,7 +150,8 @@ every_record AS (
     UNION ALL BY NAME
     SELECT *, event_time AS dated_at, if(checksum IS NULL, hash(kind, event_time, event, guardrail, variation, "values"), 0) AS keyless_copy
     FROM without_fact
-    ANTI JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
+    LEFT JOIN keyless USING (flag_key, unit_id, kind, event, variation, event_time)
+    WHERE has_keyless_copy IS NOT TRUE  -- unlike an anti join, this passes a filter on flag_key on to both sides
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_time, "values", guardrail, severity, confirmed, attributes, segments,
