@@ -124,14 +124,16 @@ def respond(  # noqa: PLR0913 - the options of the command
     mode = "flags will be changed" if apply else "no flag is changed without --apply"
     typer.echo(f"Following {settings.signals_topic}; {mode}.", err=True)
 
-    children = ReadoutProcesses(2, settings.readout_disk_limit, has_low_priority=interval is None)  # quick and slow
+    quick = ReadoutProcesses(1, settings.readout_disk_limit)
+    slow = ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=interval is None)
     refreshing = ReadoutProcesses(1, settings.readout_disk_limit)
     world = ResponderConnections(
         storage=open_storage(settings.lake),
         open_reader=partial(KafkaReader, settings),
         release_service=connect(),
         publish=partial(publish_copy, settings),
-        compute=partial(compute_in_child, children, settings),
+        compute=partial(compute_in_child, quick, settings),
+        compute_slow=partial(compute_in_child, slow, settings),
         refresh=partial(refresh_in_child, refreshing, settings),
         start_readout=ThreadPoolExecutor(thread_name_prefix="readouts").submit,
         notifier=notifier,
@@ -144,8 +146,8 @@ def respond(  # noqa: PLR0913 - the options of the command
         with ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live).serving(settings, PORT):
             process.run(stop)
     finally:
-        children.stop()
-        refreshing.stop()
+        for children in (quick, slow, refreshing):
+            children.stop()
 
 
 def _parse_environments(options: list[str]) -> dict[str, str]:

@@ -101,9 +101,9 @@ def _choose_engine(settings: Settings, flag_key: str, experiment: str | None = N
 
 def _run_in_child(processes: ReadoutProcesses, flag_key: str, function: Callable[[], _T]) -> tuple[_T | None, Duration]:
     """Return a function's result and its CPU time. A failure is logged once, and gives None."""
-    cpu_before = processes.cpu_s[flag_key]
+    cpu_before = processes.cpu_s
     try:
         answer = processes.run(flag_key, function)
     except EvidenceError:
         answer = None
-    return answer, round((processes.cpu_s[flag_key] - cpu_before) * 1_000_000)
+    return answer, round((processes.cpu_s - cpu_before) * 1_000_000)

@@ -116,6 +116,7 @@ class ReadoutSchedule:
         health: HealthReader,
         *,
         compute: Callable[[str], ComputedReadout],
+        compute_slow: Callable[[str], ComputedReadout],
         refresh: Callable[[str], ComputedReadout],
         start: StartReadout,
         interval: Duration | None,
@@ -131,7 +132,7 @@ class ReadoutSchedule:
         self._failures = Failures()
 
         self._quick = _Lane(compute)
-        self._slow = _Lane(compute)
+        self._slow = _Lane(compute_slow)
         self._refreshing = _Lane(refresh)
         self._estimates: dict[str, Duration] = {}
         self._costs: dict[str, Duration] = {}

@@ -51,8 +51,9 @@ class ResponderConnections:
     publish: Callable[[Signal], None]
     """Adds a record to the topic of signals."""
     compute: Callable[[str], ComputedReadout]
+    compute_slow: Callable[[str], ComputedReadout] | None = None
     refresh: Callable[[str], ComputedReadout] | None = None
-    """Returns a flag's readout from its stored comparison. By default, `compute` does that work too."""
+    """Returns a flag's readout from its stored comparison. By default, `compute` does the work of all lanes."""
     start_readout: StartReadout = run_at_once
     notifier: Notifier
     show: Callable[[Update], None]
@@ -84,6 +85,7 @@ class ResponderProcess:
             world.open_reader(),
             self.health,
             compute=world.compute,
+            compute_slow=world.compute_slow or world.compute,
             refresh=world.refresh or world.compute,
             start=world.start_readout,
             interval=readout_interval,

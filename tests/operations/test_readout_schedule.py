@@ -34,6 +34,7 @@ class Responder:
             MemoryReader({topic: {0: []} for topic in TOPICS}),
             SimpleNamespace(read=lambda _: self.health),
             compute=lambda flag: (f"compare {flag}", lab.now),
+            compute_slow=lambda flag: (f"compare {flag}", lab.now),
             refresh=lambda flag: (f"refresh {flag}", self.stored_at(flag)),
             start=self._start,
             interval=None,

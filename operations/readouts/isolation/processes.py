@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -70,8 +69,8 @@ class ReadoutProcesses:
             self._idle.put(None)
         self._problems: dict[str, str] = {}
         self._is_stopped = False
-        self.cpu_s = defaultdict[str, float](float)
-        """By flag: the CPU time of all calls so far, including those that failed."""
+        self.cpu_s = 0.0
+        """The CPU time of all calls so far, including those that failed."""
 
     def run(self, flag_key: str, function: Callable[[], _T]) -> _T:
         """Return the result of a picklable function, which reads a flag. Waits for a free child.
@@ -81,7 +80,7 @@ class ReadoutProcesses:
         Raises the function's EvidenceError, or ReadoutAborted. An error is logged once, until the flag's next success.
         """
         reads = current_scope().reads
-        reply = self._call(flag_key, partial(reads.run, function) if reads else function)
+        reply = self._call(partial(reads.run, function) if reads else function)
         if reply.error is None:
             if self._problems.pop(flag_key, None):
                 log.info("the readout of %s works again", flag_key)
@@ -105,7 +104,7 @@ class ReadoutProcesses:
                 child.close()
             self._idle.put(None)  # a later call gets this empty place, and fails instead of waiting
 
-    def _call(self, flag_key: str, function: Callable[[], object]) -> Reply:
+    def _call(self, function: Callable[[], object]) -> Reply:
         """Call a function in an idle or a new child. Keep the child for the next call, unless it is dead or large."""
         child = self._idle.get()  # None is a free place without a child
         reusable = None
@@ -124,7 +123,7 @@ class ReadoutProcesses:
             if child:
                 if not reusable:
                     child.close()
-                self.cpu_s[flag_key] += child.cpu_s - child.counted_cpu_s
+                self.cpu_s += child.cpu_s - child.counted_cpu_s
                 child.counted_cpu_s = child.cpu_s
                 _busy.discard(child)  # only now has a killed child freed its memory
             self._idle.put(reusable)

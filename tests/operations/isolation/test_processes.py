@@ -80,7 +80,7 @@ def test_a_killed_readout_is_logged_once_and_its_cpu_time_counts(processes, capl
         with pytest.raises(ReadoutAborted, match="was killed, probably for lack of memory"):
             processes.run("a", partial(signal.raise_signal, signal.SIGKILL))
     assert len(caplog.messages) == 1
-    assert processes.cpu_s["a"] > 0
+    assert processes.cpu_s > 0
     assert processes.run("a", partial(int, "7")) == 7
 
 
