@@ -170,6 +170,8 @@ class BucketStorage:
 
     def partial_source(self, file: BlockedFile) -> str | BlockReader:
         """See `Storage.partial_source`. A large file without checksums of its blocks is copied whole."""
+        if whole := self._cache.path(file.name):  # a readout reads its last hour in both ways
+            return whole
         if len(file.block_crcs) < file.size // BLOCK_BYTES:
             return self.source(file)
 

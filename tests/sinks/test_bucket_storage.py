@@ -100,6 +100,16 @@ def test_only_the_blocks_that_are_read_are_downloaded(store, bucket_lake, monkey
     assert read(5) == 0
 
 
+def test_no_block_of_a_cached_whole_file_is_downloaded(store, bucket_lake) -> None:
+    storage = open_storage(bucket_lake)
+    segment, _ = large_segment(storage)
+    cache_of(bucket_lake).evict_pieces()
+    storage.source(segment)
+    store.requests.clear()
+    assert [*open_segment(segment, storage.partial_source(segment)).tables(["value"])]
+    assert not store.requests
+
+
 def test_a_changed_block_is_noticed_when_it_is_read(bucket_lake, monkeypatch) -> None:
     monkeypatch.setattr("sinks.formats.segments._SORTED_BATCH_ROWS", 1)
     storage = open_storage(bucket_lake)
