@@ -4,6 +4,7 @@ The cost of a close hardly depends on its size. So one stream of many units find
 """
 
 from dataclasses import replace
+from itertools import compress
 
 import pytest
 
@@ -11,9 +12,12 @@ from contracts.events import MODELS
 from contracts.fates import MARKS, UNJOINED_REASONS
 from contracts.wire.columns import EVENT, KINDS
 from contracts.wire.markers import VERSION_MARKER
+from operations.audit.rows import fact_key, position
+from pipeline.join.preview import preview_join
+from tests.support.join.events import EPOCH, coded_table
 from tests.support.join.flags import STEADY
 from tests.support.join.running import disagreements, oracle_rows, with_last_close
-from tests.support.join.streams import Arrive, Seeded, any_steps, draw_events
+from tests.support.join.streams import Arrive, Close, Seeded, any_steps, draw_events
 
 FIX = "let tests/support/join/streams.py draw values for these"
 
@@ -69,3 +73,19 @@ def test_a_wide_stream_has_every_mark_fate_and_metric(steps) -> None:
 
 def test_the_close_of_a_wide_stream_equals_the_oracle(steps) -> None:
     assert not disagreements(steps)
+
+
+def test_a_preview_agrees_with_one_close_of_all_events(events) -> None:
+    rows = oracle_rows([*map(Arrive, events), Close(EPOCH, everything=True)])
+    preview = preview_join(coded_table(events), STEADY)
+
+    def marked(mask):
+        return {(event.topic, event.offset) for event in compress(events, mask)}
+
+    duplicates = marked(preview.is_duplicate)
+    assert duplicates == {position(row) for row in rows.unjoined if row["reason"] == "duplicate"}
+    assert marked(preview.is_mismatched) - duplicates == {position(row) for row in rows.events if row["mismatched"]}
+
+    crossovers = {fact_key(fact) for fact in rows.facts if "crossover" in fact["flags"]}
+    crossing = [row for row in rows.events if fact_key(row | {"variation": row["fact_variation"]}) in crossovers]
+    assert marked(preview.crosses) - duplicates == {*map(position, crossing)}

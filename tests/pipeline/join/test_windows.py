@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pipeline.join.windows import GroupedInstants, JoinWindows, find_openers
@@ -27,6 +27,7 @@ def columns(entries: Sequence[tuple[int, ...]], width: int) -> list[Integers]:
 
 
 @SCALES
+@example(entries=[(0, 30), (1, 0)], queries=[(0, 31), (1, 0), (1, 30), (2, 0)])  # the ends of neighbouring groups
 @given(entries=ENTRIES, queries=ENTRIES)
 def test_grouped_instants_count_the_entries_before_a_time(
     scale: int, entries: list[tuple[int, int]], queries: list[tuple[int, int]]

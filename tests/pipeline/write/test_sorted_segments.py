@@ -60,7 +60,7 @@ def unsorted_results():
     return results(lab)
 
 
-@pytest.mark.slow
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("hint", ["right", "random"])
 def test_the_order_of_stored_events_changes_no_result(unsorted_results, small_files, monkeypatch, hint):
     monkeypatch.setattr("pipeline.join.selection._SELECT_ALL_RATIO", 0)
