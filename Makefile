@@ -11,13 +11,14 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 IN_PARALLEL := -n 4 $(BY_FILE)
 BUILD_WHEEL := $(BIN)/uv build --quiet --wheel --no-build-isolation --python $(BIN)/python
 COMPILE := $(BIN)/uv pip compile --system-certs --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
+SHARED_WITH_MUTMUT := coverage pluggy pytest pyyaml rich typing-extensions
 
 # Images often set this; without compiled files each start of a command takes three times as long.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help venv demo quick test test-slow newest guarantees chaos fmt lint docs bench broker lock compare release
-.PHONY: site real-models test-unleash smoke bench-small dist try-dist
+.PHONY: site mutants properties real-models test-unleash smoke bench-small dist try-dist
 
 help: ## list these recipes
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -56,6 +57,17 @@ newest: venv ## install as a user would, without locks or a compiler, on the new
 
 guarantees: venv ## run the tests that tests/README.md names
 	CI=true CHAOS_MINUTES=1 $(BIN)/pytest $(IN_PARALLEL) $$(sed -nE 's/.*\[`(\w+)`\]\((.+)\).*/tests\/\2::\1/p' tests/README.md)
+
+mutants properties: SEED := $(shell date +%s)
+
+mutants: SAMPLE := 100
+mutants: venv build/mutmut/has-mutmut ## plant SAMPLE (100) small bugs in the join, checkpoints and rollbacks, by SEED, and show those that tests miss
+	PYTHONPATH=$(CURDIR)/build/mutmut $(BIN)/python -m tests.support.mutants --sample $(SAMPLE) --seed $(SEED)
+
+properties: EXAMPLES := 1000
+properties: venv ## run the property tests with EXAMPLES (1000) examples instead of 20, by a new SEED
+	HYPOTHESIS_PROFILE=weekly HYPOTHESIS_EXAMPLES=$(EXAMPLES) $(BIN)/pytest -m hypothesis --hypothesis-seed $(SEED) --timeout 3600 \
+		|| { echo "To repeat this run: make properties SEED=$(SEED) EXAMPLES=$(EXAMPLES)"; exit 1; }
 
 chaos: venv ## kill, hang and starve workers and brokers for CHAOS_MINUTES (60), by CHAOS_SEED; see tests/chaos/README.md
 	CHAOS_MINUTES=$(or $(CHAOS_MINUTES),60) $(BIN)/pytest tests/chaos
@@ -118,6 +130,7 @@ lock: venv ## regenerate the locks from pyproject.toml
 	$(COMPILE) --constraint requirements-dev.txt --extra cloud --extra dask --extra delta --extra msk --extra notify --extra readout --extra registry pyproject.toml --output-file requirements.txt
 	printf 'hatchling\nuv\n' | $(COMPILE) --constraint requirements-dev.txt - --output-file requirements-build.txt
 	echo zensical | $(COMPILE) --upgrade - --output-file requirements-site.txt
+	echo mutmut | $(COMPILE) --upgrade $(addprefix --no-emit-package ,$(SHARED_WITH_MUTMUT)) - --output-file requirements-mutants.txt
 
 compare: venv ## make compare COMMIT=v1.2.2: give that commit and the checkout the same inputs, and list the results that differ
 	$(if $(COMMIT),,$(error no commit is named; run: make compare COMMIT=v1.2.2))
@@ -149,6 +162,11 @@ try-dist: dist ## build the packages, then install and use them outside of the c
 
 .venv/has-dev: .venv/has-demo
 	$(INSTALL) --no-deps --require-hashes --requirement requirements-dev.txt
+	@touch $@
+
+# mutmut needs a newer click than Faust allows, so only `make mutants` has it on its path.
+build/mutmut/has-mutmut: requirements-mutants.txt | venv
+	$(INSTALL) --no-deps --require-hashes --target build/mutmut --requirement requirements-mutants.txt
 	@touch $@
 
 # The site has an environment of its own, so its generator constrains no dependency of the product.

@@ -24,6 +24,7 @@ LOCKS = {
     "requirements.txt": ("dask",),
     "requirements-dev.txt": ("build", "dask", "demo", "dev"),
     "requirements-build.txt": None,
+    "requirements-mutants.txt": None,
     "requirements-site.txt": None,
 }
 

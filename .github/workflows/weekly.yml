@@ -19,6 +19,14 @@ jobs:
           name: chaos
           path: build/chaos
 
+  properties:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v7.0.1
+      - uses: ./.github/actions/tools
+      - run: make properties
+
   benchmarks:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
