@@ -55,6 +55,7 @@ def test_documented_commands_exist(line: str) -> None:
     assert {word for word in words if word.startswith("--")} <= known
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("line", [line for line in typed(PAGE) if line.startswith('evidence query "')])
 def test_documented_queries_run(line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     [sql] = re.findall(r'"(.*)"', line)

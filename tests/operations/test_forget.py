@@ -71,9 +71,7 @@ IDS = st.one_of(
 
 
 @pytest.mark.slow
-@settings(
-    max_examples=max(2, settings().max_examples // 25), phases=[Phase.explicit, Phase.generate]
-)  # each is slow
+@settings(max_examples=max(2, settings().max_examples // 25), phases=[Phase.explicit, Phase.generate])  # each is slow
 @given(identifier=IDS, keep_facts=st.booleans())
 @example(identifier="48151623", keep_facts=True)
 @example(identifier="zoë+1@example.com", keep_facts=False)

@@ -31,6 +31,7 @@ VALIDATORS: Final = {
 DECODERS: Final = {name: BatchDecoder(book, 1 << 20, 10**15) for name, book in BOOKS.items()}
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("book", [None, BOOK, BOTH], ids=["any", "one", "two"])
 def test_every_schema_is_valid(book: ContractBook | None) -> None:
     made = [*(event_schema(kind, book) for kind in MODELS), flag_file_schema()]

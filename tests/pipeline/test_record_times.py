@@ -12,6 +12,7 @@ MICROSECONDS: Final = NOON  # a wrong unit: milliseconds are expected
 TIMES: Final = (-(2**63), -1, 0, MICROSECONDS, 10**16, 2**63 - 1)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("appended", [0, 1])
 @pytest.mark.parametrize("timestamp", TIMES)
 def test_a_record_of_any_time_has_one_fate_and_does_not_disturb_others(timestamp: int, appended: int) -> None:

@@ -86,6 +86,7 @@ def test_a_sudden_slowdown_is_shown_as_it_is(tmp_path):
     assert [summary.latency_ms for summary in read(play).variations.values()] == [5_000, 4_000]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("ending", "units", "is_outage"), [("failed", 10, True), ("failed", 2, True), ("cancelled", 10, False)]
 )

@@ -233,6 +233,7 @@ def test_identical_calls_of_one_unit_do_not_narrow_the_interval(quantile: float 
     assert by_call.variance == pytest.approx(by_unit.variance, rel=0.1)
 
 
+@pytest.mark.slow
 def test_the_interval_of_a_quantile_covers_the_true_quantile() -> None:
     rng = np.random.default_rng(1)
     errors = np.array([-FIXED, FIXED])

@@ -254,6 +254,7 @@ def test_a_fallback_model_does_not_dilute_a_test_of_prompts(tmp_path):
     assert (row(result).contrast, result.proposal) == (1, "expand")
 
 
+@pytest.mark.slow
 def test_exposures_that_do_not_say_what_ran_leave_the_route_unchecked(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 5, 2_000, gain=0.2, ran=dict.fromkeys(["modelRoute", "promptVersion", "retrievalProfile"]))

@@ -74,6 +74,7 @@ def test_a_service_that_does_not_open_warns_until_it_does():
     assert 0 < signal.ended - (START + 4 * DAY + 13 * HOUR) < 5 * MINUTE
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(("minutes_late", "expected"), [(20, []), (45, [(4, 9)])])
 def test_a_service_may_open_half_an_hour_late(minutes_late, expected):
     found = service(*office_hours(4), (4 * 24 + 9 + minutes_late / 60, 4 * 24 + 17))
@@ -87,6 +88,7 @@ def test_a_service_may_close_half_an_hour_early(minutes_early, expected):
     assert times_of(warnings(found, 5))[2:] == expected
 
 
+@pytest.mark.slow
 def test_stray_events_at_night_do_not_change_the_pattern():
     strays = [(hour, hour + 0.001) for hour in np.random.default_rng(2).uniform(0, 8 * 24, 150)]
     assert times_of(warnings(service(*office_hours(8), *strays), 8)) == [(0, 17), (1, 17)]
@@ -97,6 +99,7 @@ def test_outcomes_may_follow_their_exposures_by_hours():
     assert times_of(signals) == [(0, 17), (1, 17)]
 
 
+@pytest.mark.slow
 def test_outcomes_that_are_lost_each_night_are_never_usual():
     nights = [(24 * day + 2, 24 * day + 3) for day in range(5)]
     assert times_of(warnings(service((0, 5 * 24), without_outcomes=nights), 5)) == [(day, 2) for day in range(5)]
@@ -107,6 +110,7 @@ def test_outcomes_that_do_not_resume_with_the_exposures_warn():
     assert (times_of([signal]), signal.summary[:11]) == ([(4, 9)], "no outcomes")
 
 
+@pytest.mark.slow
 def test_one_long_outage_does_not_make_its_length_usual():
     """At noon, the service is silent for three days, then for an hour, and then for good."""
     open_hours = [(0, 12), (3 * 24 + 15, 4 * 24 + 12), (4 * 24 + 13, 7 * 24 + 12)]
@@ -159,6 +163,7 @@ def test_a_backtest_knows_the_closing_time_from_the_days_before(tmp_path):
     assert [len(report["rules"][0]["fired"]) for report in reports] == [1, 0]
 
 
+@pytest.mark.slow
 def test_a_backtest_suggests_no_duration_with_which_the_rule_could_not_fire():
     [detector] = detectors_of(CONTRACT)
     found = service(*office_hours(3))

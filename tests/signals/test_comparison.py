@@ -88,6 +88,7 @@ def purchases(candidate_delay, candidate_share=0.5):
     return concatenate([EventArrays(time, unit, variation, np.full(len(unit), EXPOSED)), bought.at(buys)])
 
 
+@pytest.mark.slow
 def test_a_rule_waits_for_the_end_of_the_metric_window_if_an_absent_event_means_harm():
     metric = "    bought: {event: done, kind: proportion, aggregate: happened, window: 6h, goal: increase}\n"
     text = FLAG.replace("  rollbackWhen:", f"{metric}  rollbackWhen:") + "    r: {metric: bought, worseBy: 10%}"

@@ -28,6 +28,7 @@ def minutes(found: pa.Table, rules: str, until: int, metrics: str = "") -> list[
     ]
 
 
+@pytest.mark.slow
 def test_continuous_harm_raises_one_signal() -> None:
     [(variation, began, ended)] = minutes(traffic(minutes=400, fallbacks=during((100, 400))), FALLBACKS, 400)
     assert (variation, ended) == ("candidate", None)

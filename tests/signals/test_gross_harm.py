@@ -37,6 +37,7 @@ def seconds(time):
     return time and (time - ZERO) // SECOND
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("values", "finding"),
     [
@@ -65,6 +66,7 @@ def test_different_unusable_endings_add_up():
     assert signal.evidence.numbers["refused"] > signal.evidence.numbers["failed"] > 0
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("values", "options", "fires"),
     [
@@ -205,6 +207,7 @@ def test_the_signal_ends_when_the_candidate_is_within_the_factor_again():
     assert 200 < seconds(signal.ended) < 900
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(("long_share", "quick_cost"), [(0.45, 0.001), (0.2, 0.001), (0.1, 0.001), (0.05, 0)])
 def test_quick_answers_and_cache_hits_do_not_hide_harm(long_share, quick_cost):
     requests = steady(apart=0.25, until=600)

@@ -117,6 +117,7 @@ def test_ratings_are_compared_among_units_that_gave_a_rating(rate, up, rules):
     assert fired(liked, [WORSE], sent("exposure"), thumbs) == rules
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("cost", "solved", "is_worse"), [(1, 0.3, True), (1, 0, True), (1.5, 0.9, False), (0.5, 0.3, False)]
 )

@@ -31,6 +31,7 @@ def raised(events, **options):
     return signals_of(events, START, int(events.time.max()), **options)
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("harm", "kind", "severity", "minutes_to_end"),
     [
@@ -113,6 +114,7 @@ def test_only_a_new_route_erases_a_pattern(restarted, warned):
     assert days_with_signals(repeated((1, 2, 3, 4), dearer=20), [4], restarts) == warned
 
 
+@pytest.mark.slow
 def test_one_users_batch_job_neither_raises_a_signal_nor_hides_one():
     times = np.arange(BEGAN, BEGAN + HOUR, MINUTE // 200)
     job = winner_events(times, np.zeros(len(times), int), 800, 0.003)
@@ -144,6 +146,7 @@ def test_a_lasting_change_warns_for_four_days_or_until_it_is_acknowledged():
     assert signal.ended == BEGAN + HOUR
 
 
+@pytest.mark.slow
 def test_workers_that_restart_and_hold_only_hours_of_events_agree_with_a_backtest():
     events = harmed(steady(hours=9), BEGAN + HOUR, BEGAN + 2 * HOUR, slower=10, refused=0.5)
     storage, latest = MemoryStorage(), {}

@@ -48,6 +48,7 @@ def test_harm_that_outlasts_a_shared_outage_raises_a_new_signal():
     assert START + 35 * MINUTE < shared.ended <= own.time < START + 50 * MINUTE
 
 
+@pytest.mark.slow
 def test_a_rule_on_a_mean_also_compares_the_rollback_target():
     contract = contract_with("dear: {metric: cost, above: 0.002, window: 15m}")
     [shared] = signals_of(contract, traffic(latency=lambda minute, _: np.where(minute > 20, 4, 1)))
@@ -91,12 +92,14 @@ def test_the_rollback_follows_at_once_when_the_target_recovers_alone(takes):
     assert shared.ended == own.time <= START + (120 + takes + 40) * SECOND
 
 
+@pytest.mark.slow
 def test_a_target_that_hangs_is_not_healthier():
     [signal] = follow_live(("candidate", 0, 400, 1), ("control", 0, 400, 900), until=200)
     assert not signal.rollback_helps
     assert signal.summary.endswith("but control has not answered in that time")
 
 
+@pytest.mark.slow
 def test_a_target_that_recovers_a_few_seconds_earlier_is_not_healthier():
     [signal] = follow_live(("candidate", 0, 135, 1), ("control", 0, 120, 1), until=240)
     assert not signal.rollback_helps

@@ -125,6 +125,7 @@ def test_files_stay_for_a_day_after_their_export(tmp_path: Path, age: int, files
     assert len([*tmp_path.glob("tables/facts/dt=*/*")]) == files
 
 
+@pytest.mark.slow
 def test_a_stream_gets_the_rows_that_were_written_between_two_exports(tmp_path: Path) -> None:
     lab = local_lab(tmp_path)
     update_logs(str(tmp_path), NOON - MAX_EXPORT_PAUSE + 1)
@@ -136,6 +137,7 @@ def test_a_stream_gets_the_rows_that_were_written_between_two_exports(tmp_path: 
     assert unjoined.read() == 4
 
 
+@pytest.mark.slow
 def test_compaction_ignores_an_abandoned_log_and_its_stream_then_fails(tmp_path: Path) -> None:
     lab = local_lab(tmp_path)
     update_logs(str(tmp_path), NOON - MAX_EXPORT_PAUSE)

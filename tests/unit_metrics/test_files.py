@@ -48,6 +48,7 @@ def test_any_cells_survive_a_csv_round_trip(rows, separator):
     assert [cells for _, cells in CsvFile("r.csv", text, ["x"]).rows(refuse)] == rows
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252", "utf-16-le", "utf-16-be", "utf-32", "gzip"])
 def test_common_encodings_line_endings_and_null_spellings_are_read(tmp_path, encoding):
     text = f"id,at,amount\r\n#1007,{TIME},1\n'9€,{TIME},\\N\rz',{TIME},(null)\r\nid,at,amount\n\"a,b\",{TIME},4"
@@ -156,6 +157,7 @@ def test_an_error_in_a_flag_file_is_short_and_has_its_line(start):
     assert len(str(error.value)) < 400
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     "amounts", [("$0.5", "-$1,200.50", "0"), ("0,5 €", "-1.200,50 €", "0"), ("USD 0.5", "USD -1200.5", "0")]
 )

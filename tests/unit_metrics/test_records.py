@@ -116,6 +116,7 @@ def test_only_many_small_files_need_a_database(tmp_path, monkeypatch, spare_file
         assert ("tables" in vars(records)) == is_connected
 
 
+@pytest.mark.slow
 def test_a_second_reader_takes_the_open_events_from_the_index(tmp_path):
     play = play_all_fates(tmp_path)
     index = RecordIndex()

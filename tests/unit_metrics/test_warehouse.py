@@ -74,6 +74,7 @@ def test_a_pattern_reads_all_files(tmp_path):
     assert sorted(read(tmp_path, "*.x")) == [*EXPECTED, ("1003", EXPECTED[1][1], None)]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("text", "problem"),
     [

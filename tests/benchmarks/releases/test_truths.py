@@ -65,6 +65,7 @@ def test_the_same_seed_gives_the_same_events() -> None:
     assert published(draw_scenario(3)) == published(draw_scenario(3)) != published(draw_scenario(4))
 
 
+@pytest.mark.slow
 def test_events_do_not_depend_on_how_time_is_divided() -> None:
     _, services = prepare(scenario())
     daily = [event for day in range(1, LAST_DAY + 1) for event in services.run(day, [Rollout(0, "ab", 0.5)])]
@@ -109,6 +110,7 @@ def test_a_partly_harmful_candidate_is_worse_for_some_units_and_better_for_the_r
     assert ratios(scenario(truth=truth), ~is_harmed)["solved"] > 1.2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("situation", "seen"),
     [
@@ -130,6 +132,7 @@ def test_one_customer_has_all_of_the_gain() -> None:
     assert ratios(release, ~of_customer)["solved"] == 1
 
 
+@pytest.mark.slow
 def test_ample_units_are_a_multiple_of_the_textbook_sample_size() -> None:
     plan, _ = prepare(scenario())
     events = frame(published(scenario(), 0)).filter(pl.col("day").is_between(TEST_DAY, DECISION_DAY))
@@ -138,6 +141,7 @@ def test_ample_units_are_a_multiple_of_the_textbook_sample_size() -> None:
     assert events["unitId"].n_unique() / needed == pytest.approx(AMPLE, rel=0.3)
 
 
+@pytest.mark.slow
 def test_users_return_at_different_rates_and_keep_their_variation() -> None:
     exposures = frame(published(scenario(unit="user"))).filter(event="called")
     users = exposures.group_by("unitId").agg(calls=pl.len(), variations=pl.col("variation").n_unique())

@@ -86,6 +86,7 @@ def test_duckdb_alone_does_not_stop_a_query_from_writing_into_the_lake(settings:
     assert Path(settings.lake, "new.csv").exists()
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     "statement",
     [

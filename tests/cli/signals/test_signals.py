@@ -123,6 +123,7 @@ def harmed(lake: Path, units: int) -> Json:
     return found
 
 
+@pytest.mark.slow
 def test_a_backtest_says_that_a_rule_could_not_fire_for_a_small_segment(tmp_path: Path) -> None:
     """The segment has more units than minimumUnits, but too few for a comparison."""
     rule = harmed(tmp_path / "lake", 60)

@@ -63,6 +63,7 @@ def test_a_letter_before_the_offsets_of_since_is_not_taken_for_expired(lab):
     assert [letter.is_expired for letter in letters] == [False] * 3
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("chosen", "offsets"),
     [

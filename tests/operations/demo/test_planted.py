@@ -186,11 +186,13 @@ def test_recounting_the_messages_gives_the_planted_totals(contract: Contract, se
     assert recount(made, contract) == made.planted
 
 
+@pytest.mark.slow
 def test_the_same_arguments_give_the_same_bytes(contract: Contract) -> None:
     once, again = (generate_traffic(rng(1), NOW, contract, events=2_000) for _ in range(2))
     assert once == again
 
 
+@pytest.mark.slow
 def test_another_seed_gives_other_bytes(contract: Contract) -> None:
     one, other = (generate_traffic(rng(seed), NOW, contract, events=2_000) for seed in (1, 2))
     assert one.first != other.first

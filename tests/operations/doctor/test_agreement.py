@@ -31,6 +31,7 @@ def test_another_value_under_the_same_event_id_is_a_finding() -> None:
         assert found([*TRAFFIC, *events, *(sent.with_body(up=False) for sent in events)]) == ["reused_event_id"]
 
 
+@pytest.mark.slow
 def test_events_without_a_flag_may_share_an_id_if_their_names_differ() -> None:
     assert found([*TRAFFIC, *without_flag("vote", eventId="1"), *without_flag("click", eventId="1")]) == []
 
@@ -43,6 +44,7 @@ def test_events_without_a_flag_are_accepted_and_their_clock_is_checked() -> None
     assert found([*TRAFFIC, *map(late(2 * HOUR), tickets)]) == ["local_time_as_utc"]
 
 
+@pytest.mark.slow
 def test_a_metric_whose_events_match_no_exposure_is_reported_even_if_other_events_match() -> None:
     sent = [*TRAFFIC, *without_flag("ticket_reopened"), *without_flag("refund", amount=5)]
     [finding] = examined(topics_of(sent), BY_PLAN).findings
@@ -67,6 +69,7 @@ def test_refused_records_in_snake_case_get_the_same_findings() -> None:
     assert examined(topics_of(snake_case)).findings == examined(topics_of(sent)).findings != []
 
 
+@pytest.mark.slow
 def test_a_rollback_is_not_reported_as_a_sample_ratio_mismatch() -> None:
     traffic = healthy(units=600)
     earlier_units = {sent.unit for sent in sorted(traffic, key=lambda sent: sent.at)[: len(traffic) // 3]}

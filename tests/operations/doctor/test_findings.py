@@ -159,6 +159,7 @@ def test_a_rule_that_does_not_fit_the_traffic_is_reported(rule: str, seen: str) 
     assert ["odd needs" in other.seen for other in others] == [True] * ("cost" in rule)  # a mean needs more units
 
 
+@pytest.mark.slow
 def test_records_from_the_future_show_a_wrong_clock() -> None:
     sent = healthy(hours=1.0)
     assert found(sent, now=sent[-100].at - 7 * MINUTE) == ["clock_skew"]
@@ -217,6 +218,7 @@ def test_simultaneous_faults_are_all_found() -> None:
     assert found(map(planted, healthy())) == [FAULTS[name][0] for name in names]
 
 
+@pytest.mark.slow
 def test_outcomes_without_a_flag_produce_no_finding() -> None:
     """Metrics read them, and many of their units may never have been exposed."""
     sent = [without_flag(each) if each.kind == "outcome" else each for each in healthy()]
@@ -331,6 +333,7 @@ def test_only_candidate_traffic_is_reported_before_the_first_live_state() -> Non
     assert found(healthy(), contracts=[replace(CONTRACT, states=(("ab", 0), ("offline", 1)))]) == []
 
 
+@pytest.mark.slow
 def test_early_traffic_that_ended_over_a_week_ago_is_not_reported() -> None:
     offline = [replace(CONTRACT, states=(("offline", 0),))]
     sent = healthy(units=50, hours=1)
@@ -339,6 +342,7 @@ def test_early_traffic_that_ended_over_a_week_ago_is_not_reported() -> None:
         assert ("early_traffic" in [finding.id for finding in findings]) == is_reported
 
 
+@pytest.mark.slow
 def test_cancelled_requests_are_reported_as_such_and_not_as_missing_outcomes() -> None:
     def cancel(sent: Sent) -> Sent | None:
         if sent.body["variation"] != "candidate" or zlib.crc32(sent.key) % 5 >= 2:

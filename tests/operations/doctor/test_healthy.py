@@ -34,6 +34,7 @@ def test_outcomes_published_hours_later_are_not_taken_for_a_wrong_clock() -> Non
     assert found(sent.but(at=sent.at + 5 * HOUR) if sent.kind == "outcome" else sent for sent in healthy()) == []
 
 
+@pytest.mark.slow
 def test_a_backfill_is_not_taken_for_a_wrong_clock() -> None:
     assert found(sent.but(at=NOW - MINUTE + number) for number, sent in enumerate(healthy())) == []
 

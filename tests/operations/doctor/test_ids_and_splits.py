@@ -45,6 +45,7 @@ def calls(ids, seconds=(0, 40, 600, 640)):
     return sent
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("pattern", ["turn-{turn}", "session-{talk}", "0000", "u{user}", "{user}-session-{talk}"])
 def test_a_request_id_that_repeats_is_named_with_an_example(pattern):
     sent = calls(lambda user, call: {"userRequestId": pattern.format(user=user, talk=call // 2, turn=call % 2)})
@@ -57,6 +58,7 @@ def test_a_constant_request_id_is_found_among_agent_steps():
     assert details_of("reused_request_id", sent) == ["all 40 requests go on after a pause, such as '0000' of 'u0'"]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("ids", "seconds"),
     [
@@ -174,6 +176,7 @@ def test_flags_whose_internal_users_are_the_same_are_quiet():
     assert details_of("dependent_flags", assigned({"route": is_pro, "summary": is_pro}), in_state("internal")) == []
 
 
+@pytest.mark.slow
 def test_a_flag_with_one_variation_for_everybody_depends_on_no_flag():
     rules = {"route": hashed(1), "winner": hashed(1, 1), "other_winner": hashed(1, 1)}
     assert details_of("dependent_flags", assigned(rules)) == []
@@ -190,6 +193,7 @@ def test_fifty_independent_flags_are_quiet():
     assert details_of("dependent_flags", assigned(rules, 200)) == []
 
 
+@pytest.mark.slow
 def test_a_long_list_of_pairs_is_cut():
     details = details_of("dependent_flags", assigned({f"flag_{number}": hashed(1) for number in range(6)}, 120))
     assert (len(details), details[-1]) == (11, "and 5 more pairs")

@@ -69,6 +69,7 @@ def test_values_that_a_job_has_pushed_out_of_the_sample_are_unknown_until_they_a
     assert ids(read_as_advised(topics, report, "whether cost can be read")) == expected
 
 
+@pytest.mark.slow
 def test_metrics_are_unknown_if_other_outcomes_with_a_flag_fill_the_sample():
     other = load_contract("flag: {key: other, type: string, variations: {control: a, candidate: b}}", "other.yaml")
     topics = topics_of([*TRAFFIC, *nightly(flagKey="other", variation="control")], 1)
@@ -82,6 +83,7 @@ def test_a_field_is_missing_if_300_units_have_its_event_without_it(outcomes, exp
     assert ids(examined(topics_of(sent, 1), newest=600)) == expected
 
 
+@pytest.mark.slow
 def test_a_job_with_a_similar_event_name_is_no_misspelling():
     assert ids(examined(topics_of([*TRAFFIC, *nightly("support_conversation_outcomes")], 1), newest=NEWEST)) == []
 
@@ -91,6 +93,7 @@ def test_a_misspelt_event_without_a_flag_is_found_in_the_end_of_the_topics():
     assert ids(examined(topics_of(map(misspelt, TRAFFIC), 1), newest=100)) == ["metrics_without_values"]
 
 
+@pytest.mark.slow
 def test_the_end_of_an_export_may_have_only_units_that_were_not_exposed():
     export = [sent.but(at=BEGIN + 89 * HOUR) for sent in map(without_flag, TRAFFIC) if sent.kind == "outcome"]
     exposures = [sent for sent in TRAFFIC if sent.kind == "exposure"]
@@ -119,6 +122,7 @@ def test_outcomes_of_earlier_visits_are_not_before_their_exposures():
     assert ids(examined(topics_of([*TRAFFIC, *visits], 1), newest=NEWEST)) == []
 
 
+@pytest.mark.slow
 def test_slow_steps_whose_latency_is_outside_the_sample_are_not_a_reused_request_id():
     def with_slow_step(sent):
         first = sent.with_body(userRequestId=sent.body["eventId"])
@@ -147,6 +151,7 @@ def test_since_does_not_bring_back_expired_exposures():
     assert ids(examined_since(topics, BEGIN - 100 * HOUR)) == []
 
 
+@pytest.mark.slow
 def test_the_command_for_outcomes_reaches_a_flag_whose_traffic_has_ended():
     topics = topics_of([*TRAFFIC, *nightly(), TRAFFIC[-1].but(at=NOW)], 1)
     longer = read_as_advised(topics, examined(topics, newest=NEWEST), "whether exposed units have outcomes")

@@ -70,6 +70,7 @@ def test_an_error_without_a_score_counts_against_the_candidate_until_a_rerun(gat
     assert (code, result["inputs"]["candidate"]) == (0, {"cases": 100, "rows": 100, "errors": 0, "unscored": 0})
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
@@ -144,6 +145,7 @@ def test_common_file_layouts_give_the_measured_values(gate, shape):
     assert [result["scores"][0][name] for name in ("control_value", "value", "units")] == [0.8, 0.8, 100]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("rows", "problem"),
     [

@@ -226,6 +226,7 @@ def test_events_with_half_an_emoji_are_imported(user):
     assert user.query("SELECT sum(resolved) FROM units_route") == [(2,)]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("lines", "problem"),
     [

@@ -118,6 +118,7 @@ def test_each_open_question_is_resolved_by_its_first_suggested_answer(user, colu
         assert plan.questions[0].text not in [question.text for question in again.questions]
 
 
+@pytest.mark.slow
 def test_one_value_of_a_column_can_be_a_metric(user):
     plan = user.plan(tickets(state=share(0.9, 0.6, "done", "stuck")), metrics=["state=done:increase"])
     assert (plan.questions, metrics(plan)) == ([], {"state_done": ("primary", "increase", "any")})
@@ -237,6 +238,7 @@ def test_suggested_commands_answer_only_the_first_open_question(user):
     assert goals == [["decrease", None], ["increase", None], []]
 
 
+@pytest.mark.slow
 def test_a_time_column_is_chosen_only_if_it_is_unambiguous(user):
     columns = {"time": None, "signup_at": lambda n, _: at(-n)}
     assert asked(user.plan(tickets(**columns, seen_at=lambda n, _: at(n)))) == [("open", "--time signup_at")]
@@ -252,6 +254,7 @@ def test_the_single_look_option_gives_a_verdict_for_a_small_finished_experiment(
     assert user.readout("x").proposal == "expand"
 
 
+@pytest.mark.slow
 def test_the_where_option_and_metric_conditions_both_filter_by_table_columns(user):
     user.settings.flags.mkdir()
     user.save(

@@ -19,6 +19,7 @@ def selected(folder, cells, where):
         return " ".join(cell for (cell,) in filter_rows(sheet, conditions).select(sheet.column("staff").text))
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("cells", "where", "kept"),
     [

@@ -47,6 +47,7 @@ def test_a_query_takes_parameters(lake):
     assert found.to_pylist() == [{"variation": "candidate"}]
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("ask", "said"),
     [

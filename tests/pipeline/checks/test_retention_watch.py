@@ -57,6 +57,7 @@ def test_a_test_needs_its_length_its_metric_window_and_three_days(play, days, ex
     assert advice(play, 21, events=days, facts=days) == expected
 
 
+@pytest.mark.slow
 def test_the_advised_period_is_enough_for_weeks_after_the_test(play):
     assert [day for day in range(48) if advice(play, day, events=50, facts=50)] == []
 

@@ -527,6 +527,7 @@ def test_insights_without_exactly_one_valid_event_are_refused(
 # ── Refusals ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 def test_a_large_document_is_refused_about_as_quickly_as_it_is_parsed() -> None:
     """The model would take eighty times as long, for example for a batch of logs."""
     record = json_record({"resourceLogs": [{"name": "n", "values": [{"a": 1, "b": "c"}]}] * 10_000})

@@ -73,6 +73,7 @@ def test_a_slice_whose_denominators_are_all_zero_still_adds_its_totals():
     assert (merged.stats().value, merged.stats().variance) == pytest.approx((3, whole.variance))
 
 
+@pytest.mark.slow_variations
 @pytest.mark.parametrize("is_weighted", [False, True])
 @pytest.mark.parametrize(
     ("distinct", "tolerance"), [(1, 1e-12), (MAX_EXACT_VALUES, 1e-12), (MAX_EXACT_VALUES + 1, 1e-3), (300_000, 1e-3)]
