@@ -2,6 +2,16 @@
 # Links lead to `evidence serve`: set its address as the external label `evidence_url` of Prometheus.
 
 groups:
+  - name: who owns a flag
+    rules:
+      # 1 for each flag, with the owner that workers have last reported, even if they are down. Alerts are joined with it, so it
+      # also has the flags without a known owner. They use `topk`, since a restart of Prometheus may leave a former owner's series.
+      - record: evidence:flag:owner
+        expr: >-
+          group by (flag_key, owner) (topk by (flag_key) (1, last_over_time(evidence_flag_owner_timestamp_seconds[1d])))
+          or on (flag_key) group by (flag_key) ({__name__=~"evidence_.+", flag_key!=""})
+          or on (flag_key) group by (flag_key) (last_over_time(evidence_rollback_signal_timestamp_seconds[1d]))
+
   - name: evidence is stuck
     rules:
       - alert: EvidenceWorkerDown
@@ -88,6 +98,14 @@ groups:
           summary: The relay cannot use {{ $value | humanizePercentage }} of the records that it should relay from {{ $labels.topic }}.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerelaydeadletters'
 
+      - alert: EvidenceSourceFileInvalid
+        expr: max by (file) (evidence_relay_invalid_source_files) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: The source file {{ $labels.file }} has an error; a relay that starts with it does not read its topics.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencesourcefileinvalid'
+
       - alert: EvidenceResponderDown
         expr: >-
           up{job="evidence-respond"} == 0 or evidence_responder_lag_seconds > 120
@@ -99,7 +117,9 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceresponderdown'
 
       - alert: EvidenceRollbackFailed
-        expr: time() - evidence_responder_rollback_failure_timestamp_seconds < 900
+        expr: >-
+          (time() - evidence_responder_rollback_failure_timestamp_seconds < 900)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 1m
         keep_firing_for: 2m # a restart of the responder must not resolve the page
         labels: {severity: page}
@@ -108,7 +128,9 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerollbackfailed'
 
       - alert: EvidenceUnapprovedTraffic
-        expr: max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1
+        expr: >-
+          (max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 1m
         keep_firing_for: 2m
         labels: {severity: page}
@@ -117,7 +139,9 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunapprovedtraffic'
 
       - alert: EvidenceReleaseStuck
-        expr: max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1
+        expr: >-
+          (max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 1m
         labels: {severity: ticket}
         annotations:
@@ -135,7 +159,9 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencenotificationsfailing'
 
       - alert: EvidenceFlagAccessFailing
-        expr: evidence_responder_flag_access == 0
+        expr: >-
+          (evidence_responder_flag_access == 0)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 15m
         labels: {severity: ticket}
         annotations:
@@ -161,7 +187,9 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceunguarded'
 
       - alert: EvidenceRulesBehind
-        expr: max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"})
+        expr: >-
+          (max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"}))
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 30s
         keep_firing_for: 2m
         labels: {severity: page}
@@ -170,7 +198,9 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerulesbehind'
 
       - alert: EvidenceVariationSilent
-        expr: max by (flag_key) (evidence_responder_late_links{link="service"})
+        expr: >-
+          (max by (flag_key) (evidence_responder_late_links{link="service"}))
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 15s
         keep_firing_for: 2m
         labels: {severity: page}
@@ -266,12 +296,20 @@ groups:
           summary: All topics are unusually silent.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencealltopicssilent'
 
+      - record: evidence:refused:rate
+        expr: sum by (flag_key, reason) (rate(evidence_dead_letters_total{reason!~"late|no_exposure|misplaced|internal"}[10m]))
+
+      # Records without a known flag have the flag_key `other`, and can only be compared with all records.
       - alert: EvidenceRecordsRefused
         expr: >-
-          sum by (flag_key, reason) (
-            rate(evidence_dead_letters_total{reason!~"late|no_exposure|misplaced|internal"}[10m])
-          ) / on () group_left sum(rate(evidence_records_total[10m])) > 0.001
-          and sum by (flag_key, reason) (increase(evidence_dead_letters_total[1h])) >= 5
+          (
+            (
+              evidence:refused:rate / on (flag_key) group_left sum by (flag_key) (rate(evidence_events_total[10m]))
+              or evidence:refused:rate / on () group_left sum(rate(evidence_records_total[10m]))
+            ) > 0.001
+            and sum by (flag_key, reason) (increase(evidence_dead_letters_total[1h])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 2m
         labels: {severity: page}
         annotations:
@@ -279,7 +317,9 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordsrefused'
 
       - alert: EvidenceMetricWithoutValues
-        expr: max by (flag_key, event, field, type) (evidence_valueless_fields) == 1
+        expr: >-
+          (max by (flag_key, event, field, type) (evidence_valueless_fields) == 1)
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }} gets no values: {{ $labels.field }} in {{ $labels.event }} is {{ $labels.type }}."
@@ -313,31 +353,44 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the records are in the wrong partition; the producer's partitioner is {{ $labels.partitioner }}."
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencewrongpartitioner'
 
+      # A record is found late at the next close, up to an hour after it was read.
       - alert: EvidenceRecordsLate
         expr: >-
-          sum(rate(evidence_unjoined_total{reason="late"}[30m])) / sum(rate(evidence_records_total[30m])) > 0.01
-          and sum(increase(evidence_unjoined_total{reason="late"}[30m])) >= 5
+          (
+            sum by (flag_key) (rate(evidence_dead_letters_total{reason="late"}[90m]))
+            / sum by (flag_key) (rate(evidence_events_total[90m])) > 0.01
+            and sum by (flag_key) (increase(evidence_dead_letters_total{reason="late"}[30m])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the records arrived after their window had closed."
+          summary: Over 1% of the records of {{ $labels.flag_key }} arrived after their window had closed.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencerecordslate'
 
+      # Both counts are taken a fact window after the records were read, when the traffic may be far lower.
       - alert: EvidenceExposuresMissing
         expr: >-
-          sum(rate(evidence_dead_letters_total{reason="no_exposure"}[30m])) / sum(rate(evidence_records_total[30m])) > 0.05
-          and sum(increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
+          (
+            sum by (flag_key) (rate(evidence_dead_letters_total{reason="no_exposure"}[30m]))
+            / sum by (flag_key) (rate(evidence_joined_total[30m])) > 0.05
+            and sum by (flag_key) (increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the records have no exposure of their unit."
+          summary: Over 5% of the records of {{ $labels.flag_key }} have no exposure of their unit.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidenceexposuresmissing'
 
       - alert: EvidenceFactsDoubtful
         expr: >-
-          sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h]))
-          / on (flag_key) group_left sum by (flag_key) (increase(evidence_facts_total[1h])) > 0.2
-          and sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h])) >= 5
+          (
+            sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h]))
+            / on (flag_key) group_left sum by (flag_key) (increase(evidence_facts_total[1h])) > 0.2
+            and sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h])) >= 5
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -358,16 +411,19 @@ groups:
       - alert: EvidenceRollbackSignal
         expr: >-
           (
-            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceRollbackSignal"})
-            and on (flag_key, variation) (
-              evidence:signals:open{severity="severe"}
-              or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
-            )
-            or on (flag_key, variation, segment) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe", segment=""})
-            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
-          ) unless on (flag_key, variation) max by (flag_key, variation) (
-            last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
-          ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
+            (
+              max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceRollbackSignal"})
+              and on (flag_key, variation) (
+                evidence:signals:open{severity="severe"}
+                or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
+              )
+              or on (flag_key, variation, segment) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe", segment=""})
+              or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
+            ) unless on (flag_key, variation) max by (flag_key, variation) (
+              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
+            ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }}: rollback rules report an incident{{ with $labels.variation }} of {{ . }}{{ end }}."
@@ -376,9 +432,12 @@ groups:
 
       - alert: EvidenceExcludedUsersFailing
         expr: >-
-          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceExcludedUsersFailing"})
-          and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
-          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
+          (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceExcludedUsersFailing"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         keep_firing_for: 1h
         labels: {severity: page}
         annotations:
@@ -388,9 +447,12 @@ groups:
 
       - alert: EvidenceTelemetryMissing
         expr: >-
-          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
-          and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
-          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
+          (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:
@@ -400,9 +462,12 @@ groups:
 
       - alert: EvidenceModelUnusual
         expr: >-
-          max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceModelUnusual"})
-          and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
-          or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
+          (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceModelUnusual"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
+          )
+          * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:

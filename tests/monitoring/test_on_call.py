@@ -24,6 +24,7 @@ OUTAGES = {
     "a dead relay": [("Unguarded", {"link": "relay"}), ("RelayBehind", {})],
     "a dead responder": [("Unguarded", {"link": "responder"}), ("ResponderDown", {})],
     "a provider": [("RollbackSignal", CONTROL), ("ExcludedUsersFailing", CONTROL | {"segment": "plan=pro"})],
+    "a bad deploy": [("RecordsRefused", FLAG), ("RecordsRefused", {"flag_key": "prompt"})],
     "a silent variation": [("VariationSilent", FLAG), ("RecordsRefused", FLAG), ("AllTopicsSilent", {})],
 }
 NEW_NEEDS = [
@@ -90,6 +91,25 @@ def test_a_new_need_pages_while_another_page_is_open(on_call, alerts):
     post(url, alerts, endsAt=datetime.now(UTC).isoformat())
     until(lambda: len(pager.history) == 4, what="the resolutions")
     assert pager.history == ["urgent", "urgent", "resolved", "resolved"]
+
+
+@pytest.mark.parametrize(
+    ("name", "owner", "receiver"),
+    [
+        ("RollbackFailed", "example_team", "example-team-page"),
+        ("RecordsRefused", "example_team", "example-team-page"),
+        ("RecordsLate", "example_team", "example-team-ticket"),
+        ("RulesBehind", "example_team", "evidence-page"),
+        ("RollbackFailed", "another_team", "evidence-page"),
+    ],
+)
+def test_a_team_with_a_route_gets_the_alerts_about_its_flags(tmp_path, name, owner, receiver):
+    try:
+        with alertmanager(tmp_path, yaml.safe_load(ROUTES)) as url:
+            until(lambda: post(url, [(name, FLAG | {"owner": owner})]), what="the group")
+            assert [group["receiver"]["name"] for group in post(url, [])] == [receiver]
+    except PrometheusMissing as absent:
+        missing(str(absent))
 
 
 def test_the_routes_name_existing_alerts():

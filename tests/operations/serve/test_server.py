@@ -12,7 +12,6 @@ from contracts.errors import DamagedFile, ReadoutAborted, StorageUnavailable
 from contracts.flags import load_contract
 from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.content import RenderedReadout
-from operations.serve.readouts import SLOW_READOUT_S
 from operations.serve.server import warn_if_exposed
 from pipeline.runtime.settings import Settings
 from readout.show.web.overview import FlagRow
@@ -116,6 +115,18 @@ def test_links_keep_the_experiment_under_a_path_prefix(lake: Path) -> None:
         assert get(address.removesuffix("tools/evidence/")).status == 404
 
 
+def test_the_overview_can_show_one_owners_flags(lake: Path) -> None:
+    text = 'flag: {key: rank, type: string, owner: "R&D <b>", variations: {control: a}}'
+    ContractStore(LocalStorage(lake)).save(load_contract(text, "rank.yaml"))
+    query = "?owner=R%26D%20%3Cb%3E"
+    with served(lake) as address:
+        assert [row["flag_key"] for row in json.loads(get(f"{address}api/overview{query}").text)["flags"]] == ["rank"]
+        page = get(address + query).text
+        assert "No flag has this owner." in get(address + "?owner=nobody").text
+    assert f'href="./{query}" aria-current="page">R&amp;D &lt;b&gt;<' in page
+    assert 'href="./answers"' not in page
+
+
 def test_a_flag_key_is_escaped_in_pages(lake: Path) -> None:
     text = FLAG.replace("key: answers\n", 'key: "a/<b>{?#"\n')
     ContractStore(LocalStorage(lake)).save(load_contract(text, "odd.yaml"))
@@ -129,7 +140,7 @@ def test_the_old_page_is_served_during_a_refresh(lake: Path, readouts: Readouts,
     with served(lake) as address:
         assert "Updated " in get(address + "answers").text
         readouts.may_finish.clear()
-        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
         monkeypatch.setattr("operations.serve.cache.CachedResult.staleness", 61)
         until(lambda: get(address + "answers") and len(readouts.calls) == 2, 30, "a refresh")
         assert "computation 1." in get(address + "answers").text
@@ -168,7 +179,7 @@ def test_a_first_readout_that_takes_long_holds_up_no_page(lake: Path, readouts: 
         assert "computation" in computed(address + "answers").text
 
 
-@pytest.mark.parametrize(("duration_s", "at_once"), [(SLOW_READOUT_S + 0.1, 1), (SLOW_READOUT_S, 2)])
+@pytest.mark.parametrize(("duration_s", "at_once"), [(30.1, 1), (30, 2)])
 def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, monkeypatch, duration_s, at_once) -> None:
     monkeypatch.setattr("operations.serve.site.FRESH_S", 0.01)
     monkeypatch.setattr("operations.serve.cache._NOTICEABLE_S", 0.2)
@@ -178,7 +189,7 @@ def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, mo
         until(lambda: "Computing…" not in get(address).text, 30, "all readouts")
         readouts.may_finish.clear()
         readouts.calls.clear()
-        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
         for key in readouts.durations:
             until(lambda key=key: "Refreshing, started" in get(address + key).text, 30, "the note")
         until(lambda: "The last hour</a> is live" in get(address + "large").text, 30, "the last hour")
@@ -213,7 +224,7 @@ def test_a_page_outlives_an_aborted_refresh(lake: Path, readouts: Readouts, monk
     with served(lake) as address:
         get(address + "answers")
         readouts.error = ReadoutAborted("it was killed")
-        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
         until(lambda: "refresh has failed: it was killed" in get(address + "answers").text, 30, "the note")
         assert "computation 1." in get(address + "answers").text
 
@@ -252,7 +263,7 @@ def test_a_cached_page_is_served_during_an_outage_but_not_after_damage(
     with served(lake) as address:
         get(address + "answers")
         readouts.error = StorageUnavailable("no answer")
-        monkeypatch.setattr("operations.readouts.fingerprint.MAX_AGE", 0)
+        monkeypatch.setattr("operations.readouts.freshness.MAX_AGE", 0)
         until(lambda: "refresh has failed: no answer" in get(address + "answers").text, 30, "the note")
         readouts.error = DamagedFile("a file is missing")
         until(lambda: get(address + "api/readouts/answers") == (503, '{"error": "a file is missing"}'), 30, "the error")
