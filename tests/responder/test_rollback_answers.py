@@ -219,5 +219,20 @@ def test_no_rollback_serves_a_retired_route_although_no_worker_knows_of_the_fini
     now = to_datetime(canary.now)
     finish = new_step(flag, "finish", Split.of(1), now, by="ada")
     canary.desk.record(flag, finish.settled("verified", now, ""))
+    canary.file.unlink()  # a responder need not have the flag files
     canary.raise_signal()
     assert canary.after().target != "control"
+
+
+def test_an_incident_is_not_over_until_the_responder_has_read_the_health_of_the_rules(canary):
+    canary.restart()
+    signal = canary.raise_signal(variation="control")
+    canary.after()
+    canary.end_signal(signal)
+    canary.now += 2 * HOUR
+    canary.process.roll_back()
+    assert canary.inbox.alerts
+
+    canary.process.health.refresh(canary.now)
+    canary.process.roll_back()
+    assert not canary.inbox.alerts

@@ -28,6 +28,7 @@ from sinks.committing.lineage import (
     staged_manifest,
 )
 from sinks.committing.manifest import RETIRED_FILE_GRACE, ContractUse, FileRef, Inheritance
+from sinks.committing.withdrawals import TIME_TO_OBJECT, PlanWithdrawals
 from sinks.storage.file_cache import UNLISTED_S, FileCache
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.lake.rows import NOON, manifest, stamp, topic
@@ -159,3 +160,10 @@ def test_a_step_without_terms_gets_those_of_its_flag_file(storage):
     [read] = ContractStore(storage).steps.read("route")
     assert (read.terms.candidate, read.terms.is_inferred) == ("candidate", True)
     assert msgspec.structs.replace(read, terms=None) == step
+
+
+def test_a_plan_is_withdrawn_once_no_worker_has_objected_in_time(storage):
+    withdrawals = PlanWithdrawals(storage)
+    withdrawals.report_missing({"a", "b"}, NOON)
+    withdrawals.report_missing({"a"}, NOON + 1)
+    assert [withdrawals.withdrawn(NOON + TIME_TO_OBJECT + delay) for delay in (-1, 0)] == [set(), {"a"}]

@@ -111,3 +111,10 @@ def test_overlapping_windows_of_two_variations_are_crossing(windows: list[tuple[
         for a, s, e in windows
     ]
     assert made.crossing().tolist() == [expected[number] for number in made.opener]
+
+
+@pytest.mark.parametrize(("length", "since", "window"), [(5, 14, 0), (4, 0, -1), (5, 15, -1)])
+def test_an_early_event_joins_only_a_window_that_is_long_and_new_enough(length: int, since: int, window: int) -> None:
+    zero = integers(0)
+    windows = JoinWindows.sorted(zero, zero, integers(10), integers(10 + length), opener=zero)
+    assert windows.upcoming(zero, zero, integers(9), within=5, since=since).tolist() == [window]

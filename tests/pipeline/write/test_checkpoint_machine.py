@@ -213,6 +213,20 @@ def test_a_retry_loses_and_doubles_nothing_if_flags_have_their_own_files(large_r
     assert check_fault(Fault("publish", 2, "later", StorageUnavailable), "recovers", "due", expected)
 
 
+def test_merging_files_and_dividing_them_by_flag_changes_no_row(monkeypatch) -> None:
+    writer = writer_with_a_segment()
+    lab = writer.lab
+    with monkeypatch.context() as patch:
+        patch.setattr("sinks.formats.flag_groups.LARGE_IN_SEGMENTS", 3)
+        patch.setattr("pipeline.write.segment_plans._SIZE_CLASSES", {1_000: 2})
+        for hour in range(41, 80, 8):
+            flags = ["route"] * 4 + ["short", "long"]
+            lab.publish("exposures", *(exposure(f"u{hour}-{n}", hour, flagKey=flag) for n, flag in enumerate(flags)))
+            writer.catch_up("due")
+        writer.finish()
+    assert_complete(lab, rows_without_faults(lab))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("effect", "error"), [("at once", StorageUnavailable), ("never", None)])
 def test_another_writer_may_close_during_any_call(effect, error, expected) -> None:
