@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from pipeline.join.windows import GroupedInstants, JoinWindows, find_openers
@@ -27,6 +27,7 @@ def columns(entries: Sequence[tuple[int, ...]], width: int) -> list[Integers]:
 
 
 @SCALES
+@example(entries=[(0, 30), (1, 0)], queries=[(0, 31), (1, 0), (1, 30), (2, 0)])  # the ends of neighbouring groups
 @given(entries=ENTRIES, queries=ENTRIES)
 def test_grouped_instants_count_the_entries_before_a_time(
     scale: int, entries: list[tuple[int, int]], queries: list[tuple[int, int]]
@@ -110,3 +111,10 @@ def test_overlapping_windows_of_two_variations_are_crossing(windows: list[tuple[
         for a, s, e in windows
     ]
     assert made.crossing().tolist() == [expected[number] for number in made.opener]
+
+
+@pytest.mark.parametrize(("length", "since", "window"), [(5, 14, 0), (4, 0, -1), (5, 15, -1)])
+def test_an_early_event_joins_only_a_window_that_is_long_and_new_enough(length: int, since: int, window: int) -> None:
+    zero = integers(0)
+    windows = JoinWindows.sorted(zero, zero, integers(10), integers(10 + length), opener=zero)
+    assert windows.upcoming(zero, zero, integers(9), within=5, since=since).tolist() == [window]
