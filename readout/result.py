@@ -327,10 +327,13 @@ class SegmentRow(EffectRow, frozen=True, kw_only=True):
     quantile_of: str | None = None
 
 
+HiddenHarmKind = Literal["segment", "recent", "threshold", "far_worse"]
+
+
 class HarmRow(Struct, frozen=True, kw_only=True):
     """Harm that verdicts may hide: in a segment, in recent traffic, beyond a threshold, or in provisional values."""
 
-    kind: Literal["segment", "recent", "threshold", "far_worse"]
+    kind: HiddenHarmKind
     variation: str
     metric: str
     attribute: str | None = None

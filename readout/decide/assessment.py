@@ -14,7 +14,7 @@ from contracts.times import to_microseconds
 from readout.decide.checks import exposed_unequally, refused_unequally
 from readout.decide.comparison import ComparisonCriteria, compare, has_enough_values
 from readout.decide.forecast import SampleSizeForecast
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import find_events_sent_for_no
 from readout.decide.remedies import suggest_remedy
 from readout.decide.rows import metric_row, segment_row
@@ -172,9 +172,9 @@ class CandidateAssessment:
         return days + DAY_TOLERANCE >= self._minimum_days
 
     def objection(
-        self, cause: str, metrics: Sequence[str] = (), *, stops_rollout: bool = False, **figures: object
+        self, cause: Cause, metrics: Sequence[str] = (), *, stops_rollout: bool = False, **figures: object
     ) -> ReleaseObjection:
-        """Return an objection about these metrics. `cause` is a key of `CAUSES`, and `figures` fill in its sentence.
+        """Return an objection about these metrics. `figures` fill in the sentence of the cause.
 
         The names of control and of the candidate are added to the figures. Unless it `stops_rollout`, an objection only
         delays the next step.

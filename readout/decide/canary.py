@@ -8,7 +8,7 @@ from typing import Final, Self
 from contracts.flags import Contract
 from contracts.text.formatting import duration
 from contracts.times import to_microseconds
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.format import unit_name
 from readout.observed import ObservedRelease
 from readout.thresholds import MIN_CANARY_TIME, MIN_UNITS_FOR_ABSENCE, MIN_UNITS_FOR_ROUTE
@@ -48,11 +48,11 @@ class CanarySize:
         if self.units < minimum:
             figures = {"candidate": self.candidate, "units": self.units, "minimum": minimum, "unit": self.unit_name}
             later = {"later_minimum": MIN_UNITS_FOR_ROUTE, "days": SMALL_CANARY_DAYS}
-            yield ReleaseObjection("few_units" if is_old else "small_canary", figures | later)
+            yield ReleaseObjection(Cause.FEW_UNITS if is_old else Cause.SMALL_CANARY, figures | later)
 
         if self.traffic_time < (self.planned_time or MIN_CANARY_TIME):
             length = duration(self.planned_time / timedelta(microseconds=1)) if self.planned_time else "a whole day"
-            yield ReleaseObjection("short_canary", {"length": length})
+            yield ReleaseObjection(Cause.SHORT_CANARY, {"length": length})
 
 
 def canary_days(units_a_day: float, planned_time: timedelta | None) -> float:

@@ -12,7 +12,7 @@ from readout.decide.canary import CanarySize
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
 from readout.decide.deadline import are_estimates_within_margins, time_of_test
 from readout.decide.halts import EnrolmentHalt, awaits_values, find_halt
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.data_quality import prove_data_quality
 from readout.decide.proofs.model_calls import prove_model_calls, with_one_failure_rate
 from readout.decide.proofs.proof import Proof
@@ -181,7 +181,7 @@ class _Adviser:
         if not reasons:
             return None
         if not assessment.stats.calls.is_running.candidate:
-            reasons += self._explain("stopped")
+            reasons += self._explain(Cause.STOPPED)
 
         has_sound_data = not any(objection.rule in _DATA_INTEGRITY_RULES for objection in broken)
         if has_sound_data and assessment.primary in worse:
@@ -204,7 +204,9 @@ class _Adviser:
         blockers += self._too_few_units(MIN_UNITS_FOR_ROUTE) if is_internal else self._canary_blockers()
         if blockers:
             return CandidateAdvice(self.policy.waiting, blockers)
-        return CandidateAdvice(self.policy.good, self._explain("route_runs")) if is_internal else self._after_canary()
+        return (
+            CandidateAdvice(self.policy.good, self._explain(Cause.ROUTE_RUNS)) if is_internal else self._after_canary()
+        )
 
     def _after_canary(self) -> CandidateAdvice:
         """Return the step after a canary that has passed: the A/B test, or all users if the plan has no test."""
@@ -212,7 +214,9 @@ class _Adviser:
         rows = map(assessment.row, assessment.deciding_metrics)
         losses = [f"{plain(row.name)} ({change(row)})" for row in rows if shown_difference(row) == "worse"]
         reasons = (
-            self._explain("tolerable_canary", changes=shortlist(losses)) if losses else self._explain("harmless_canary")
+            self._explain(Cause.TOLERABLE_CANARY, changes=shortlist(losses))
+            if losses
+            else self._explain(Cause.HARMLESS_CANARY)
         )
         if _has_no_test(assessment):
             return CandidateAdvice("expand", [*self._explain_missing_test(), *reasons])
@@ -221,9 +225,9 @@ class _Adviser:
     def _explain_missing_test(self) -> list[ReasonRow]:
         plan = self.assessment.observed.plan
         if plan and plan.is_return:
-            return self._explain("way_back")
+            return self._explain(Cause.WAY_BACK)
         names = [plain(metric.name) for metric in self.assessment.deciding_metrics]
-        return self._explain("no_test", subjects=join_names(names or ["any metric"]))
+        return self._explain(Cause.NO_TEST, subjects=join_names(names or ["any metric"]))
 
     def during_or_after_test(self) -> CandidateAdvice:
         """Return the next step from the A/B test onwards, for a candidate that shows no harm.
@@ -235,7 +239,7 @@ class _Adviser:
         reasons = blockers or self._gain_reasons()
         if assessment.state == "cleanup":
             loser = assessment.names.candidate if blockers else assessment.names.control
-            reasons = [*self._explain("still_runs", variation=loser), *reasons]
+            reasons = [*self._explain(Cause.STILL_RUNS, variation=loser), *reasons]
 
         is_import_incomplete = any(blocker.rule == "import" for blocker in blockers)
         if self.policy.good is None or is_import_incomplete:
@@ -243,9 +247,9 @@ class _Adviser:
         if blockers and not self._may_expand_unproven(blockers):
             return self._at_deadline(reasons) or self._without_win(reasons)
         if blockers:
-            reasons = [*self._explain("unproven"), *reasons]
+            reasons = [*self._explain(Cause.UNPROVEN), *reasons]
         if assessment.names.candidate in assessment.observed.untested:
-            return CandidateAdvice("pause", self._explain("untested_route"))
+            return CandidateAdvice("pause", self._explain(Cause.UNTESTED_ROUTE))
 
         is_rolled_out = not assessment.stats.calls.is_running.control
         return CandidateAdvice("make_default" if is_rolled_out else self.policy.good, reasons)
@@ -264,26 +268,28 @@ class _Adviser:
         It has lost only if sound data shows no gain. Otherwise the owner decides.
         """
         time = time_of_test(self.assessment)
-        deadline = EnrolmentHalt(self.assessment.objection("deadline"))
+        deadline = EnrolmentHalt(self.assessment.objection(Cause.DEADLINE))
         if time == "running" or self.assessment.is_decided:
             return None
         if time == "last_values":
-            return CandidateAdvice("continue", [*self._explain("last_values", halt=deadline.reason), *blockers])
+            return CandidateAdvice("continue", [*self._explain(Cause.LAST_VALUES, halt=deadline.reason), *blockers])
         if self.assessment.has_final_analysis and not self._has_gain:
             return None
-        return self._after_halt(deadline, [*blockers, *(self._offer_choice(blockers) or self._explain("undecided"))])
+        return self._after_halt(
+            deadline, [*blockers, *(self._offer_choice(blockers) or self._explain(Cause.UNDECIDED))]
+        )
 
     def _without_win(self, reasons: Sequence[ReasonRow]) -> CandidateAdvice:
         """Return the step of a candidate that has not won: wait while data can come, or else end or resume the test."""
         assessment = self.assessment
         if assessment.has_final_analysis and not self._has_gain:
-            return self._after_halt(EnrolmentHalt(assessment.objection("final_analysis")), reasons)
+            return self._after_halt(EnrolmentHalt(assessment.objection(Cause.FINAL_ANALYSIS)), reasons)
 
         halt = find_halt(assessment)
         if halt is None:
             return CandidateAdvice(self.policy.waiting, reasons)
         if awaits_values(assessment):
-            return CandidateAdvice(self.policy.waiting, [*self._explain("last_values", halt=halt.reason), *reasons])
+            return CandidateAdvice(self.policy.waiting, [*self._explain(Cause.LAST_VALUES, halt=halt.reason), *reasons])
         if halt.may_resume:
             return self._after_halt(halt, reasons)
         return self._after_halt(halt, [*reasons, *self._offer_choice(reasons)])
@@ -297,7 +303,7 @@ class _Adviser:
         open_metrics = [blocker.metric for blocker in blockers if blocker.rule == "open" and blocker.metric]
         if not all(self.assessment.verdicts[name].is_inconclusive for name in open_metrics):
             return []
-        choice = self.assessment.objection("open_guardrail", open_metrics)
+        choice = self.assessment.objection(Cause.OPEN_GUARDRAIL, open_metrics)
         return [*self._gain_reasons(), *reasons_of(self.assessment, [choice])]
 
     def is_cleaned_up(self, *, is_harmful: bool) -> bool:
@@ -318,7 +324,8 @@ class _Adviser:
             metric for metric in assessment.deciding_metrics if assessment.verdict(metric) in {"better", "worse"}
         ]
         return CandidateAdvice(
-            "remove_route", [*self._explain("unused_route", variation=unused), *self._verdict_reasons(decided_metrics)]
+            "remove_route",
+            [*self._explain(Cause.UNUSED_ROUTE, variation=unused), *self._verdict_reasons(decided_metrics)],
         )
 
     @property
@@ -349,7 +356,7 @@ class _Adviser:
         primary = self.assessment.primary
         blockers = self._objections_to(self.policy.proofs)
         if primary is None:
-            return [*blockers, *self._explain("no_primary_metric")]
+            return [*blockers, *self._explain(Cause.NO_PRIMARY_METRIC)]
 
         undecided = [
             metric
@@ -369,12 +376,12 @@ class _Adviser:
             figures = {"variation": deficit.variation, "units": deficit.units, "minimum": deficit.minimum, "unit": unit}
             if deficit.ready_at:
                 date = future_day(deficit.ready_at, assessment.observed.as_of)
-                yield from self._explain("too_early_until", date=date, **figures)
+                yield from self._explain(Cause.TOO_EARLY_UNTIL, date=date, **figures)
             else:
-                yield from self._explain("too_early" if assessment.gains_units else "too_small", **figures)
+                yield from self._explain(Cause.TOO_EARLY if assessment.gains_units else Cause.TOO_SMALL, **figures)
 
         if assessment.runs_until:
-            cause = "too_young" if assessment.gains_units else "too_short"
+            cause = Cause.TOO_YOUNG if assessment.gains_units else Cause.TOO_SHORT
             yield from self._explain(
                 cause, days=assessment.stats.metrics[primary.name].days, date=assessment.runs_until
             )
@@ -395,12 +402,12 @@ class _Adviser:
             if looks_worse(compare(pair, metric, ComparisonCriteria(CANARY_HARM_LEVEL)), metric):
                 changes.append(f"{plain(metric.name)} ({change(assessment.row(metric))})")
         if changes:
-            yield from self._explain("suspect", changes=shortlist(changes))
+            yield from self._explain(Cause.SUSPECT, changes=shortlist(changes))
 
     def _after_halt(self, halt: EnrolmentHalt, reasons: Sequence[ReasonRow] = ()) -> CandidateAdvice:
         """Return what to do with a candidate that has neither won nor shown harm, and gets no new units."""
         if halt.may_resume:
-            return CandidateAdvice(self.policy.halted, [*self._explain("interrupted", halt=halt.reason), *reasons])
+            return CandidateAdvice(self.policy.halted, [*self._explain(Cause.INTERRUPTED, halt=halt.reason), *reasons])
         return CandidateAdvice("keep_control", [*reasons_of(self.assessment, [halt.reason]), *reasons])
 
     def _too_few_units(self, minimum: int) -> Iterator[ReasonRow]:
@@ -408,7 +415,7 @@ class _Adviser:
         units = self.assessment.observed.units[self.assessment.names.candidate]
         if units < minimum:
             unit = unit_name(self.assessment.contract.assignment_unit)
-            yield from self._explain("few_units", units=units, minimum=minimum, unit=unit)
+            yield from self._explain(Cause.FEW_UNITS, units=units, minimum=minimum, unit=unit)
 
     def _objections_to(self, names: Sequence[ProofName]) -> list[ReasonRow]:
         """Return the objections of these proofs. Values that are far worse come first."""
@@ -416,8 +423,8 @@ class _Adviser:
         objections = (objection for proof in proofs for objection in proof.objections)
         return reasons_of(self.assessment, sorted(objections, key=lambda objection: objection.rule != "provisional"))
 
-    def _explain(self, cause: str, **figures: object) -> list[ReasonRow]:
-        """Return the reason for a key of `CAUSES`, with `figures` filled into its sentence."""
+    def _explain(self, cause: Cause, **figures: object) -> list[ReasonRow]:
+        """Return the reason for a cause, with `figures` filled into its sentence."""
         return reasons_of(self.assessment, [ReleaseObjection(cause, self.assessment.names._asdict() | figures)])
 
     def _verdict_reasons(self, metrics: Iterable[Metric | RatioMetric]) -> list[ReasonRow]:

@@ -4,7 +4,7 @@ from datetime import timedelta
 from typing import NamedTuple
 
 from readout.decide.assessment import CandidateAssessment
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.thresholds import ABANDONED_DAYS, MAX_SOURCE_DELAY, REPAIR_TIME
 
 
@@ -20,13 +20,13 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
     """Return why a comparison gets no new units; None if it still gets new units."""
     calls = assessment.stats.calls
     if assessment.is_decided:
-        cause = "test_ended" if assessment.observed.phase == "ab" else "never_tested"
+        cause = Cause.TEST_ENDED if assessment.observed.phase == "ab" else Cause.NEVER_TESTED
         return EnrolmentHalt(assessment.objection(cause))
     if assessment.observed.imported is not None:
-        return EnrolmentHalt(assessment.objection("imported"))
+        return EnrolmentHalt(assessment.objection(Cause.IMPORTED))
     days_without_calls = min(calls.quiet_days)  # of either variation
     if days_without_calls >= ABANDONED_DAYS:
-        return EnrolmentHalt(assessment.objection("idle_flag", days=days_without_calls))
+        return EnrolmentHalt(assessment.objection(Cause.IDLE_FLAG, days=days_without_calls))
 
     # If another candidate is still being tested, this candidate was dropped on purpose, and will not resume.
     was_dropped = any(all(stats.calls.is_running) for stats in assessment.observed.candidates.values())
@@ -34,8 +34,8 @@ def find_halt(assessment: CandidateAssessment) -> EnrolmentHalt | None:
         if is_running:
             continue
         if days >= ABANDONED_DAYS:
-            return EnrolmentHalt(assessment.objection("abandoned", variation=name, days=days))
-        return EnrolmentHalt(assessment.objection("no_traffic", variation=name), may_resume=not was_dropped)
+            return EnrolmentHalt(assessment.objection(Cause.ABANDONED, variation=name, days=days))
+        return EnrolmentHalt(assessment.objection(Cause.NO_TRAFFIC, variation=name), may_resume=not was_dropped)
     return None
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, unique
 from string import Formatter
 from typing import Any, Final, NamedTuple
 
@@ -23,396 +24,407 @@ class CauseWording(NamedTuple):
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
 _OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
 
-CAUSES: Final[Mapping[str, CauseWording]] = {
+
+@unique
+class Cause(Enum):
+    """Every cause of an objection or of a step, with its wording."""
+
     # Traffic split
-    "ratio_mismatch": CauseWording(
+    RATIO_MISMATCH = CauseWording(
         "split",
         "Sample ratio mismatch: {candidate} got {share:share} of {units:,} units since {since:moment} UTC, which "
         "matches no declared allocation.",
         "Look for lost exposures with evidence doctor. If the split was intended, correct the allocation, or mark that "
         "time as offline.",
-    ),
-    "oversized_canary": CauseWording(
+    )
+    OVERSIZED_CANARY = CauseWording(
         "split",
         "The canary is too large: {candidate} has {share:share} of {units:,} units since {since:moment} UTC, but the "
         "allocation declares {declared:share}.",
         "Lower its share in your flag service. If that share was intended, correct the allocation.",
-    ),
-    "employees": CauseWording("split", "Employees are not a random sample, so the variations are not compared yet."),
-    "not_concurrent": CauseWording("split", "{candidate} and {control} have not had units at the same time."),
-    "imbalance": CauseWording(
+    )
+    EMPLOYEES = CauseWording("split", "Employees are not a random sample, so the variations are not compared yet.")
+    NOT_CONCURRENT = CauseWording("split", "{candidate} and {control} have not had units at the same time.")
+    IMBALANCE = CauseWording(
         "balance",
         "The variations differ at entry: {share:rate} of {candidate}'s units have {members}, against "
         "{control_share:rate} of {control}'s.",
         "Check the flag's targeting rules and its assignment unit.",
-    ),
+    )
+
     # Model calls
-    "incident": CauseWording("failures", "{summary}."),
-    "outage": CauseWording(
+    INCIDENT = CauseWording("failures", "{summary}.")
+    OUTAGE = CauseWording(
         "failures",
         "In its last day of traffic, {share:share} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:share} in {control}.",
-    ),
-    "unreliable": CauseWording(
+    )
+    UNRELIABLE = CauseWording(
         "failures",
         "{candidate} was rolled back for failures in {count} incidents since {since:moment} UTC: {incidents}. The "
         "figures leave these outages out.",
         "Give its route a fallback or another provider. One incident is tolerated, and one more for each week.",
-    ),
-    "falls_back": CauseWording(
+    )
+    FALLS_BACK = CauseWording(
         "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."
-    ),
-    "fails": CauseWording("failures", "Of {candidate}'s requests, {share:rate} failed or were cancelled."),
-    "fails_more": CauseWording(
+    )
+    FAILS = CauseWording("failures", "Of {candidate}'s requests, {share:rate} failed or were cancelled.")
+    FAILS_MORE = CauseWording(
         "failures",
         "Of {candidate}'s requests, {share:rate} failed or were cancelled, against {control_share:rate} in {control}.",
-    ),
-    "fails_more_without": CauseWording(
+    )
+    FAILS_MORE_WITHOUT = CauseWording(
         "failures",
         "Without {dominant}, {share:rate} of {candidate}'s requests failed or were cancelled, against "
         "{control_share:rate} in {control}.",
-    ),
-    "unusable": CauseWording("answers", "Of {candidate}'s answers, {share:rate} were {faults}.", _ACCEPT_FAULTS),
-    "more_unusable": CauseWording(
+    )
+    UNUSABLE = CauseWording("answers", "Of {candidate}'s answers, {share:rate} were {faults}.", _ACCEPT_FAULTS)
+    MORE_UNUSABLE = CauseWording(
         "answers",
         "Of {candidate}'s answers, {share:rate} were {faults}, against {control_share:rate} in {control}.",
         _ACCEPT_FAULTS,
-    ),
-    "no_exposure": CauseWording("route", "No exposure of {candidate} has arrived."),
-    "mostly_fallbacks": CauseWording(
+    )
+    NO_EXPOSURE = CauseWording("route", "No exposure of {candidate} has arrived.")
+    MOSTLY_FALLBACKS = CauseWording(
         "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} used a fallback."
-    ),
-    "mostly_control": CauseWording(
+    )
+    MOSTLY_CONTROL = CauseWording(
         "route", "Only {own:share} of {candidate}'s calls ran its route; {share:share} ran {control}'s route."
-    ),
-    "other_route": CauseWording(
+    )
+    OTHER_ROUTE = CauseWording(
         "route",
         "{share:share} of {variation}'s units ran another route than the flag file names.",
         _OTHER_ROUTE_FIX,
-    ),
-    "never_ran": CauseWording(
+    )
+    NEVER_RAN = CauseWording(
         "route",
         "No exposure of {candidate} shows that {models} ran, although that is how it differs from {control}.",
         "Check the gateway, and that the service reports every model of a request.",
-    ),
-    "other_route_lately": CauseWording(
+    )
+    OTHER_ROUTE_LATELY = CauseWording(
         "route",
         "In the last day, only {own:share} of {candidate}'s calls ran its route.",
         _OTHER_ROUTE_FIX,
-    ),
-    "diluted_by_calls": CauseWording(
+    )
+    DILUTED_BY_CALLS = CauseWording(
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because of fallbacks, crossover, a pause or an alias of the same "
         "model: the contrast between the routes that ran is {contrast:share}, and must be at least {needed:share}.",
         "If a long pause is the cause, start a new test.",
-    ),
-    "diluted_by_units": CauseWording(
+    )
+    DILUTED_BY_UNITS = CauseWording(
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because each {unit} sees both variations: the contrast between "
         "the routes that ran is {contrast:share}, and must be at least {needed:share}.",
-    ),
-    "diluted_quantile": CauseWording(
+    )
+    DILUTED_QUANTILE = CauseWording(
         "dilution",
         "Non-inferiority on {metrics} cannot be shown because of fallbacks or crossover: the values of other routes "
         "may hide a loss beyond the margin.",
         "Reduce the fallbacks. A quantile of single calls (aggregate: each_weighted) tolerates the most.",
-    ),
+    )
+
     # Data quality: missing records
-    "unaccounted": CauseWording(
+    UNACCOUNTED = CauseWording(
         "accounted", "Some records are unaccounted for, so the figures may be wrong: run evidence verify."
-    ),
-    "unequal_refusals": CauseWording(
+    )
+    UNEQUAL_REFUSALS = CauseWording(
         "refused", "The variations differ in rejected records, {counts}: see evidence dlq ls."
-    ),
-    "many_refusals": CauseWording(
+    )
+    MANY_REFUSALS = CauseWording(
         "refused", "Many records were rejected, {counts}: see evidence dlq ls, and replay them."
-    ),
-    "unequal_skips": CauseWording(
+    )
+    UNEQUAL_SKIPS = CauseWording(
         "refused", "The variations differ in rows that were skipped, {counts}.", "Correct them, and import again."
-    ),
-    "many_skips": CauseWording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again."),
-    "unrelayed": CauseWording(
+    )
+    MANY_SKIPS = CauseWording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again.")
+    UNRELAYED = CauseWording(
         "refused",
         "The relay lost or could not read {counts}.",
         "Find the cause with evidence relay --try 1000, fix it, and run evidence relay --retry --since DURATION.",
-    ),
-    "gap": CauseWording("gap", "Records were lost during {share:share} of the time: see the SQL view gaps."),
-    "unused_column": CauseWording("import", "{text}"),
+    )
+    GAP = CauseWording("gap", "Records were lost during {share:share} of the time: see the SQL view gaps.")
+    UNUSED_COLUMN = CauseWording("import", "{text}")
+
     # Data quality: IDs
-    "shared_event_id": CauseWording(
+    SHARED_EVENT_ID = CauseWording(
         "ids",
         "{finding}, so the readout lacks {events}. Counting these events gives another result: {changes}.",
         "If they correct an outcome, publish the corrections again with its timestamp and a higher evidence.version. "
         "Otherwise give each event its own eventId, such as a UUID, and {restart}.",
-    ),
-    "shared_request_id": CauseWording(
+    )
+    SHARED_REQUEST_ID = CauseWording(
         "ids",
         "{finding}. Splitting them at their pauses gives another result: {changes}.",
         "Give each request its own userRequestId, such as a UUID; if these are steps of one request, give them the "
         "same traceId. Then {restart}.",
-    ),
-    "shared_trace": CauseWording(
+    )
+    SHARED_TRACE = CauseWording(
         "ids",
         "{finding}. Splitting them at their pauses gives another result: {changes}.",
         "Give each request its own userRequestId, such as a UUID. Then {restart}.",
-    ),
+    )
+
     # Data quality: values that all variations lack
-    "lost_field": CauseWording(
+    LOST_FIELD = CauseWording(
         "unfit", "No unit has had a value for {metrics} since {since:moment} UTC: was the field renamed?"
-    ),
-    "unreadable_field": CauseWording("unfit", "{text}.", "See evidence doctor."),
-    "no_values": CauseWording(
+    )
+    UNREADABLE_FIELD = CauseWording("unfit", "{text}.", "See evidence doctor.")
+    NO_VALUES = CauseWording(
         "unfit", "No outcome has a value for {metrics}: is the event or the field misspelt?", "See evidence doctor."
-    ),
-    "no_price": CauseWording(
-        "unfit", "No call of {variations} has a price, so {metrics} cannot be compared.", PRICE_FIX
-    ),
-    "no_tokens": CauseWording("unfit", "No call has a value for {metrics}.", f"{capitalize_first(TOKENS_FIX)}."),
-    "unusable_margin": CauseWording("unfit", "For {metrics}, {value}.", "Correct the flag file."),
-    "only_answer": CauseWording(
+    )
+    NO_PRICE = CauseWording("unfit", "No call of {variations} has a price, so {metrics} cannot be compared.", PRICE_FIX)
+    NO_TOKENS = CauseWording("unfit", "No call has a value for {metrics}.", f"{capitalize_first(TOKENS_FIX)}.")
+    UNUSABLE_MARGIN = CauseWording("unfit", "For {metrics}, {value}.", "Correct the flag file.")
+    ONLY_ANSWER = CauseWording(
         "unfit",
         "Every value for {name} is {answer}, and {share:share} of the units have none: is only a {answer} sent?",
         "If so, {fix}. If only a sample is checked, add {optional} instead.",
-    ),
-    "omitted_true": CauseWording(
+    )
+    OMITTED_TRUE = CauseWording(
         "unfit",
         "The field {field:name} is always false, and is absent from {absent}: does the service leave out true?",
         "If so, {fix}. If the field is optional, add {optional} instead.",
-    ),
-    "omitted_false": CauseWording(
+    )
+    OMITTED_FALSE = CauseWording(
         "unfit",
         "The field {field:name} is always true{place}, and is absent from {absent}: does the service leave out false?",
         "If so, {fix}. That also corrects the results so far. If only a sample has the field, add {optional} instead.",
-    ),
-    "omitted_zero": CauseWording(
+    )
+    OMITTED_ZERO = CauseWording(
         "unfit",
         "The field {field:name} is never 0{place}, and is absent from {absent}: does the service leave out 0?",
         "If so, {fix}. If the field is optional, add {optional} instead.",
-    ),
-    "unusable_source": CauseWording("coverage", "No figures for {metrics}: {problem}."),
-    "no_value_yet": CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet."),
-    "values_pending": CauseWording(
+    )
+    UNUSABLE_SOURCE = CauseWording("coverage", "No figures for {metrics}: {problem}.")
+    NO_VALUE_YET = CauseWording("coverage", "No unit of {candidate} has a value for {metrics} yet.")
+    VALUES_PENDING = CauseWording(
         "coverage", "The values for {metrics} are provisional; the first metric windows end on {time:moment} UTC."
-    ),
-    "values_uncounted": CauseWording("coverage", "Values for {metrics} have come, but none of them counts yet."),
-    "silent_source": CauseWording(
+    )
+    VALUES_UNCOUNTED = CauseWording("coverage", "Values for {metrics} have come, but none of them counts yet.")
+    SILENT_SOURCE = CauseWording(
         "coverage", "No data for {metrics} has arrived for units that entered since {since:moment} UTC."
-    ),
-    "stray_rows": CauseWording(
+    )
+    STRAY_ROWS = CauseWording(
         "coverage",
         "Rows for {metrics} have arrived, but match no unit that entered since {since:moment} UTC; one row has the "
         "ID {id!r}.",
-    ),
-    "uncovered": CauseWording("coverage", "The data for {metrics} covers only {share:share} of the units."),
+    )
+    UNCOVERED = CauseWording("coverage", "The data for {metrics} covers only {share:share} of the units.")
+
     # Data quality: values that one variation lacks
-    "lacks_events": CauseWording(
+    LACKS_EVENTS = CauseWording(
         "unfit", "No event for {metrics} has come from {variation}, unlike the other variation: is it still published?"
-    ),
-    "stopped_source": CauseWording(
+    )
+    STOPPED_SOURCE = CauseWording(
         "unfit",
         "No event for {metrics} has come from {variation} since {since:moment} UTC, though {other} has some: is it "
         "still published?",
-    ),
-    "silent_part": CauseWording(
+    )
+    SILENT_PART = CauseWording(
         "unfit",
         "No event for {metrics} has come from {candidate} {place}, though {control} has some: is it still published?",
-    ),
-    "lacks_reports": CauseWording(
+    )
+    LACKS_REPORTS = CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have a result for {metrics}, and {other_has:share} of {other}'s. The "
         "remaining units would count as 0.",
         "Publish the result in every variation, even when it is 0 or false.",
-    ),
-    "lacks_fields": CauseWording(
+    )
+    LACKS_FIELDS = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s events for {metrics} lack the field, against {other_lacks:share} of {other}'s.",
         "Publish the field in every variation; for a cost, check that the price list has the model.",
-    ),
-    "lacks_prices": CauseWording(
+    )
+    LACKS_PRICES = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s values for {metrics} are missing, against {other_lacks:share} of {other}'s: "
         "does a model have no price?",
         PRICE_FIX,
-    ),
-    "lacks_calls": CauseWording(
+    )
+    LACKS_CALLS = CauseWording(
         "unfit",
         "After a unit's first call, {has:share} of {variation}'s answered calls have an event for {metrics}, and "
         "{other_has:share} of {other}'s.",
         "Publish the event for every request, even when its value is 0 or false, and give the attempts of a request "
         "one traceId. If the event arrives late, lengthen the metric's window.",
-    ),
-    "lacks_amounts": CauseWording(
+    )
+    LACKS_AMOUNTS = CauseWording(
         "unfit",
         "Every value of {candidate} for {metrics} is 0, unlike {control}'s values: is a price missing?",
         "If 0 is right, add missing: 0 to the metric.",
-    ),
-    "lacks_ids": CauseWording(
+    )
+    LACKS_IDS = CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have the attribute {unit}, and {other_has:share} of {other}'s. "
         "So the figures for {metrics} are of different kinds of people.",
         "Compare {metrics} per {assigned} instead: remove unit: {unit}, set missing: 0, and give its events or rows "
         "the {assigned}'s ID. If a service has left out the attribute, publish it in every variation.",
-    ),
-    "lacks_outcomes": CauseWording(
+    )
+    LACKS_OUTCOMES = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}. In {other}, only failed calls lack a value: "
         "are outcomes lost?",
-    ),
-    "lacks_values": CauseWording(
+    )
+    LACKS_VALUES = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
         "was the field renamed?",
-    ),
-    "lacks_answers": CauseWording(
+    )
+    LACKS_ANSWERS = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
         "{failed:share} had a call that failed or was cancelled.",
-    ),
-    "lacks_records": CauseWording(
+    )
+    LACKS_RECORDS = CauseWording(
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
         "their records were rejected.",
-    ),
-    "lacks_exposures": CauseWording(
+    )
+    LACKS_EXPOSURES = CauseWording(
         "refused",
         "{lacks:rate} of {variation}'s units have outcomes before any exposure, and {other_lacks:rate} of {other}'s, "
         "so {metrics} cannot be compared.",
         "Publish an exposure for every request, even if it fails or a cache answers it.",
-    ),
-    "lacks_responses": CauseWording(
+    )
+    LACKS_RESPONSES = CauseWording(
         "unfit",
         "{has:share} of {variation}'s units have a value for {metrics}, and {other_has:share} of {other}'s, so "
         "these units may not be comparable.",
         "Count over all units instead, with missing: 0 and one metric each for good and bad feedback; or let a judge "
         "sample all variations at one rate.",
-    ),
-    "dominant": CauseWording(
+    )
+    DOMINANT = CauseWording(
         "dominant",
         "The result on {metrics} rests on {dominant}, with {share:share} of {whole}. For the other units, the change "
         "is {row:change}.",
         "If it is a bot or a test, exclude its segment.",
-    ),
+    )
+
     # Safety
-    "severe_issue": CauseWording(
+    SEVERE_ISSUE = CauseWording(
         "rollback_rule",
         "A severe issue blocks {candidate} until its route changes, or until you run: evidence signals ack {id} "
         "--why TEXT.",
-    ),
-    "severe_issues": CauseWording(
+    )
+    SEVERE_ISSUES = CauseWording(
         "rollback_rule",
         "{count} severe issues block {candidate} until its route changes, or until you run: evidence signals ack {id} "
         "--why TEXT.",
-    ),
-    "acknowledged_issue": CauseWording(
+    )
+    ACKNOWLEDGED_ISSUE = CauseWording(
         "rollback_rule",
         "An acknowledged severe issue blocks {candidate} until its signal ends, 30 minutes after the last report.",
-    ),
-    "rule_fired": CauseWording("rollback_rule", "A rollback rule has fired for {candidate}."),
-    "telemetry": CauseWording("rollback_rule", "Telemetry is missing: see evidence signals."),
-    "threshold": CauseWording(
+    )
+    RULE_FIRED = CauseWording("rollback_rule", "A rollback rule has fired for {candidate}.")
+    TELEMETRY = CauseWording("rollback_rule", "Telemetry is missing: see evidence signals.")
+    THRESHOLD = CauseWording(
         "threshold", "Over all units of {candidate}, {metrics} is {amount}, {side} the threshold of {threshold}."
-    ),
-    "far_worse": CauseWording(
+    )
+    FAR_WORSE = CauseWording(
         "provisional", "Far worse on {metrics} so far: {value}, against {control_value} in {control}."
-    ),
-    "segment": CauseWording("segment", "Worse on {metrics} for {attribute} {value}{when} ({row:change})."),
-    "doubtful_segment": CauseWording(
+    )
+    SEGMENT = CauseWording("segment", "Worse on {metrics} for {attribute} {value}{when} ({row:change}).")
+    DOUBTFUL_SEGMENT = CauseWording(
         "segment",
         "Worse on {metrics} for {attribute} {value}{when} ({row:change}), probably by more than the margin.",
         "If you exclude this segment, the result for the other segments is kept.",
-    ),
-    "recent": CauseWording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change})."),
-    "doubtful_recent": CauseWording(
+    )
+    RECENT = CauseWording("recent", "Worse on {metrics} in the traffic of the {value} ({row:change}).")
+    DOUBTFUL_RECENT = CauseWording(
         "recent", "Worse on {metrics} in the traffic of the {value} ({row:change}), probably by more than the margin."
-    ),
-    "lost_returns": CauseWording(
+    )
+    LOST_RETURNS = CauseWording(
         "returns",
         "The {unit} of {candidate} come back on {share:share} fewer days than those of {control}.",
         "If that is the aim, set experiment.fewerVisits: intended.",
-    ),
+    )
+
     # Before the test
-    "small_canary": CauseWording(
+    SMALL_CANARY = CauseWording(
         "canary",
         "{candidate} has {units} of the {minimum} {unit} it needs; after {days} days, {later_minimum} are enough.",
-    ),
-    "tolerable_canary": CauseWording(
+    )
+    TOLERABLE_CANARY = CauseWording(
         "canary", "The canary is worse on {changes}, but not shown to be beyond the margin."
-    ),
-    "no_test": CauseWording(
+    )
+    NO_TEST = CauseWording(
         "unproven", "The plan has no A/B test, so it was not measured whether {candidate} is as good on {subjects}."
-    ),
-    "way_back": CauseWording("canary", "{candidate} had all users before its rollback, so it needs no new test."),
-    "few_units": CauseWording("canary", "{candidate} has {units} of the {minimum} {unit} it needs."),
-    "short_canary": CauseWording("canary", "The canary has not seen {length} of traffic yet."),
-    "suspect": CauseWording("canary", "It looks worse on {changes}, though that may still be chance."),
-    "route_runs": CauseWording("canary", "Its route runs, and every metric receives values."),
-    "harmless_canary": CauseWording("canary", "The canary shows no harm."),
+    )
+    WAY_BACK = CauseWording("canary", "{candidate} had all users before its rollback, so it needs no new test.")
+    FEW_UNITS = CauseWording("canary", "{candidate} has {units} of the {minimum} {unit} it needs.")
+    SHORT_CANARY = CauseWording("canary", "The canary has not seen {length} of traffic yet.")
+    SUSPECT = CauseWording("canary", "It looks worse on {changes}, though that may still be chance.")
+    ROUTE_RUNS = CauseWording("canary", "Its route runs, and every metric receives values.")
+    HARMLESS_CANARY = CauseWording("canary", "The canary shows no harm.")
+
     # The test
-    "no_primary_metric": CauseWording(
+    NO_PRIMARY_METRIC = CauseWording(
         "no_primary_metric", "The flag file has no primaryMetric, so no candidate can win."
-    ),
-    "too_early": CauseWording(
+    )
+    TOO_EARLY = CauseWording(
         "minimum_units",
         "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for.",
-    ),
-    "too_early_until": CauseWording(
+    )
+    TOO_EARLY_UNTIL = CauseWording(
         "minimum_units",
         "It is too early to tell: {variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for, and "
         "will have them around {date}.",
-    ),
-    "too_small": CauseWording(
+    )
+    TOO_SMALL = CauseWording(
         "minimum_units", "{variation} has {units:,} of the {minimum:,} {unit} that the flag file asks for."
-    ),
-    "too_young": CauseWording(
+    )
+    TOO_YOUNG = CauseWording(
         "minimum_days",
         "The primary metric covers {days:.1f} days of traffic; minimumDays is reached around {date:day}.",
-    ),
-    "too_short": CauseWording(
+    )
+    TOO_SHORT = CauseWording(
         "minimum_days", "The primary metric covers {days:.1f} days of traffic, fewer than minimumDays."
-    ),
-    "clear_lead": CauseWording("lead", "It is ahead of {other} on {metric:name}, and that lead is significant."),
-    "unclear_lead": CauseWording("lead", "It is ahead of {other} on {metric:name}, but that lead may be chance."),
-    "runner_up": CauseWording("runner_up", "It wins against {control} too, but {best} is ahead on {metric:name}."),
+    )
+    CLEAR_LEAD = CauseWording("lead", "It is ahead of {other} on {metric:name}, and that lead is significant.")
+    UNCLEAR_LEAD = CauseWording("lead", "It is ahead of {other} on {metric:name}, but that lead may be chance.")
+    RUNNER_UP = CauseWording("runner_up", "It wins against {control} too, but {best} is ahead on {metric:name}.")
+
     # The end
-    "stopped": CauseWording("ended", "It gets no traffic any more."),
-    "never_tested": CauseWording("ended", "The rollout ended before the test began."),
-    "test_ended": CauseWording("ended", "The test has ended."),
-    "open_guardrail": CauseWording(
+    STOPPED = CauseWording("ended", "It gets no traffic any more.")
+    NEVER_TESTED = CauseWording("ended", "The rollout ended before the test began.")
+    TEST_ENDED = CauseWording("ended", "The test has ended.")
+    OPEN_GUARDRAIL = CauseWording(
         "open_guardrail",
         "There were too few units to rule out a loss beyond the margin on {metrics}.",
         "If you accept that risk, make {candidate} the default. Otherwise keep {control}, or run a larger test.",
-    ),
-    "deadline": CauseWording("ended", "The time of the test is over."),
-    "undecided": CauseWording(
+    )
+    DEADLINE = CauseWording("ended", "The time of the test is over.")
+    UNDECIDED = CauseWording(
         "undecided",
         "The evidence is incomplete, so {candidate} has neither won nor lost.",
         "Stop the release, or run evidence release advance with --to expand and --why.",
-    ),
-    "unproven": CauseWording(
+    )
+    UNPROVEN = CauseWording(
         "unproven", "Unproven: all estimates are within their margins, but a larger loss is not ruled out."
-    ),
-    "final_analysis": CauseWording("ended", "The final analysis is done."),
-    "imported": CauseWording("ended", "An imported test gains no more units."),
-    "idle_flag": CauseWording("ended", "The flag has had no traffic for {days} days."),
-    "abandoned": CauseWording("ended", "{variation} has had no traffic for {days} days."),
-    "no_traffic": CauseWording("ended", "{variation} gets no traffic any more, so no new unit counts."),
-    "interrupted": CauseWording(
+    )
+    FINAL_ANALYSIS = CauseWording("ended", "The final analysis is done.")
+    IMPORTED = CauseWording("ended", "An imported test gains no more units.")
+    IDLE_FLAG = CauseWording("ended", "The flag has had no traffic for {days} days.")
+    ABANDONED = CauseWording("ended", "{variation} has had no traffic for {days} days.")
+    NO_TRAFFIC = CauseWording("ended", "{variation} gets no traffic any more, so no new unit counts.")
+    INTERRUPTED = CauseWording(
         "interrupted",
         "{halt}",
         "If the flag still serves it, its events are lost: check its service. Otherwise split the traffic again to "
         "resume: the evidence is kept. To end the test, set its state to decision.",
-    ),
-    "last_values": CauseWording("ended", "{halt} The values of the last units are still to come."),
-    "untested_route": CauseWording(
+    )
+    LAST_VALUES = CauseWording("ended", "{halt} The values of the last units are still to come.")
+    UNTESTED_ROUTE = CauseWording(
         "route",
         "{candidate} has got another route since it won, so these results are not about the route that it runs now.",
         "Restore the tested route, or test the new route under a new experiment.key.",
-    ),
-    "still_runs": CauseWording(
+    )
+    STILL_RUNS = CauseWording(
         "still_runs", "The route of {variation} has still run in the last day, possibly as a fallback."
-    ),
-    "unused_route": CauseWording("ended", "Nothing has run {variation} for over a day, so its route can be removed."),
-}
+    )
+    UNUSED_ROUTE = CauseWording("ended", "Nothing has run {variation} for over a day, so its route can be removed.")
+
 
 _STYLES: Final[Mapping[str, Callable[[Any], str]]] = {
     "share": share,
@@ -428,8 +440,7 @@ _STYLES: Final[Mapping[str, Callable[[Any], str]]] = {
 class ReleaseObjection:
     """Why a proof is not shown, or another reason for a step."""
 
-    cause: str
-    """A key of `CAUSES`."""
+    cause: Cause
     figures: Mapping[str, Any] = field(default_factory=dict)
     metrics: Sequence[str] = ()
     stops_rollout: bool = False
@@ -439,13 +450,13 @@ class ReleaseObjection:
 
     @property
     def rule(self) -> ReasonCode:
-        return CAUSES[self.cause].rule
+        return self.cause.value.rule
 
     def __str__(self) -> str:
         """Return the sentence and its remedy."""
         if self.wording:
             return self.wording
-        _, sentence, remedy = CAUSES[self.cause]
+        _, sentence, remedy = self.cause.value
         names = shortlist([*map(plain, self.metrics)])
         template = f"{sentence} {remedy}".rstrip()
         return _StyledFormatter().format(template, metrics=names, model_name_fix=model_name_fix(), **self.figures)

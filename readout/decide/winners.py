@@ -8,7 +8,7 @@ from contracts.flags import Metric, RatioMetric
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import compare
 from readout.decide.decision import CandidateAdvice, reasons_of
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.observed import metrics_by_role
 from readout.statistics import ConfidenceInterval
 
@@ -51,15 +51,15 @@ def choose_winner(
         lead = _measure_lead(best, rival, metric)
         if lead.size >= 0:
             leads[name] = lead
-            reason = rival.objection("runner_up", best=best_name, metric=metric.name)
+            reason = rival.objection(Cause.RUNNER_UP, best=best_name, metric=metric.name)
         else:  # a rival that is ahead was passed over because it no longer gets traffic
-            reason = rival.objection("stopped")
+            reason = rival.objection(Cause.STOPPED)
 
         if advice[name].step == "make_default":
             updated[name] = _add_reason(advice[name], rival, reason)._replace(step="keep_control")
 
     if leads:
-        cause = "clear_lead" if all(lead.is_significant for lead in leads.values()) else "unclear_lead"
+        cause = Cause.CLEAR_LEAD if all(lead.is_significant for lead in leads.values()) else Cause.UNCLEAR_LEAD
         runner_up = next(iter(leads))
         reason = best.objection(cause, other=runner_up, metric=metric.name)
         updated[best_name] = _add_reason(advice[best_name], best, reason)

@@ -1,4 +1,4 @@
-"""The manual has every threshold with its value, and every cause has a sentence."""
+"""The manual has every threshold with its value, and every cause is used."""
 
 import re
 from datetime import timedelta
@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from readout import thresholds
-from readout.decide.objections import CAUSES
+from readout.decide.objections import Cause
 from tests.support import ROOT
 
 
@@ -23,8 +23,6 @@ def test_every_threshold_is_documented():
     }
 
 
-def test_every_cause_that_is_raised_has_a_sentence():
+def test_a_search_finds_where_each_cause_is_raised():
     code = "".join(file.read_text() for file in (ROOT / "readout").rglob("*.py"))
-    raised = {*re.findall(r'(?:objection|_reasons_for)\(\s*"(\w+)"', code)}
-    assert len(raised) > 30
-    assert raised <= CAUSES.keys()
+    assert {*re.findall(r"\bCause\.([A-Z_]+)", code)} == {cause.name for cause in Cause}

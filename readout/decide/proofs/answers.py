@@ -7,7 +7,7 @@ from contracts.metrics.margins import DEFAULT_MARGIN, Margin
 from contracts.text.formatting import amount
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, looks_worse
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.proof import share_metric
 from readout.format import join_names
 from readout.observed import UNUSABLE_RATE
@@ -43,7 +43,7 @@ def answer_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
 
     if is_worse or is_suspect:
         yield assessment.objection(
-            "more_unusable" if pair.control.summary else "unusable",
+            Cause.MORE_UNUSABLE if pair.control.summary else Cause.UNUSABLE,
             share=candidate,
             control_share=control,
             faults=join_names(calls.faults, "or"),

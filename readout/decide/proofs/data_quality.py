@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from typing import Final
 
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.metrics.traits import (
@@ -15,8 +16,8 @@ from contracts.metrics.traits import (
 )
 from contracts.text.formatting import amount, count_of, share
 from readout.decide.assessment import CandidateAssessment
-from readout.decide.missing_data import MissingData
-from readout.decide.objections import ReleaseObjection
+from readout.decide.missing_data import MissingData, MissingKind
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
 from readout.decide.optional_values import is_optional, response_rates
 from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
@@ -26,6 +27,19 @@ from readout.format import capitalize_first, join_names, moment, plain, shortlis
 from readout.observed import InfluentialUnit, MetricStats, metrics_by_role
 from readout.thresholds import MAX_LOST_SHARE, MAX_SOURCE_DELAY, MAX_UNCOVERED_SHARE, MAX_UNRELAYED_SHARE
 from signals.lost_values import WatchedField
+
+_MISSING_DATA_CAUSES: Final[dict[MissingKind, Cause]] = {
+    "events": Cause.LACKS_EVENTS,
+    "reports": Cause.LACKS_REPORTS,
+    "values": Cause.LACKS_VALUES,
+    "outcomes": Cause.LACKS_OUTCOMES,
+    "fields": Cause.LACKS_FIELDS,
+    "calls": Cause.LACKS_CALLS,
+    "amounts": Cause.LACKS_AMOUNTS,
+    "ids": Cause.LACKS_IDS,
+    "exposures": Cause.LACKS_EXPOSURES,
+    "responses": Cause.LACKS_RESPONSES,
+}
 
 
 def prove_data_quality(assessment: CandidateAssessment) -> Proof:
@@ -187,7 +201,7 @@ def _relay_objections(
         has_worse_metric = any(
             assessment.verdict(metric) == "worse" for metric in metrics if assessment.count_relay_losses(metric)
         )
-        yield assessment.objection("unrelayed", counts=join_names(counts), stops_rollout=has_worse_metric)
+        yield assessment.objection(Cause.UNRELAYED, counts=join_names(counts), stops_rollout=has_worse_metric)
 
 
 def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -195,24 +209,25 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
     observed = assessment.observed
     losses = assessment.observed.losses
     if losses.unaccounted:
-        yield assessment.objection("unaccounted", stops_rollout=True)
+        yield assessment.objection(Cause.UNACCOUNTED, stops_rollout=True)
 
     refused = [f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.refused, strict=True)]
     if losses.unassigned:
         refused.append(f"{losses.unassigned:,} without a variation")
     counts = join_names(refused)
     units = sum(observed.units[name] for name in assessment.names)
-    kind = "refusals" if observed.imported is None else "skips"  # workers refuse records; an import skips rows
+    is_import = observed.imported is not None  # workers refuse records; an import skips rows
     if assessment.has_unequal_refusals:
-        yield assessment.objection(f"unequal_{kind}", counts=counts, stops_rollout=True)
+        cause = Cause.UNEQUAL_SKIPS if is_import else Cause.UNEQUAL_REFUSALS
+        yield assessment.objection(cause, counts=counts, stops_rollout=True)
     elif sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
-        yield assessment.objection(f"many_{kind}", counts=counts)
+        yield assessment.objection(Cause.MANY_SKIPS if is_import else Cause.MANY_REFUSALS, counts=counts)
 
     if losses.expired > MAX_LOST_SHARE:
-        yield assessment.objection("gap", share=losses.expired)
+        yield assessment.objection(Cause.GAP, share=losses.expired)
     if observed.imported:
         for text in observed.imported.unused_columns:
-            yield assessment.objection("unused_column", text=text)
+            yield assessment.objection(Cause.UNUSED_COLUMN, text=text)
 
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: C901, PLR0911 - one per cause
@@ -224,26 +239,26 @@ def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMe
         return _omission_objection(assessment, verdict.omission, stops_rollout=is_wrong)
     match verdict.cause:
         case "unusable_source":
-            return assessment.objection("unusable_source", problem=coverage.problem)
+            return assessment.objection(Cause.UNUSABLE_SOURCE, problem=coverage.problem)
         case "lost_field":
-            return assessment.objection("lost_field", since=coverage.gaps[-1][0], stops_rollout=True)
+            return assessment.objection(Cause.LOST_FIELD, since=coverage.gaps[-1][0], stops_rollout=True)
         case "no_values":
-            cause = "no_tokens" if needs_usage(metric.parts[0]) else "no_values"
+            cause = Cause.NO_TOKENS if needs_usage(metric.parts[0]) else Cause.NO_VALUES
             return assessment.objection(cause, stops_rollout=True)
         case "unusable_margin":
-            return assessment.objection("unusable_margin", value=margin_problem(metric), stops_rollout=True)
+            return assessment.objection(Cause.UNUSABLE_MARGIN, value=margin_problem(metric), stops_rollout=True)
         case "only_yes" | "only_no":
             return _only_answer_objection(assessment, metric, answer=int(verdict.cause == "only_yes"))
         case "shortfall" if verdict.missing_data:
             return _missing_data_objection(assessment, metric, verdict.missing_data)
         case "stopped_source" if silent := verdict.silence:
             place = f"in the {silent}" if isinstance(silent, str) else f"for {silent.attribute} {silent.value}"
-            return assessment.objection("silent_part", place=place, stops_rollout=True)
+            return assessment.objection(Cause.SILENT_PART, place=place, stops_rollout=True)
         case "stopped_source" if stop := coverage.stop:
             control, candidate = assessment.names
             name, other = (candidate, control) if stop.is_of_candidate else (control, candidate)
             return assessment.objection(
-                "stopped_source", variation=name, other=other, since=stop.since, stops_rollout=stop.is_of_candidate
+                Cause.STOPPED_SOURCE, variation=name, other=other, since=stop.since, stops_rollout=stop.is_of_candidate
             )
         case "dominant" if verdict.dominant and verdict.name == "open" and assessment.observed.phase == "ab":
             return _influence_objection(assessment, metric, verdict.dominant)
@@ -258,7 +273,7 @@ def _only_answer_objection(
     known_share = sum(sample.units_with_rows for sample in pair) / sum(sample.units for sample in pair)
     is_ratio = isinstance(metric, RatioMetric)
     return assessment.objection(
-        "only_answer",
+        Cause.ONLY_ANSWER,
         name=plain(metric.name),
         answer="yes" if answer else "no",
         share=1 - min(known_share, max(response_rates(pair))),
@@ -273,17 +288,17 @@ def _omission_objection(
 ) -> ReleaseObjection:
     control, candidate = assessment.names
     of_control, of_candidate = (share(use.absent_share) for use in omission.use)
-    fixes = {
-        "false": omitted_false_fix(omission.metric),
-        "true": omission_fix(omission.metric, 1),
-        "zero": omission_fix(omission.metric),
-    }
+    cause, fix = {
+        "false": (Cause.OMITTED_FALSE, omitted_false_fix(omission.metric)),
+        "true": (Cause.OMITTED_TRUE, omission_fix(omission.metric, 1)),
+        "zero": (Cause.OMITTED_ZERO, omission_fix(omission.metric)),
+    }[omission.left_out]
     return assessment.objection(
-        f"omitted_{omission.left_out}",
+        cause,
         field=omission.field,
         place="" if omission.only_in is None else f" in {assessment.names[omission.only_in]}",
         absent=f"{of_control} of {control}'s events and {of_candidate} of {candidate}'s",
-        fix=fixes[omission.left_out],
+        fix=fix,
         optional=optional_fix(omission.metric),
         stops_rollout=stops_rollout,
     )
@@ -299,13 +314,19 @@ def _field_objection(
     """
     flag_key = assessment.contract.flag_key
     rules = {WatchedField(flag_key, part.event, part.field or "").scope.rule for part in metric.parts}
-    causes_of_missing_values = {"lost_field", "no_values", "no_tokens", "lacks_values", "lacks_prices"}
+    causes_of_missing_values = {
+        Cause.LOST_FIELD,
+        Cause.NO_VALUES,
+        Cause.NO_TOKENS,
+        Cause.LACKS_VALUES,
+        Cause.LACKS_PRICES,
+    }
     lacks_values = inferred is not None and inferred.cause in causes_of_missing_values
     for signal in assessment.observed.signals:
         if signal.rule in rules and (signal.holds or lacks_values):
             stops_rollout = signal.holds or (inferred is not None and inferred.stops_rollout)
             return assessment.objection(
-                "unreadable_field", text=capitalize_first(signal.summary), stops_rollout=stops_rollout
+                Cause.UNREADABLE_FIELD, text=capitalize_first(signal.summary), stops_rollout=stops_rollout
             )
     return None
 
@@ -333,7 +354,7 @@ def _price_objection(
     if not unpriced:
         return None
     stops_rollout = inferred is not None and inferred.stops_rollout
-    return assessment.objection("no_price", variations=join_names(unpriced, "or"), stops_rollout=stops_rollout)
+    return assessment.objection(Cause.NO_PRICE, variations=join_names(unpriced, "or"), stops_rollout=stops_rollout)
 
 
 def _find_cost_part(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> int | None:
@@ -362,13 +383,13 @@ def _missing_data_objection(
     refused_share = observed.losses.refused.get(variation, 0) / units
     missing_share = 1 - missing.shares.actual
 
-    cause = f"lacks_{missing.kind}"
+    cause = _MISSING_DATA_CAUSES[missing.kind]
     if missing.kind == "values" and failed_share > missing_share / 2:
-        cause = "lacks_answers"
+        cause = Cause.LACKS_ANSWERS
     elif missing.kind == "values" and refused_share > missing_share / 2:
-        cause = "lacks_records"
+        cause = Cause.LACKS_RECORDS
     elif missing.kind in {"values", "fields"} and _find_cost_part(assessment, metric) is not None:
-        cause = "lacks_prices"
+        cause = Cause.LACKS_PRICES
     return assessment.objection(
         cause,
         variation=variation,
@@ -391,7 +412,7 @@ def _influence_objection(
     others_verdict = assessment.judge_subgroup(metric, dominant.others, assessment.criteria(metric).level)
     row = effect_row(metric, assessment.names.candidate, others_verdict)
     whole = f"a variation's {dominant.whole}"
-    return assessment.objection("dominant", dominant=dominant, share=dominant.share, whole=whole, row=row)
+    return assessment.objection(Cause.DOMINANT, dominant=dominant, share=dominant.share, whole=whole, row=row)
 
 
 def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:
@@ -408,11 +429,13 @@ def _coverage_objection(assessment: CandidateAssessment, metric: Metric | RatioM
     tolerated_delay = MAX_SOURCE_DELAY + timedelta(microseconds=metric.window.minimum if is_provisional else 0)
     if stats.coverage.has_open_gap and until - since > tolerated_delay:
         stray_id = stats.coverage.stray_id  # an example ID, if rows still arrive but match no unit
-        return assessment.objection("silent_source" if stray_id is None else "stray_rows", since=since, id=stray_id)
+        return assessment.objection(
+            Cause.SILENT_SOURCE if stray_id is None else Cause.STRAY_ROWS, since=since, id=stray_id
+        )
 
     uncovered = _uncovered_share(assessment, metric)
     if uncovered > MAX_UNCOVERED_SHARE and not is_provisional:
-        return assessment.objection("uncovered", share=1 - uncovered)
+        return assessment.objection(Cause.UNCOVERED, share=1 - uncovered)
     return None
 
 
@@ -421,9 +444,9 @@ def _no_value_objection(assessment: CandidateAssessment, metric: Metric | RatioM
     for provisional in assessment.observed.provisional:
         if provisional.name == metric.name and assessment.names.candidate in provisional.variations:
             if provisional.counts_from and provisional.counts_from > assessment.observed.as_of:
-                return assessment.objection("values_pending", time=provisional.counts_from)
-            return assessment.objection("values_uncounted")
-    return assessment.objection("no_value_yet")
+                return assessment.objection(Cause.VALUES_PENDING, time=provisional.counts_from)
+            return assessment.objection(Cause.VALUES_UNCOUNTED)
+    return assessment.objection(Cause.NO_VALUE_YET)
 
 
 def _uncovered_share(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> float:

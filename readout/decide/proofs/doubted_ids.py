@@ -8,7 +8,7 @@ from contracts.text.formatting import count_of
 from contracts.text.one_line import shorten
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, looks_worse
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
 from readout.decide.recounts import compare_recount
@@ -22,10 +22,10 @@ _MAX_SHOWN_LENGTH: Final = 60  # characters of an ID
 _LENIENT: Final = ComparisonCriteria(CANARY_HARM_LEVEL)
 
 _CAUSES: Final = {
-    "eventId": "shared_event_id",
-    "userRequestId": "shared_request_id",
-    "traceId": "shared_trace",
-    "version": "shared_event_id",
+    "eventId": Cause.SHARED_EVENT_ID,
+    "userRequestId": Cause.SHARED_REQUEST_ID,
+    "traceId": Cause.SHARED_TRACE,
+    "version": Cause.SHARED_EVENT_ID,
 }
 
 

@@ -10,7 +10,7 @@ from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.margins import Margin
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.format import format_value, is_percentage
 from readout.observed import SamplePair
 from readout.statistics import FAR_WORSE_LEVEL
@@ -73,7 +73,7 @@ def _far_worse_objection(
 
     is_irreversible = assessment.is_comparable and comparison.finding == "worse" and not _may_catch_up(metric)
     return assessment.objection(
-        "far_worse",
+        Cause.FAR_WORSE,
         [metric.name],
         value=format_value(candidate.value, row),
         control_value=format_value(control.value, row),

@@ -3,18 +3,18 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from contracts.flags import Metric, RatioMetric
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, MetricComparison, compare, falls_behind, looks_worse
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.answers import unusable_metric
 from readout.decide.proofs.model_calls import UNANSWERED
 from readout.decide.rows import effect_row
 from readout.decide.verdicts import MetricVerdict, judge
 from readout.observed import RECENT_SEGMENTS, MetricStats, SegmentSamples
-from readout.result import GOOD_VERDICTS, HarmRow
+from readout.result import GOOD_VERDICTS, HarmRow, HiddenHarmKind
 from readout.statistics import ConfidenceLevel
 
 
@@ -25,6 +25,14 @@ class _JudgedSegment(NamedTuple):
     verdict: MetricVerdict
     span: str | None
     """The recent traffic that was judged, such as `last 3 days`; None for the whole test."""
+
+
+_HARM_KINDS: Final[dict[Cause, HiddenHarmKind]] = {
+    Cause.SEGMENT: "segment",
+    Cause.RECENT: "recent",
+    Cause.THRESHOLD: "threshold",
+    Cause.FAR_WORSE: "far_worse",
+}
 
 
 def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -56,20 +64,19 @@ def find_hidden_harm(assessment: CandidateAssessment) -> Iterator[ReleaseObjecti
 
 def harm_row(objection: ReleaseObjection) -> HarmRow | None:
     """Return the row for harm that the verdicts do not show; None for other objections."""
-    match objection.cause:
-        case "segment" | "recent" | "threshold" | "far_worse" as kind:
-            figures = objection.figures
-            return HarmRow(
-                kind=kind,
-                variation=figures["candidate"],
-                metric=objection.metrics[0],
-                attribute=figures.get("attribute"),
-                value=figures["value"],
-                exclusion=figures.get("exclusion"),
-                text=str(objection),
-            )
-        case _:
-            return None
+    if objection.cause not in _HARM_KINDS:
+        return None
+
+    figures = objection.figures
+    return HarmRow(
+        kind=_HARM_KINDS[objection.cause],
+        variation=figures["candidate"],
+        metric=objection.metrics[0],
+        attribute=figures.get("attribute"),
+        value=figures["value"],
+        exclusion=figures.get("exclusion"),
+        text=str(objection),
+    )
 
 
 @dataclass(frozen=True)
@@ -89,8 +96,8 @@ class _SegmentCheck:
         """
         reported = set()
         for cause, judged_segments in (
-            ("segment", self._harmed_segments()),
-            ("doubtful_segment", self._doubtful_segments()),
+            (Cause.SEGMENT, self._harmed_segments()),
+            (Cause.DOUBTFUL_SEGMENT, self._doubtful_segments()),
         ):
             for segment, verdict, span in judged_segments:
                 if (segment.attribute, segment.value) in reported:
@@ -104,7 +111,7 @@ class _SegmentCheck:
                     exclusion=segment.exclusion,
                     when=f" in the {span}" if span else "",
                     row=effect_row(self.metric, self.assessment.names.candidate, verdict),
-                    stops_rollout=cause == "segment",
+                    stops_rollout=cause is Cause.SEGMENT,
                 )
 
     def _harmed_segments(self) -> list[_JudgedSegment]:
@@ -195,7 +202,7 @@ def _recent_objection(
 
     shortest = worse_spans[0] if worse_spans else doubtful_spans[0]  # `stats.recent` has the shortest span first
     row = effect_row(metric, assessment.names.candidate, verdicts[shortest])
-    cause = "recent" if worse_spans else "doubtful_recent"
+    cause = Cause.RECENT if worse_spans else Cause.DOUBTFUL_RECENT
     return assessment.objection(cause, [metric.name], value=shortest, row=row, stops_rollout=bool(worse_spans))
 
 

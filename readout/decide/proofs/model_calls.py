@@ -9,7 +9,7 @@ from contracts.metrics.margins import Margin
 from contracts.text.formatting import amount, noun_for, share
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import ComparisonCriteria, compare, has_margin
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.answers import answer_objections, summarise_answers
 from readout.decide.proofs.proof import Proof, share_metric
 from readout.format import join_names, shortlist
@@ -70,7 +70,7 @@ def _incident_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
     for signal in assessment.observed.signals:
         is_about_failures = signal.subject == FAILURE_RATE and signal.variation == assessment.names.candidate
         if is_about_failures and (signal.holds or signal.id in rolled_back):
-            yield assessment.objection("incident", summary=signal.summary, stops_rollout=signal.holds)
+            yield assessment.objection(Cause.INCIDENT, summary=signal.summary, stops_rollout=signal.holds)
 
 
 def _summarise(assessment: CandidateAssessment) -> str:
@@ -143,14 +143,14 @@ def _outage_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
     usual_rate = max(_share_or_zero(calls.unanswered.overall.control), _share_or_zero(calls.latest_unanswered.control))
     if _lower_limit(assessment, calls.latest_unanswered.candidate) > usual_rate + OUTAGE_SHARE:
         yield assessment.objection(
-            "outage",
+            Cause.OUTAGE,
             share=_share_or_zero(calls.latest_unanswered.candidate),
             control_share=usual_rate,
             stops_rollout=True,
         )
     ran_own_route_earlier = calls.own_route_share >= MIN_OWN_ROUTE_SHARE  # otherwise `_route_objections` reports it
     if ran_own_route_earlier and _falls_back_lately(assessment):
-        yield assessment.objection("falls_back", share=_share_or_zero(calls.latest_fallbacks), stops_rollout=True)
+        yield assessment.objection(Cause.FALLS_BACK, share=_share_or_zero(calls.latest_fallbacks), stops_rollout=True)
 
 
 def _reliability_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -162,7 +162,7 @@ def _reliability_objections(assessment: CandidateAssessment) -> Iterator[Release
     incidents = _paused_incidents(assessment)
     since = observed.plan.attempt_since if observed.plan else None
     if since and not assessment.is_decided and len(incidents) > 1 + (observed.as_of - since) / timedelta(weeks=1):
-        yield assessment.objection("unreliable", count=len(incidents), since=since, incidents=shortlist(incidents))
+        yield assessment.objection(Cause.UNRELIABLE, count=len(incidents), since=since, incidents=shortlist(incidents))
 
 
 def _paused_incidents(assessment: CandidateAssessment) -> list[str]:
@@ -189,9 +189,9 @@ def _failure_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
         if not is_worse and not is_suspect:
             continue
 
-        cause = "fails"
+        cause = Cause.FAILS
         if pair.control.summary:
-            cause = "fails_more_without" if left_out else "fails_more"
+            cause = Cause.FAILS_MORE_WITHOUT if left_out else Cause.FAILS_MORE
         yield assessment.objection(
             cause, share=candidate_rate, control_share=control_rate, dominant=left_out, stops_rollout=is_worse
         )
@@ -206,15 +206,15 @@ def _route_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
     control_drift_share = drifted_units / max(assessment.observed.units[control], 1)
 
     if not assessment.stats.units.candidate:
-        yield assessment.objection("no_exposure")
+        yield assessment.objection(Cause.NO_EXPOSURE)
     elif calls.own_route_share < MIN_OWN_ROUTE_SHARE:
         yield _replaced_route_objection(assessment)
     elif models := _models_that_never_ran(assessment):
-        yield assessment.objection("never_ran", models=join_names(models))
+        yield assessment.objection(Cause.NEVER_RAN, models=join_names(models))
     elif control_drift_share > 1 - MIN_OWN_ROUTE_SHARE:
-        yield assessment.objection("other_route", variation=control, share=control_drift_share)
+        yield assessment.objection(Cause.OTHER_ROUTE, variation=control, share=control_drift_share)
     elif calls.recent_own_route_share < MIN_OWN_ROUTE_SHARE and not _falls_back_lately(assessment):
-        yield assessment.objection("other_route_lately", own=calls.recent_own_route_share)
+        yield assessment.objection(Cause.OTHER_ROUTE_LATELY, own=calls.recent_own_route_share)
 
 
 def _replaced_route_objection(assessment: CandidateAssessment) -> ReleaseObjection:
@@ -225,10 +225,10 @@ def _replaced_route_objection(assessment: CandidateAssessment) -> ReleaseObjecti
     replaced_share = max(fallback_share, calls.control_route_share)
     if replaced_share <= MIN_OWN_ROUTE_SHARE / 2:  # neither explains much
         return assessment.objection(
-            "other_route", variation=assessment.names.candidate, share=1 - calls.own_route_share
+            Cause.OTHER_ROUTE, variation=assessment.names.candidate, share=1 - calls.own_route_share
         )
 
-    cause = "mostly_fallbacks" if fallback_share >= calls.control_route_share else "mostly_control"
+    cause = Cause.MOSTLY_FALLBACKS if fallback_share >= calls.control_route_share else Cause.MOSTLY_CONTROL
     is_dead = calls.own_route_share < DEAD_ROUTE_SHARE and assessment.stats.units.candidate >= MIN_UNITS_FOR_ABSENCE
     return assessment.objection(cause, own=calls.own_route_share, share=replaced_share, stops_rollout=is_dead)
 
@@ -252,9 +252,9 @@ def _dilution_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObj
         if assessment.verdicts[metric.name].cause == "diluted":
             contrast = max(assessment.stats.metrics[metric.name].contrast, 0)
             if contrast < MIN_CONTRAST:
-                cause = "diluted_by_units" if metric.unit else "diluted_by_calls"
+                cause = Cause.DILUTED_BY_UNITS if metric.unit else Cause.DILUTED_BY_CALLS
             else:  # the contrast is enough, but the other routes may hide a loss in a quantile
-                cause = "diluted_quantile"
+                cause = Cause.DILUTED_QUANTILE
             yield assessment.objection(
                 cause,
                 [metric.name],

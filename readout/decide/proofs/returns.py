@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from contracts.metrics.intervals import units_needed
 from readout.decide.assessment import CandidateAssessment
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.format import unit_name
 from readout.statistics import effect_of, mean_bounds
 
@@ -23,5 +23,5 @@ def find_lost_returns(assessment: CandidateAssessment) -> Iterator[ReleaseObject
     if effect_of(*mean_bounds(control, candidate, standard_errors)).absolute.high < 0:
         unit = unit_name(assessment.contract.assignment_unit)
         yield assessment.objection(
-            "lost_returns", unit=unit, share=1 - candidate.value / control.value, stops_rollout=True
+            Cause.LOST_RETURNS, unit=unit, share=1 - candidate.value / control.value, stops_rollout=True
         )

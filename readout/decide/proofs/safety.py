@@ -23,7 +23,7 @@ from contracts.metrics.aggregates import aggregate_traits
 from contracts.text.formatting import amount
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import has_enough_values
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.early_harm import find_early_harm
 from readout.decide.proofs.hidden_harm import find_hidden_harm
 from readout.decide.proofs.proof import Proof, share_metric
@@ -116,19 +116,19 @@ def _signal_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjec
 
     issues = [signal for signal in signals if signal.is_severe_issue]
     if unacknowledged := [issue for issue in issues if not issue.is_acknowledged]:
-        cause = "severe_issue" if len(unacknowledged) == 1 else "severe_issues"
+        cause = Cause.SEVERE_ISSUE if len(unacknowledged) == 1 else Cause.SEVERE_ISSUES
         yield assessment.objection(cause, count=len(unacknowledged), id=unacknowledged[0].id[:8], stops_rollout=True)
     elif issues:
-        yield assessment.objection("acknowledged_issue", stops_rollout=True)
+        yield assessment.objection(Cause.ACKNOWLEDGED_ISSUE, stops_rollout=True)
 
     if any(signal.severity == "severe" and not signal.is_severe_issue for signal in signals):
-        yield assessment.objection("rule_fired", stops_rollout=True)
+        yield assessment.objection(Cause.RULE_FIRED, stops_rollout=True)
 
     # A warning about latency or cost says nothing against the comparison. It holds only the step `finish`.
     warnings = [signal for signal in signals if signal.severity != "severe" and not signal.unusual]
     # The proof of data quality reports the warnings about lost values. All other warnings are about telemetry.
     if any(not (signal.rule or "").startswith(RULE_PREFIX) for signal in warnings):
-        yield assessment.objection("telemetry")
+        yield assessment.objection(Cause.TELEMETRY)
 
 
 def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -153,7 +153,7 @@ def _threshold_objections(assessment: CandidateAssessment) -> Iterator[ReleaseOb
         metric = threshold.metric
         kind = "proportion" if metric.name in assessment.observed.share_metrics else metric.kind
         yield assessment.objection(
-            "threshold",
+            Cause.THRESHOLD,
             [metric.name],
             value=rule_name,
             amount=amount(bounds.value, kind),

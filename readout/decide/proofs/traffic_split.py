@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from contracts.text.formatting import count_of, share
 from readout.decide.assessment import CandidateAssessment
-from readout.decide.objections import ReleaseObjection
+from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.proof import Proof
 from readout.format import unit_name
 from readout.result import PeriodRow
@@ -122,7 +122,7 @@ def _oversized_canary(assessment: CandidateAssessment) -> ReleaseObjection | Non
 
     declared = candidate_share / (candidate_share + control_share)
     return assessment.objection(
-        "oversized_canary", share=observed, declared=declared, units=units, since=split.since, stops_rollout=True
+        Cause.OVERSIZED_CANARY, share=observed, declared=declared, units=units, since=split.since, stops_rollout=True
     )
 
 
@@ -131,14 +131,14 @@ def _split_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObject
     if mismatch := find_ratio_mismatch(assessment.stats.periods):
         units = mismatch.control_units + mismatch.units
         yield assessment.objection(
-            "ratio_mismatch", share=mismatch.units / units, units=units, since=mismatch.from_, stops_rollout=True
+            Cause.RATIO_MISMATCH, share=mismatch.units / units, units=units, since=mismatch.from_, stops_rollout=True
         )
     elif oversized := _oversized_canary(assessment):
         yield oversized
     elif assessment.observed.phase == "internal":
-        yield assessment.objection("employees")
+        yield assessment.objection(Cause.EMPLOYEES)
     elif not assessment.is_concurrent:
-        yield assessment.objection("not_concurrent")
+        yield assessment.objection(Cause.NOT_CONCURRENT)
 
 
 def _balance_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:
@@ -149,7 +149,7 @@ def _balance_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObje
 
     control, candidate = (sample.summary.value if sample.summary else None for sample in imbalance.pair)
     yield assessment.objection(
-        "imbalance",
+        Cause.IMBALANCE,
         share=candidate,
         control_share=control,
         members=f"no {imbalance.attribute}" if imbalance.value is None else f"{imbalance.attribute} {imbalance.value}",
