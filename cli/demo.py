@@ -23,7 +23,7 @@ def demo(
     events: Annotated[int, typer.Option(min=2_000, help="Approximate number of events to publish.")] = 20_000,
 ) -> None:
     """Publish a release with injected faults to an embedded broker, run the worker, and check the result."""
-    if run_demo(home, events=events).mismatches:
+    if run_demo(home, events=events).differences:
         raise typer.Exit(ExitCode.WRONG)
 
 

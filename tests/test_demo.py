@@ -1,6 +1,5 @@
 """The demo prints what the manual shows, and its lake answers the queries and scripts of the documentation."""
 
-import json
 import re
 from contextlib import closing
 from datetime import UTC, datetime
@@ -163,8 +162,8 @@ def test_every_record_has_the_fate_that_was_planted(demo: tuple[Terminal, str]) 
 def test_the_output_is_readable_without_a_terminal(demo: tuple[Terminal, str]) -> None:
     _, output = demo
     lines = output.splitlines()
-    assert len(lines) < 120
-    assert max(len(line) for line in lines if "EVIDENCE_LAKE" not in line and "evidence query" not in line) <= 120
+    assert len(lines) <= 50
+    assert max(len(re.sub(r"\S+/evidence ", ".venv/bin/evidence ", line)) for line in lines) <= 100
     assert "\x1b" not in output
 
 
@@ -203,8 +202,12 @@ def test_the_lake_has_the_whole_release(demo: tuple[Terminal, str]) -> None:
         assert dict(periods.fetchall()) == pytest.approx({1: TEST.share, 2: RAMP.share}, abs=0.03)
 
 
-def test_the_query_that_the_demo_prints_works(demo: tuple[Terminal, str]) -> None:
+def test_the_commands_and_the_path_that_the_demo_prints_work(demo: tuple[Terminal, str]) -> None:
     terminal, output = demo
-    [query] = re.findall("evidence query .+", output)
-    answer = terminal.type(f"EVIDENCE_LAKE=lake {query} --json")
-    assert {json.loads(line)["variation"] for line in answer.splitlines()} == {*RESOLVED}
+    export, *commands = output.partition("5. Try next\n")[2].partition("\n\n")[0].splitlines()
+    answers = ("fallback_contaminated", "mismatch", "fallback", "Pause the rollout")
+    for command, answer in zip(commands, answers, strict=True):
+        assert answer in terminal.type(f"({export}; {command})")
+
+    [files] = re.findall(r"\S+\.parquet", output)
+    assert any(terminal.directory.glob(files))

@@ -6,18 +6,17 @@ It brings its own broker and directory, ignores `EVIDENCE_*` in the environment,
 import os
 import random
 import re
-import shutil
 import subprocess
 import sys
 import time
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
 from rich.console import Console
 
 from contracts.durations import MINUTE, Instant
@@ -27,17 +26,14 @@ from contracts.times import to_datetime
 from contracts.wire.columns import KINDS
 from operations.child_processes import child_process
 from operations.demo.broker import broker_program, embedded_broker
-from operations.demo.planted import PlantedCounts, PlantedTraffic, generate_traffic
-from operations.demo.ramp import CANARY, INTERNAL, RAMP, TEST, with_ramp
-from operations.demo.traffic import RESOLVED
+from operations.demo.planted import PlantedTraffic, generate_traffic
+from operations.demo.ramp import INTERNAL, RAMP, TEST, with_ramp
+from operations.demo.report import DETAILS_FILE, PAGE_FILE, DemoReport, compare_with_planted, detail_lines
 from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
-from sinks.sql_text import quote_identifier
 from sinks.storage import LocalStorage
-from unit_metrics.lake.flag_views import view_name
-from unit_metrics.views import connect
 
 EXAMPLE: Final = Path(__file__).with_name("support_answer_model_route.yaml")
 
@@ -47,61 +43,6 @@ _WORKER_TIMEOUT_S: Final = 600  # a worker takes seconds, but far longer on a bu
 _TEST_AGE_DAYS: Final = 4
 _DATE: Final = re.compile(r"\b(\d{4}-\d{2}-\d{2})(?=T00:00:00Z|\s*$)", re.MULTILINE)
 _STARTED: Final = re.compile(r"state: ab, from: (\d{4}-\d{2}-\d{2})")
-
-_MEANINGS: Final = {
-    "facts": "one row per conversation and variation",
-    "fallback_contaminated": "another model answered",
-    "crossover": "the conversation got both variations",
-    "route_drift": "model or prompt differs from the flag file",
-    "variation_mismatch": "an outcome names another variation",
-    "excluded_unit": "should not have been in the test",
-    "assignment_unit_mismatch": "randomized by user, not by conversation",
-    "by_unit": "has no flag key; matched by conversation ID",
-    "duplicate": "published twice, counted once",
-    "no_exposure": "its conversation has no exposure",
-    "late": "arrived after its join window had closed",
-    "outside_window": "happened after its join window had ended",
-    "rerouted": "in the wrong partition; its copy counts",
-    "schema_violation": "a field is missing or has a wrong type",
-    "not_json": "truncated JSON",
-    "unknown_flag": "no flag file has its key",
-    "unknown_variation": "the flag has no such variation",
-    "future_timestamp": "from a clock that is a year ahead",
-    "tombstone": "a key without a value",
-}
-
-_FACTS: Final = """\
-SELECT variation, mark, count(*)
-FROM (SELECT variation, unnest(list_prepend('facts', flags)) AS mark FROM facts)
-GROUP BY ALL"""
-_RECORDS: Final = """\
-SELECT fate, coalesce(reason, kind), count(*)
-FROM account_offsets JOIN topics USING (topic, partition)
-GROUP BY ALL"""
-_AS_ASSIGNED: Final = "SELECT variation, weighted_avg(resolved, weight) FROM {view} GROUP BY variation"
-_CLEAN: Final = """\
-SELECT variation, avg(resolved)
-FROM {view}
-WHERE NOT (fallback OR failed OR route_drift OR crossover OR variation_mismatch)
-GROUP BY variation"""
-
-_QUERY: Final = _AS_ASSIGNED.format(view="comparison_support_answer_model_route")
-
-
-@dataclass(frozen=True, slots=True)
-class DemoReport:
-    """The planted counts, the counts found in the lake, and the shares of resolved conversations."""
-
-    planted: PlantedCounts
-    actual: PlantedCounts
-    resolved: Mapping[str, tuple[float, float]]
-    """By variation, the share of resolved conversations: of all units as assigned, and of units without a mark."""
-
-    @property
-    def mismatches(self) -> int:
-        """The number of counts that are not as planted."""
-        pairs = (self.actual.facts, self.planted.facts), (self.actual.records, self.planted.records)
-        return sum(len({*actual.items()} ^ {*planted.items()}) for actual, planted in pairs)
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,8 +59,8 @@ class _TrafficPart:
 def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     """Run the demo, print its report, and return it.
 
-    `home` must not exist yet; it gets the flag file, the logs and the lake. The default is a new directory in ./build,
-    and ./build/demo links to the newest such directory.
+    `home` must not exist yet; it gets the flag file, the logs, the lake and the reports. The default is a new directory
+    in ./build, and ./build/demo links to the newest such directory.
     """
     broker_program()  # raises if the broker is not installed, before anything is created
     now = time.time()
@@ -143,8 +84,7 @@ def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
             (home.parent / "demo").unlink(missing_ok=True)
             (home.parent / "demo").symlink_to(home.name)
     report = compare_with_planted(home / "lake", contract.flag_key, traffic.planted)
-    render(report, home / "lake")
-    _show_readout(home, contract.flag_key, datetime.fromtimestamp(now, UTC))
+    _show_results(report, home, contract.flag_key, datetime.fromtimestamp(now, UTC))
     return report
 
 
@@ -180,20 +120,20 @@ def _flag_file(home: Path, now_us: Instant, share: float) -> Contract:
     return load_contract(with_ramp(text, now_us, share), str(home / "flags" / EXAMPLE.name))
 
 
-def _show_readout(home: Path, flag_key: str, now: datetime) -> None:
-    """Print the readout of the test, and write it as a page."""
+def _show_results(report: DemoReport, home: Path, flag_key: str, now: datetime) -> None:
+    """Print the summary, and write the details of the report and the page of the readout."""
+    from operations.demo.screen import show_decision, show_pipeline  # noqa: PLC0415
     from readout.decide.readout import readout  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
-    from readout.show.terminal import render_readout  # noqa: PLC0415
     from readout.show.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it
 
+    show_pipeline(report, home)
+    (home / DETAILS_FILE).write_text("\n".join(detail_lines(report)) + "\n", encoding="utf-8")
+
     result = readout(observe(home / "lake", flag_key, now))
-    file = home / "readout.html"
-    file.write_text(page(result), encoding="utf-8")
-    console = Console(highlight=False, width=120)
-    console.print()
-    console.print(render_readout(result, console.width))
-    console.print(f"\nHTML report: {file}", soft_wrap=True)
+    result = replace(result, protection=None)  # the simulation has ended, so no traffic is left to protect
+    (home / PAGE_FILE).write_text(page(result), encoding="utf-8")
+    show_decision(result, report, home)
 
 
 def _run_parts(home: Path, parts: Sequence[_TrafficPart]) -> None:
@@ -212,9 +152,9 @@ def _run_parts(home: Path, parts: Sequence[_TrafficPart]) -> None:
         for number, part in enumerate(parts, 1):
             if part.edited_at is not None:
                 _edit_flag_file(home / "lake", part.contract, part.edited_at)
-            with _progress_step(f"publish part {number}: {len(part.messages):,} events"):
+            with _progress_step(f"publish part {number} of {len(parts)}: {len(part.messages):,} events"):
                 publish(kafka, dict(zip(KINDS, settings.topics, strict=True)), part.messages)
-            with _progress_step(f"run the worker on part {number}"):
+            with _progress_step(f"run the worker on part {number} of {len(parts)}"):
                 _run_worker(settings, f"demo-{number}", home / f"worker-{number}.log", part.worker_options)
 
 
@@ -255,81 +195,7 @@ def _run_worker(settings: Settings, group: str, log: Path, options: Sequence[str
 
 @contextmanager
 def _progress_step(name: str) -> Iterator[None]:
-    """Show on a terminal what is running, and then how long it took."""
+    """Show on a terminal what is running. The line is erased afterwards, so that the result fits on one screen."""
     console = Console(stderr=True, highlight=False)
-    start = time.monotonic()
-    if not console.is_terminal:
+    with console.status(name) if console.is_terminal else nullcontext():
         yield
-        return
-    with console.status(name):
-        yield
-    console.print(f"[green]✓[/green] {name} [dim]{time.monotonic() - start:.1f} s[/dim]")
-
-
-def compare_with_planted(lake: Path, flag_key: str, planted: PlantedCounts) -> DemoReport:
-    """Query the lake's facts, record fates and resolved shares, and return them beside the planted counts."""
-    with closing(connect(lake)) as connection:
-
-        def counts(query: str) -> Counter[tuple[str, str]]:
-            return Counter({(group, name): count for group, name, count in connection.sql(query).fetchall()})
-
-        def shares(query: str, view: str) -> dict[str, float]:
-            return dict(connection.sql(query.format(view=quote_identifier(view_name(view, flag_key)))).fetchall())
-
-        as_assigned = shares(_AS_ASSIGNED, "comparison")
-        clean = shares(_CLEAN, "units")
-        resolved = {variation: (share, clean[variation]) for variation, share in as_assigned.items()}
-        return DemoReport(planted, PlantedCounts(counts(_FACTS), counts(_RECORDS)), resolved)
-
-
-def render(report: DemoReport, lake: Path) -> None:
-    """Print the demo's report: the resolved shares, and the facts and records found beside those planted."""
-    console = Console(highlight=False, soft_wrap=True)
-
-    def print_line(name: str, numbers: Iterable[str], note: str = "", style: str = "none") -> None:
-        text = f"{name:<28}" + "".join(f"{number:>11}" for number in numbers)
-        console.print(f"[{style}]{text}[/]" + (f"  [dim]{note}[/]" if note else ""))
-
-    def print_counts(name: str, actual: Sequence[int], planted: int, note: str) -> None:
-        numbers = (f"{number:,}" for number in (*actual, planted))
-        print_line(f"  {name}", numbers, note, "none" if sum(actual) == planted else "bold red")
-
-    planted = report.planted
-    variations = ("control", "candidate")
-    console.print(
-        f"{planted.records.total():,} simulated records, some with injected faults, went through Kafka and a worker.\n"
-        f"They cover one release: internal traffic, a canary of {CANARY.share:.0%}, and an A/B test that ramped "
-        f"from {TEST.share:.0%} to {RAMP.share:.0%}.\n"
-    )
-    print_line("Resolved conversations", variations, style="bold")
-    print_line("  true rate (simulated)", (f"{RESOLVED[name]:.1%}" for name in variations))
-    assigned_shares, clean_shares = zip(*(report.resolved[name] for name in variations), strict=True)
-    print_line("  all conversations", (f"{share:.1%}" for share in assigned_shares), "intention to treat")
-    print_line("  without fallback or fault", (f"{share:.1%}" for share in clean_shares), "selection bias")
-    console.print(
-        "\nThe candidate times out on hard conversations, and falls back to control's model. Without those\n"
-        "conversations, the worse variation seems to win. So the readout compares all conversations.\n"
-    )
-    print_line("Facts", (*variations, "expected"), style="bold")
-    for mark in [mark for mark in _MEANINGS if ("candidate", mark) in planted.facts]:
-        actual = [report.actual.facts[name, mark] for name in variations]
-        print_counts(mark, actual, sum(planted.facts[name, mark] for name in variations), _MEANINGS[mark])
-    print_line("\nRecords", ("found", "expected"), style="bold")
-    for fate, name in sorted(planted.records, key=lambda key: (key[0], -planted.records[key])):  # by fate, then size
-        number = planted.records[fate, name]
-        note = _MEANINGS.get("by_unit" if fate == "by_unit" else name, "")
-        print_counts(f"{fate.replace('_', ' '):<9} {name}", [report.actual.records[fate, name]], number, note)
-    console.print(f'\nQuery the lake:\n  export EVIDENCE_LAKE={lake}\n  {_command_path()} query "{_QUERY}"\n')
-    if report.mismatches:
-        console.print("[bold red]✗ Some counts are not as expected[/]")
-    else:
-        console.print("[bold green]✓ All records were handled as expected[/]")
-
-
-def _command_path() -> Path:
-    """Return the shortest path with which the user can run this installation's `evidence` command."""
-    program = Path(sys.executable).with_name("evidence")
-    on_path = shutil.which("evidence")
-    if on_path and Path(on_path).resolve() == program.resolve():
-        return Path("evidence")
-    return program.relative_to(Path.cwd()) if program.is_relative_to(Path.cwd()) else program

@@ -5,29 +5,35 @@ from pathlib import Path
 
 import pytest
 
-from operations.demo.demo import DemoReport, render
 from operations.demo.planted import PlantedCounts
+from operations.demo.report import DemoReport
+from operations.demo.screen import show_pipeline
 
 PLANTED = PlantedCounts(
     facts=Counter({("control", "facts"): 10, ("candidate", "facts"): 10}), records=Counter({("joined", "exposure"): 20})
 )
 
 
+def shown(actual: PlantedCounts, capsys: pytest.CaptureFixture[str]) -> str:
+    show_pipeline(DemoReport(PLANTED, actual, {}), Path("demo"))
+    return capsys.readouterr().out
+
+
+def test_counts_as_planted_are_confirmed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert "✓ All records were handled as expected" in shown(PLANTED, capsys).splitlines()
+
+
 @pytest.mark.parametrize(
-    ("found", "last"),
+    ("facts", "records", "difference"),
     [
-        pytest.param(20, "✓ All records were handled as expected", id="as planted"),
-        pytest.param(19, "✗ Some counts are not as expected", id="a record lost"),
+        ({}, {("joined", "exposure"): -1}, "joined exposure: found 19, expected 20"),
+        ({}, {("joined", "exposure"): -20}, "joined exposure: found 0, expected 20"),
+        ({}, {("open", "exposure"): 1}, "open exposure: found 1, expected 0"),
+        ({}, {("refused", "internal"): 1}, "refused internal: found 1, expected 0"),
+        ({("control", "crossover"): 2}, {}, "control crossover: found 2, expected 0"),
     ],
 )
-def test_the_report_ends_with_the_verdict(capsys: pytest.CaptureFixture[str], found: int, last: str) -> None:
-    shares = {"control": (0.65, 0.65), "candidate": (0.62, 0.68)}
-    report = DemoReport(PLANTED, PlantedCounts(PLANTED.facts, Counter({("joined", "exposure"): found})), shares)
-    render(report, Path("lake"))
-    assert capsys.readouterr().out.splitlines()[-1] == last
-
-
-def test_an_unexpected_record_is_reported_as_a_mismatch() -> None:
-    found = PLANTED.records + Counter({("open", "exposure"): 1})
-    report = DemoReport(PLANTED, PlantedCounts(PLANTED.facts, found), {})
-    assert report.mismatches == 1
+def test_each_difference_is_printed(capsys, facts, records, difference) -> None:
+    output = shown(PlantedCounts(PLANTED.facts + Counter(facts), PLANTED.records + Counter(records)), capsys)
+    assert f"✗ Some counts are not as expected\n   {difference}\n\n" in output
+    assert "✓" not in output

@@ -1,5 +1,6 @@
 """The smallest demo runs from the embedded broker to the readout. tests/test_demo.py runs the whole demo."""
 
+import re
 from datetime import UTC, date, datetime
 from pathlib import Path
 
@@ -14,6 +15,14 @@ def test_every_record_of_a_small_demo_has_the_fate_that_was_planted(tmp_path: Pa
     output = Terminal(tmp_path, {}).type("evidence demo --events 2000")
     assert "✓ All records were handled as expected" in output.splitlines()
     assert "HTML report: " in output
+    assert len(output.splitlines()) <= 50
+
+    account = output.partition("✓")[0].replace(",", "")
+    published, *by_fate = map(int, re.findall(r"(?:published|\n) +(\d+) ", account))
+    assert published == sum(by_fate)
+    flags = re.findall(r"^ +conv_.* (\S+)$", output, re.MULTILINE)
+    assert flags == ["(clean)", "variation_mismatch", "fallback_contaminated"]
+    assert "selection bias" in (tmp_path / "build/demo/checks.txt").read_text()
 
 
 def test_the_demo_does_not_overwrite_an_existing_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
