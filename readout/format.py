@@ -106,14 +106,20 @@ def _choose_display(row: EffectRow) -> _EffectDisplay:
 
 
 def _percent_formatter(shares: Sequence[float | None], digits: int) -> Callable[[float], str]:
-    """Return a function that writes these shares as signed percentages, with at least `digits` decimals.
+    """Return a function that writes an effect and its limits as signed percentages, with at least `digits` decimals.
 
     Small shares get more decimals, so that no significant change reads as 0. If the largest is 0.3%, they get one.
+    A narrow interval gets up to two more if they tell its limits apart: +4.6 to +5.4 instead of +5 to +5.
     """
     largest_percent = 100 * max(abs(share or 0) for share in shares)
     if largest_percent > _NEGLIGIBLE_PERCENT:
         digits_needed = math.ceil(math.log10(2 / largest_percent))  # the largest is at least 2 in the last decimal
         digits = max(digits, digits_needed)
+
+    _, low, high = shares
+    if low is not None and high is not None:
+        choices = range(digits, digits + 3)
+        digits = next((count for count in choices if round(100 * low, count) != round(100 * high, count)), digits)
     return lambda value: _format_signed(value * 100, digits)
 
 

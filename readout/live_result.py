@@ -106,6 +106,17 @@ class RecentActivity(Struct, frozen=True):
     whole_hour: Mapping[str, RequestSummary] = {}
     outages: Mapping[str, Outage] = {}
     """By variation. A variation that gets no more requests has no outage."""
+    long_step: float | None = None
+    long_steps: Sequence[ActivityStep] = []
+    """The same requests in steps of `long_step` seconds, if `steps` have too few requests for a chart."""
+
+    @property
+    def chart_step(self) -> float:
+        return self.long_step or self.step
+
+    @property
+    def chart_steps(self) -> Sequence[ActivityStep]:
+        return self.long_steps or self.steps
 
 
 class UsualFigure(Struct, frozen=True):

@@ -24,6 +24,7 @@ from readout.observe.unit.path import UnitLookup
 from readout.result import BaseReadout, FullReadout
 from readout.show.web.overview import FlagRow, summarize
 from readout.show.web.page import page
+from readout.show.web.right_now import leading_charts
 from readout.show.web.unit import unit_page
 from signals.incident_status import IncidentStatus
 from signals.incidents import Incident
@@ -137,6 +138,7 @@ class RenderedReadout:
     """How long it took, without the time to start or wait for a process."""
     health: ModelHealth | None = None
     """Set if the page shows a model's health in place of "Right now"."""
+    leading_charts: Sequence[str] = ()
     source: "ReadoutSource | None" = None
     awaits_units: bool = False
     """Whether a live stage has had no unit yet, which the first events make wrong."""
@@ -178,6 +180,7 @@ class ReadoutSource:
             row=row,
             variations=[*result.units],
             health=result.model_health if shows_health else None,
+            leading_charts=leading_charts(result),
             source=self,
             awaits_units=result.state in {"internal", "canary", "ab"} and not any(result.units.values()),
             compared_at=result.as_of if result.refreshed_at else None,

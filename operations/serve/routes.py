@@ -143,7 +143,9 @@ class SiteRoutes:
         if activity and rendered.health:
             page = replace_right_now(page, health_section(rendered.health, activity, now))
         elif activity:
-            page = replace_right_now(page, right_now_section(activity, now, rendered.variations))
+            page = replace_right_now(
+                page, right_now_section(activity, now, rendered.variations, rendered.leading_charts)
+            )
 
         # The page says if its last hour is newer than the rest, and if the flag's state has changed since the readout.
         is_readout_old = (now - entry.computed_at).total_seconds() > self._site.fresh_s

@@ -68,6 +68,7 @@ class Cause(Enum):
     FALLS_BACK = CauseWording(
         "route", "In its last day of traffic, {share:share} of {candidate}'s requests used a fallback."
     )
+    CROSSED_RATE = CauseWording("threshold", "For {candidate}, {metrics} is too high.")
     FAILS = CauseWording("failures", "Of {candidate}'s requests, {share:rate} failed or were cancelled.")
     FAILS_MORE = CauseWording(
         "failures",

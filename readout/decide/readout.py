@@ -27,6 +27,7 @@ from readout.decide.outline import (
 )
 from readout.decide.proofs.data_quality import describe_dominants, describe_gaps, describe_omissions, describe_responses
 from readout.decide.proofs.hidden_harm import harm_row
+from readout.decide.proofs.model_calls import with_crossed_rates
 from readout.decide.proofs.proof import Proof
 from readout.decide.release.proposal import with_release
 from readout.decide.winners import choose_winner
@@ -177,6 +178,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         name = assessment.names.candidate
         proofs[name] = prove(assessment)
         advice[name] = advise(assessment, proofs[name])
+        proofs[name] = with_crossed_rates(assessment, proofs[name])
         notes += _describe_unweighted_units(assessment)
         notes += [*describe_gaps(assessment), *describe_responses(assessment), *describe_dominants(assessment)]
         notes += describe_omissions(assessment)

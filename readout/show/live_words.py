@@ -52,8 +52,7 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     if protection.is_loading:
         return "The rules are loading this flag's history. They signal outages now, and other harm in a few minutes."
     if protection.inactive_rules and not protection.is_evaluated:
-        inactive = f"These rules are off, because no worker is evaluating them: {shortlist(protection.inactive_rules)}."
-        return " ".join([inactive, *_blind_spots(protection)])
+        return "No worker is evaluating the rules now, so new harm would raise no signal."
 
     notes = []
     if protection.learning_rules:

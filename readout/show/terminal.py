@@ -38,7 +38,7 @@ def render_readout(readout: BaseReadout, width: int, trace_url: str | None = Non
         for gate in readout.gates:
             if gate.status != "outdated":
                 sections += scores_table(gate, width)
-    if remarks := words.remarks(readout):
+    if remarks := [*words.model_changes(readout), *words.remarks(readout)]:
         sections.append(Text("\n".join(map(safe_text, remarks))))
 
     return Group(

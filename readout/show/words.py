@@ -20,7 +20,8 @@ from readout.format import (
     label,
     moment,
 )
-from readout.result import BaseReadout, FullReadout, SignalRow
+from readout.observed import FAILURE_RATE, FALLBACK_RATE
+from readout.result import BaseReadout, CheckRow, FullReadout, SignalRow
 from readout.show.incidents import ongoing_incidents
 from readout.show.live_words import has_counted_values
 
@@ -37,6 +38,7 @@ CHECKS: Final = {
     "unexposed": "Units with outcomes before any exposure",
     "accounted": "Records unaccounted for",
 }
+_RATES: Final = {"fallback": FALLBACK_RATE, "failure": FAILURE_RATE}
 PROOFS: Final = {"shown": "no problem found", "not_shown": "not known yet", "broken": "problem"}
 PROOF_NAMES: Final = {
     "assignment": "Traffic split",
@@ -156,6 +158,27 @@ def remarks(readout: BaseReadout) -> list[str]:
     if not isinstance(readout, FullReadout):
         return [*readout.notes, *corrections]
     return [*readout.notes, *corrections, *_describe_source_problems(readout), *readout.deleted]
+
+
+def model_changes(readout: BaseReadout) -> list[str]:
+    """Say when a provider began to answer with a new model version. The page shows that in its timeline."""
+    changes = [milestone for milestone in readout.timeline.milestones if milestone.kind == "model"]
+    return [f"{change.text} until {moment(change.at)} UTC." for change in changes]
+
+
+def check_cell(readout: FullReadout, check: CheckRow, variation: str) -> str:
+    """Return a variation's figure in the table of checks.
+
+    If the reasons give the same rate, this is a count. Their rate is weighted by period, so two rates would differ.
+    """
+    if not check.rates:
+        return ""
+    count = check.by_variation[variation]
+    if check.name in {"split", "refused", "unexposed"}:
+        return f"{count:,}"
+    if any(harm.kind == "threshold" and harm.metric == _RATES.get(check.name) for harm in readout.harms):
+        return f"{count:,} of {readout.units[variation]:,}"
+    return f"{check.rates[variation]:.1%}"
 
 
 def _describe_source_problems(readout: FullReadout) -> list[str]:

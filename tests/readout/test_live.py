@@ -24,7 +24,7 @@ from signals.incidents import incidents_of
 from signals.responses import RollbackRecord
 from signals.store import SignalStore
 from sinks.responder_presence import ResponderPresence
-from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, row, split, status
+from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at, metric, row, split, status
 from tests.support.signals.example import SIGNAL
 from unit_metrics.history.history import DeclaredSplit
 from unit_metrics.kernel.spans import ALL_TIME
@@ -200,3 +200,15 @@ def test_a_guard_without_latency_or_cost_says_so(tmp_path):
     protection = play.read(close=False).protection
     assert protection.unmeasured == {"estimatedCost": ["candidate"]}
     assert "No request of candidate has estimatedCost, so expensive" in describe_protection(protection, at(1))
+
+
+def test_a_share_stays_a_percentage_when_no_user_has_only_successes(tmp_path):
+    means = {field: metric(field, "mean", "mean", "increase") for field in ("solved", "score", "edits")}
+    metrics = means | {"first_score": means["score"] | {"window": "1m"}}
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=[])
+    for day, unit, variation in play.units(0, MINUTE, 10):
+        play.expose(day, unit, variation)
+        for task, edits in enumerate([0, 0, 1, 2]):
+            fields = {"solved": task == 0, "score": 1 - task / 4, "edits": edits}
+            play.send("outcomes", day + (2 * task + 0.5) * MINUTE, unit, variation, event="done", **fields)
+    assert {row.name for row in play.read().provisional if row.is_share} == {"solved", "score", "first_score"}

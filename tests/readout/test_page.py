@@ -7,13 +7,15 @@ import pytest
 
 from readout.decide.readout import readout
 from readout.format import format_value
+from readout.live_result import ActivityStep, Outage, RecentActivity, RequestSummary
 from readout.observe.lake import observe
 from readout.observe.saved import read_saved, text_to_save
 from readout.observed import ObservedSignal
 from readout.show.web.links import with_links
 from readout.show.web.page import page
 from readout.show.web.plots import ReleasePlots
-from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row
+from readout.show.web.right_now import leading_charts, right_now_section
+from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, status
 
 LATENCY = metric("latencyMs", "quantile", "each", "decrease", quantile=0.95)
 ACTIONS = {"immediate": "serve <control>", "scoped": "exclude it"}
@@ -68,6 +70,36 @@ def test_the_first_chart_shows_the_reason_for_the_next_step(slow):
     assert f'href="./signals/{signal.id}"' in first_screen
     assert "the fallback rate is" in first_screen
     assert signal.summary not in first_screen, "a second rate would only confuse"
+
+
+def test_right_now_begins_with_an_outage_or_else_the_reason_for_the_next_step(slow):
+    def first_chart(leading, **outages):
+        totals = {"candidate": RequestSummary(20, 1, 4, 900, 0.01, refused=15)}
+        activity = RecentActivity(60, [ActivityStep(at(7), totals)], totals, at(7), outages=outages)
+        return re.search("Requests|Fallbacks|Median latency|Refused", right_now_section(activity, at(7), (), leading))[
+            0
+        ]
+
+    signal = ObservedSignal("a" * 32, at(6), "candidate", "severe", "", holds=True, subject="the fallback rate")
+    assert first_chart([]) == "Requests"
+    assert first_chart(leading_charts(readout(slow))) == "Median latency"
+    assert first_chart(leading_charts(readout(replace(slow, signals=[signal])))) == "Fallbacks"
+    assert first_chart(["Fallbacks"], candidate=Outage(at(7), 20, 16)) == "Refused"
+
+
+def test_too_many_fallbacks_are_a_problem_of_the_model_calls_with_one_rate(slow):
+    def fallback_row(result):
+        return re.search(r'"row">Used a fallback.*?</tr>', page(result), re.DOTALL)[0]
+
+    assert status(readout(slow), "execution") == "broken"
+    assert "%" not in fallback_row(readout(slow))
+
+    tolerant = replace(slow, contract=slow.contract.replace("0.05", "0.5"))
+    assert status(readout(tolerant), "execution") == "shown"
+    assert "%" in fallback_row(readout(tolerant))
+
+    signal = ObservedSignal("a" * 32, at(6), "candidate", "severe", "", holds=True, subject="the fallback rate")
+    assert status(readout(replace(tolerant, signals=[signal])), "execution") == "broken"
 
 
 def test_a_burst_of_signals_is_shown_as_one_line_of_text_and_one_chart_marker(browser, slow):

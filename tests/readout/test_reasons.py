@@ -178,6 +178,8 @@ def test_a_tiny_significant_change_is_not_rounded_to_zero():
     assert (solved.verdict, change(solved), interval(solved)) == ("better", "+0.03 points", "+0.02 to +0.04")
     assert change(unchanged) == "0.000 points"
     assert change(structs.replace(solved, kind="mean")) == "+0.05%"
+    narrow = structs.replace(solved, kind="mean", relative=0.048, relative_low=0.046, relative_high=0.051)
+    assert (change(narrow), interval(narrow)) == ("+4.8%", "+4.6 to +5.1")
 
 
 def test_units_are_named_in_the_plural():

@@ -137,3 +137,27 @@ def test_a_variation_that_was_switched_off_has_no_outage(tmp_path):
     answer(play, 10, 20, 100, share=0)
     activity = read(play)
     assert (activity.outages, activity.variations["candidate"].requests) == ({}, 0)
+
+
+@pytest.mark.parametrize(
+    ("minutes", "control", "candidate", "step"),
+    [
+        pytest.param(10, 100, 100, 60, id="ten a minute"),
+        pytest.param(10, 100, 90, 120, id="nine a minute"),
+        pytest.param(10, 100, 9, 60, id="stray requests"),
+        pytest.param(10, 100, 10, 120, id="at least four steps"),
+        pytest.param(60, 60, 60, 600, id="one a minute"),
+        pytest.param(60, 5, 5, 900, id="hardly any"),
+    ],
+)
+def test_the_step_of_the_charts_follows_the_traffic(tmp_path, minutes, control, candidate, step):
+    play = Play(tmp_path)
+    for variation, count in {"control": control, "candidate": candidate}.items():
+        for number in range(count):
+            play.expose((number + 0.5) / count * minutes * MINUTE, f"{variation}{number}", variation)
+    play.work(close=False)
+    activity = ActivityReader(play.storage, play.contract()).read(to_microseconds(at(minutes * MINUTE)) - SECOND)
+
+    assert (activity.step, activity.chart_step) == (60, step)
+    charted = [summary.requests for row in activity.chart_steps for summary in row.variations.values()]
+    assert sum(charted) == control + candidate

@@ -1,10 +1,12 @@
 """A readout covers a whole release: ramps, rollbacks, restarts, corrected flag files and units that return."""
 
 import pytest
+from rich.console import Console
 
 from contracts.errors import UnknownExperiment
 from readout.decide.explain import explanation
 from readout.observe.lake import observe
+from readout.show.terminal import render_readout
 from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
 BY_USER = {"solved": metric("solved", "mean", "mean", "increase", "3d"), "cost": COST | {"window": "3d"}}
@@ -364,7 +366,13 @@ def test_the_timeline_has_each_days_own_values_and_new_model_versions(tmp_path):
         snapshot = "-2025-04-14" if day < 3 else "-2026-06-01"
         ran = {"modelRoute": MODELS[variation] + snapshot * (variation == "candidate")}
         play.call(day, unit, variation, rate=day >= 3, ran=ran)
-    timeline = play.read().timeline
+    result = play.read()
+    console = Console(width=120)
+    with console.capture() as terminal:
+        console.print(render_readout(result, console.width))
+    assert "candidate: gpt-4.1-2026-06-01, was gpt-4.1-2025-04-14 until 11 June" in terminal.get()
+
+    timeline = result.timeline
     assert [day.means["solved"]["control"] for day in timeline.days] == [0, 0, 0, 1, 1, 1]
     assert [sum(day.calls.values()) for day in timeline.days] == [100] * 6
     [milestone] = timeline.milestones

@@ -13,7 +13,7 @@ from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.answers import answer_objections, summarise_answers
 from readout.decide.proofs.proof import Proof, share_metric
 from readout.format import join_names, shortlist
-from readout.observed import FAILURE_RATE, MetricSample
+from readout.observed import FAILURE_RATE, FALLBACK_RATE, MetricSample
 from readout.statistics import single_mean_bounds
 from readout.thresholds import (
     DEAD_ROUTE_SHARE,
@@ -62,6 +62,29 @@ def with_one_failure_rate(proofs: Sequence[Proof]) -> list[Proof]:
         return replace(objection, wording=wording)
 
     return [replace(proof, objections=[*map(reword, proof.objections)]) for proof in proofs]
+
+
+def with_crossed_rates(assessment: CandidateAssessment, proofs: Sequence[Proof]) -> list[Proof]:
+    """Mark the model calls as a problem if the safety proof stops the candidate for fallbacks or failures.
+
+    Call this after the next step is chosen: the safety proof has already given that reason.
+    """
+    subjects = {
+        signal.subject
+        for signal in assessment.observed.signals
+        if signal.holds and signal.severity == "severe" and signal.variation == assessment.names.candidate
+    }
+    for proof in proofs:
+        subjects.update(*(objection.metrics for objection in proof.objections if objection.stops_rollout))
+    rates = [rate for rate in (FALLBACK_RATE, FAILURE_RATE) if rate in subjects]
+
+    def mark(proof: Proof) -> Proof:
+        if not rates or proof.name != "execution" or proof.objections:
+            return proof
+        objections = [assessment.objection(Cause.CROSSED_RATE, [rate], stops_rollout=True) for rate in rates]
+        return replace(proof, objections=objections, remark=proof.text)
+
+    return [*map(mark, proofs)]
 
 
 def _incident_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]:

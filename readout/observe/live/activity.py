@@ -1,12 +1,13 @@
 """Summarises a flag's requests of the last hour. It needs no metric, and opens only files with events of that hour."""
 
+import math
 from collections.abc import Callable, Iterator
 from typing import Final
 
 import numpy as np
 import pyarrow.compute as pc
 
-from contracts.durations import HOUR, MINUTE, Instant
+from contracts.durations import HOUR, MINUTE, SECOND, Instant
 from contracts.flags import Contract
 from contracts.times import to_datetime
 from readout.format import finite_or_none, to_second
@@ -27,6 +28,9 @@ from unit_metrics.kernel.spans import ALL_TIME
 _NO_REQUESTS: Final = RequestSummary(0, 0, 0, None, None)
 _SHORT_STEP: Final = MINUTE // 6
 _MAX_AGE_FOR_SHORT_STEPS: Final = 5 * MINUTE
+_LONG_STEPS: Final = (MINUTE // 2, MINUTE, 2 * MINUTE, 5 * MINUTE, 10 * MINUTE, 15 * MINUTE)
+_MIN_CHART_STEPS: Final = 4
+_MIN_REQUESTS_PER_STEP: Final = 10
 
 
 class ActivityReader:
@@ -89,12 +93,7 @@ def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Inte
     first = min(int(requests.start.min()), now - MINUTE)
     step = _SHORT_STEP if now - first < _MAX_AGE_FOR_SHORT_STEPS else MINUTE
     starts = range(first // step * step, now + 1, step)
-    by_time = np.argsort(requests.start)
-    rows_by_step = np.split(by_time, requests.start[by_time].searchsorted(starts[1:]))
-    steps = [
-        ActivityStep(to_datetime(start), _summarise_variations(contract, requests.at(step_rows)))
-        for start, step_rows in zip(starts, rows_by_step, strict=True)
-    ]
+    long_starts = _choose_long_steps(requests, starts)
     whole_hour = _summarise_variations(contract, requests)
 
     split_time = _present_split_since(contract, requests)
@@ -108,7 +107,9 @@ def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Inte
     outages = {name: find_outage(own) for name, own in _by_variation(contract, eligible) if name in served}
     return RecentActivity(
         step=step / 1_000_000,
-        steps=steps,
+        steps=_summarise_steps(contract, requests, starts),
+        long_step=long_starts.step / SECOND if long_starts else None,
+        long_steps=_summarise_steps(contract, requests, long_starts) if long_starts else [],
         variations=dict.fromkeys(whole_hour, _NO_REQUESTS) | present,
         last_request=to_second(to_datetime(int(requests.start.max()))),
         since=to_second(to_datetime(since)) if since else None,
@@ -116,6 +117,45 @@ def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Inte
         whole_hour=whole_hour,
         outages={name: outage for name, outage in outages.items() if outage},
     )
+
+
+def _choose_long_steps(requests: Requests, starts: range) -> range | None:
+    """Return the starts of longer steps for the charts; None if the given steps have enough requests.
+
+    At one request per step, a share jumps between 0 and 100%. The long steps are counted back from the end, so that
+    the newest step has its full length.
+    """
+    end = starts[-1] + starts.step
+    chosen = None
+    for length in (length for length in _LONG_STEPS if length > starts.step):
+        count = math.ceil((end - starts[0]) / length)
+        if count < _MIN_CHART_STEPS or _has_enough_requests(requests, chosen or starts):
+            break
+        chosen = range(end - count * length, end, length)
+    return chosen
+
+
+def _has_enough_requests(requests: Requests, starts: range) -> bool:
+    """Return whether each variation has enough requests, on average, in the steps in which it has any.
+
+    A variation with a few stray requests does not count beside a larger one, since no step would be long enough.
+    """
+    positions = (requests.start - starts[0]) // starts.step
+    averages = []
+    for variation in np.unique(requests.variation):
+        counts = np.bincount(positions[requests.variation == variation])
+        if counts.sum() >= _MIN_REQUESTS_PER_STEP:
+            averages.append(float(counts[counts > 0].mean()))
+    return min(averages, default=0) >= _MIN_REQUESTS_PER_STEP
+
+
+def _summarise_steps(contract: Contract, requests: Requests, starts: range) -> list[ActivityStep]:
+    by_time = np.argsort(requests.start)
+    rows_by_step = np.split(by_time, requests.start[by_time].searchsorted(starts[1:]))
+    return [
+        ActivityStep(to_datetime(start), _summarise_variations(contract, requests.at(step_rows)))
+        for start, step_rows in zip(starts, rows_by_step, strict=True)
+    ]
 
 
 def _present_split_since(contract: Contract, requests: Requests) -> Instant:

@@ -9,6 +9,9 @@ from readout.result import BaseReadout, FullReadout, ReasonCode
 TRAFFIC: Final = "the traffic"
 """The subject of the chart of each variation's share. Other subjects are metrics, and the keys of `INCIDENT_TITLES`."""
 
+ANSWERS: Final = "the answers"
+"""The subject of the charts of refused, filtered, truncated and empty answers, which only "Right now" has."""
+
 INCIDENT_TITLES: Final = {FALLBACK_RATE: "Used a fallback", FAILURE_RATE: "Failed requests"}
 
 _SUBJECTS: Final[Mapping[ReasonCode, str]] = {
@@ -17,6 +20,7 @@ _SUBJECTS: Final[Mapping[ReasonCode, str]] = {
     "still_runs": TRAFFIC,
     "route": FALLBACK_RATE,
     "dilution": FALLBACK_RATE,
+    "answers": ANSWERS,
     "failures": FAILURE_RATE,
 }
 
@@ -24,7 +28,7 @@ _SUBJECTS: Final[Mapping[ReasonCode, str]] = {
 def causes(readout: BaseReadout) -> Iterator[str]:
     """Yield the subjects of the charts that could explain the next step, the most relevant first.
 
-    These are the subjects of signals, then those of the step's reasons, and then all metrics.
+    These are the subjects of signals, and then those of the step's reasons.
     """
     yield from signalled_subjects(readout)
     if not isinstance(readout, FullReadout):
@@ -33,7 +37,6 @@ def causes(readout: BaseReadout) -> Iterator[str]:
         subject = _SUBJECTS.get(reason.rule, reason.metric)
         if subject and readout.next_steps[reason.variation] == readout.next_step:
             yield subject
-    yield from (row.name for row in readout.metrics)
 
 
 def signalled_subjects(readout: BaseReadout) -> list[str]:

@@ -30,7 +30,7 @@ def health_section(health: ModelHealth, activity: RecentActivity, now: datetime)
 
 
 def _rows(health: ModelHealth, activity: RecentActivity, now: datetime) -> Iterator[_MeasureRow]:
-    summaries = {step.at: step.variations.get(health.variation) for step in activity.steps}
+    summaries = {step.at: step.variations.get(health.variation) for step in activity.chart_steps}
     total = activity.variations.get(health.variation)
 
     for kind, measure in MEASURES.items():
@@ -41,7 +41,7 @@ def _rows(health: ModelHealth, activity: RecentActivity, now: datetime) -> Itera
         # Both charts share an axis, so that their heights can be compared.
         values = [value for value in (*last_hour.values(), *last_week.values()) if value is not None]
         axis = ValueAxis(0, max([MIN_SHARE_AXIS * (kind == "unusable"), *values]))
-        spans = [("The last hour", last_hour, activity.step), ("The last week", last_week, _HOUR.total_seconds())]
+        spans = [("The last hour", last_hour, activity.chart_step), ("The last week", last_week, _HOUR.total_seconds())]
 
         charts = []
         for title, series, step_s in spans:

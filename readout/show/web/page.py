@@ -21,7 +21,7 @@ from readout.show.web.axes import TimePlot, colors_of
 from readout.show.web.links import with_links
 from readout.show.web.model_health import health_section
 from readout.show.web.plots import ReleasePlots
-from readout.show.web.right_now import right_now_section
+from readout.show.web.right_now import leading_charts, right_now_section
 from readout.show.web.site import site_environment
 
 _TITLES: Final = dict(zip(ROUTE_DIMENSIONS, ("Model", "Prompt", "Retrieval"), strict=True))
@@ -104,14 +104,17 @@ def _header_variables(readout: BaseReadout, *, shows_test: bool) -> dict[str, ob
 def _live_sections(readout: BaseReadout, *, shows_test: bool) -> dict[str, object]:
     """Return the sections about the last hour, and about the hour before a rollback."""
     activity, incident = readout.right_now, readout.before_rollback
+    leading = leading_charts(readout)
     sections: dict[str, object] = {"right_now": "", "before_rollback": "", "shows_rollback": is_stopped(readout)}
     if activity and readout.model_health and health_verdict(readout) and not shows_test:
         sections["right_now"] = health_section(readout.model_health, activity, readout.now)
     elif activity:
-        sections["right_now"] = right_now_section(activity, readout.now, readout.units)
+        sections["right_now"] = right_now_section(activity, readout.now, readout.units, leading)
 
     if incident and incident.last_request:
-        sections["before_rollback"] = right_now_section(incident, incident.last_request, readout.units, is_live=False)
+        sections["before_rollback"] = right_now_section(
+            incident, incident.last_request, readout.units, leading, is_live=False
+        )
     return sections
 
 

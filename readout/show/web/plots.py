@@ -72,7 +72,9 @@ class ReleasePlots:
         The chart that explains the next step is first, followed by the traffic.
         """
         plots = {TRAFFIC: self._traffic_plot(), **dict(self._metric_plots()), **dict(self._incident_plots())}
-        first = next((subject for subject in causes(self._readout) if subject in plots), TRAFFIC)
+        metrics = self._readout.metrics if isinstance(self._readout, FullReadout) else ()
+        subjects = [*causes(self._readout), *(row.name for row in metrics)]
+        first = next((subject for subject in subjects if subject in plots), TRAFFIC)
         return [plots.pop(first), *plots.values()]
 
     def shows_signalled_metric(self) -> bool:
