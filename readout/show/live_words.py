@@ -52,7 +52,7 @@ def describe_protection(protection: ProtectionStatus, now: datetime, problem: Pi
     if protection.is_loading:
         return "The rules are loading this flag's history. They signal outages now, and other harm in a few minutes."
     if protection.inactive_rules and not protection.is_evaluated:
-        return "No worker is evaluating the rules now, so new harm would raise no signal."
+        return " ".join(["No worker is evaluating the rules now.", *_blind_spots(protection)])
 
     notes = []
     if protection.learning_rules:

@@ -157,7 +157,7 @@ def test_the_page_names_the_models_and_the_split_and_draws_no_unfinished_minute(
     html = page(play.read(close=False))
     assert re.search(r"candidate</b> gpt-4.1<small>27% of the last hour&#39;s 37 requests, 25% planned", html)
     chart = html[html.index("<figcaption>Requests") : html.index("<figcaption>Unanswered")]
-    assert re.findall(r"00:0\d: (\d+)", chart) == ["3"] * 8 + ["1"] * 8
+    assert re.findall(r"00:0\d: (\d+)", chart) == ["6"] * 4 + ["2"] * 4
 
 
 @pytest.mark.parametrize(("lost_seconds", "is_declared"), [(range(50, 75), True), (range(0, 120, 3), False)])

@@ -93,7 +93,6 @@ def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Inte
     first = min(int(requests.start.min()), now - MINUTE)
     step = _SHORT_STEP if now - first < _MAX_AGE_FOR_SHORT_STEPS else MINUTE
     starts = range(first // step * step, now + 1, step)
-    long_starts = _choose_long_steps(requests, starts)
     whole_hour = _summarise_variations(contract, requests)
 
     split_time = _present_split_since(contract, requests)
@@ -105,6 +104,9 @@ def _summarise_hour(contract: Contract, requests: Requests, excluded_units: Inte
     served = dict(_by_variation(contract, in_split))
     eligible = requests.at(~np.isin(requests.unit, excluded_units))
     outages = {name: find_outage(own) for name, own in _by_variation(contract, eligible) if name in served}
+
+    # A long step would blur when an outage began, and show it as a lower rate.
+    long_starts = None if any(outages.values()) else _choose_long_steps(requests, starts)
     return RecentActivity(
         step=step / 1_000_000,
         steps=_summarise_steps(contract, requests, starts),
