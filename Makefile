@@ -94,6 +94,8 @@ site: build/site/venv/has-site ## build the manual's site in build/site/html; a 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.speed.third_day
 	$(BIN)/python -m benchmarks.speed.fourth_week
+	$(BIN)/python -m benchmarks.speed.neighbours --minutes 10
+	$(BIN)/python -m benchmarks.speed.neighbours 50 --hours 72 --partitions 12
 	$(BIN)/python -m benchmarks.speed.closes
 	$(BIN)/python -m benchmarks.speed.live 200 2000
 	$(BIN)/python -m benchmarks.speed.outages

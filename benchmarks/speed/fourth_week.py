@@ -78,6 +78,7 @@ def measure(settings: Mapping[str, str], visits: Visits) -> None:
     _measure_plain(settings, "last week's spend", _LAST_WEEK)
     for name, query in _QUERIES.items():
         _measure(settings, name, "query", query)
+    _measure(settings, "five rows with `--since 1d`", "query", "--since", "1d", "FROM events_once LIMIT 5")
 
     _measure(settings, "`evidence plan`", "plan", FLAG_KEY)
     _measure(settings, "`evidence backtest`", "backtest", FLAG_KEY)

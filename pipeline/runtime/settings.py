@@ -170,7 +170,7 @@ class Settings(BaseModel):
     )
 
     readout_disk_limit: Size | None = _setting(
-        None, "Size of the temporary files of a readout, such as `3GB`; a lower limit makes large readouts slower"
+        None, "Size of the temporary files of all readouts, such as `3GB`; a lower limit makes large readouts slower"
     )
 
     serve_password: SecretStr | None = _setting(None, "Password that `evidence serve` asks for, with any user name")
