@@ -83,6 +83,16 @@ def test_a_boolean_that_no_earlier_event_has_is_known_unless_it_is_sent_as_text(
     assert said(result).count("was not stored") == 1
 
 
+def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_path):
+    play = Play(tmp_path, attributes=["plan"])
+    serve(play, 0, attributes={"reopened": "true"})
+    added = {"real": happened(synthetic={"not": True}), "unlisted": happened(reopened={"not": True})}
+    play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=["unlisted"])
+    result = play.read()
+    assert [row(result, name).value for name in added] == [1, None]
+    assert "the field reopened was not stored" in said(result)
+
+
 def test_a_stored_number_does_not_make_unstored_texts_null(tmp_path):
     play = Play(tmp_path)
     serve(play, 0, error=429)

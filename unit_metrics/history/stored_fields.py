@@ -5,8 +5,9 @@ neither `not` nor `null` may take it for absent. For example, `where: {status: {
 day 5. Only the units that enter from then on have a value.
 
 `find_added_fields` says which fields are stored anyway, and the lake's events can correct that in both directions. A
-field was stored if an earlier event has it as an attribute or a number. It was not if later events have a text for a
-boolean or for `null`: an earlier `"error": 429` was stored, but "timeout" was not.
+field was stored if an earlier event has it as an attribute or a number. It was not if other events have a text for a
+boolean or for `null`: an earlier `"error": 429` was stored, but "timeout" was not. These are later events, and
+open or unjoined events, which still have the attributes that `experiment.attributes` does not list.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -81,6 +82,6 @@ def _check_field(
     forms = {form for (form,) in reader.query(query)}
     may_be_number = len(condition.quoted_numbers) == len(condition.texts)
     is_number = field.is_always_stored or ("number" in forms and may_be_number)
-    needs_texts = "later text" in forms and (condition.has_null or "number" not in forms)
+    needs_texts = "text" in forms and (condition.has_null or "number" not in forms)
     is_stored = "attribute" in forms or (is_number and not needs_texts)
     return UnstoredField(until, name) if "absent" in forms and not is_stored else None

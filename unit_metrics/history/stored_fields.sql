@@ -1,4 +1,4 @@
--- A row is a form that a field had before the flag file named it, or 'later text' if that matters to the metric.
+-- A row is a form that a field had before the flag file named it, or 'text' if any event has a text that was not always kept.
 WITH all_events AS (
     SELECT kind, event, guardrail, "values", attributes,
         contract_version IN {{ field.unaware | map(attribute="version") | list | texts }} AS is_earlier,
@@ -18,9 +18,10 @@ forms AS (
         AND (is_earlier OR {{ field.condition.has_null or field.is_always_stored }})
 )
 SELECT DISTINCT CASE
-    WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'later text', NULL)
+    WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'text', NULL)
     WHEN is_text AND keeps_attribute THEN 'attribute'
     WHEN is_number THEN 'number'
-    WHEN NOT is_text THEN 'absent'
+    WHEN is_text THEN 'text'
+    ELSE 'absent'
 END
 FROM forms
