@@ -38,6 +38,26 @@ def test_a_check_that_always_passes_and_a_filter_for_future_probes_hold_nothing_
     assert row(result, "purchased").cause == "only_yes"
 
 
+@pytest.mark.parametrize("primary", ["solved", "annual"])
+def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary):
+    metrics = {
+        "solved": metric("solved", "proportion", "last", "increase", event="task"),
+        "valid": metric("valid", "proportion", "all", "increase", event="task"),
+        "annual": metric("annual", "proportion", "any", "increase", event="purchase"),
+        "bought": metric("bought", "proportion", "any", "increase", event="purchase"),
+    }
+    play = Play(tmp_path, metrics=metrics, primaryMetric=primary, guardrailMetrics=sorted(metrics.keys() - {primary}))
+    for number, (day, unit, variation, _) in enumerate(serve_better_candidate(play)):
+        if number % 5 < 2:
+            play.send("outcomes", day, unit, variation, event="task", solved=number % 3 > 0, valid=True)
+        if number % 7 == 0:
+            play.send("outcomes", day, unit, variation, event="purchase", annual=number % 3 > 0, bought=True)
+
+    result = play.read()
+    assert row(result, "valid").verdict == "as_good"
+    assert row(result, "bought").cause == "only_yes"
+
+
 @pytest.mark.parametrize(("signups", "is_healthy"), [((0.5, 0.7), True), ((0.7, 0.5), False)], ids=["more", "fewer"])
 def test_signups_hold_only_the_verdicts_that_they_could_explain(tmp_path, signups, is_healthy):
     factors = {"revenue": 1.3, "saving": 0.4, "diluted": 0.5 / 0.7}

@@ -15,7 +15,7 @@ from readout.decide.checks import exposed_unequally, refused_unequally
 from readout.decide.comparison import ComparisonCriteria, compare, has_enough_values
 from readout.decide.forecast import SampleSizeForecast
 from readout.decide.objections import Cause, ReleaseObjection
-from readout.decide.omissions import find_events_sent_for_no
+from readout.decide.omissions import find_metrics_sent_for_no
 from readout.decide.remedies import suggest_remedy
 from readout.decide.rows import metric_row, segment_row
 from readout.decide.verdicts import MetricVerdict, VerdictContext, judge
@@ -194,7 +194,7 @@ class CandidateAssessment:
             is_comparable=self.is_comparable,
             has_minimum_units=self.unit_deficit is None,
             is_guessed=imported is not None and bool(imported.open_questions),
-            sent_for_no=find_events_sent_for_no(self.contract.all_metrics, self.stats.metrics),
+            sent_for_no=find_metrics_sent_for_no(self.contract.all_metrics, self.stats.metrics),
         )
 
     def row(self, metric: Metric | RatioMetric) -> MetricRow:

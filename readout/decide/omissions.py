@@ -7,7 +7,7 @@ the absent values as 0 would make the candidate worse by more than the margin.
 A service may also leave out the whole event: one that is sent only on a purchase shows 10% and 8% of buyers as 100%.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -85,21 +85,31 @@ class Omission:
         return loss > comparison.margin.in_unit_of(control)
 
 
-def find_events_sent_for_no(
-    metrics: Iterable[Metric | RatioMetric], stats: Mapping[str, MetricStats]
-) -> frozenset[str | None]:
-    """Return the names of the outcomes from which a metric reads both answers, as `solved` does from `task_done`.
+def find_metrics_sent_for_no(
+    metrics: Collection[Metric | RatioMetric], stats: Mapping[str, MetricStats]
+) -> frozenset[str]:
+    """Return the names of the metrics whose event is also sent for a no, as `solved: false` shows for `task_done`."""
+    readers = [metric for metric in metrics if _reads_both_answers(metric.parts[0], stats[metric.name])]
+    return frozenset(
+        metric.name
+        for metric in metrics
+        if any(_shows_no(reader, stats[reader.name].overall, metric.parts[0]) for reader in readers)
+    )
 
-    If few units have the event, that metric must be a success that decides. A purchase with `gift: false` is a yes.
+
+def _shows_no(reader: Metric | RatioMetric, pair: SamplePair, metric: Metric) -> bool:
+    """Return whether a no that `reader` finds shows that the event of `metric` is not itself a yes.
+
+    If few units have the event, a purchase with `annual: false` looks like a task with `solved: false`. The flag file
+    then decides: `any` asks whether something happened, and `all` is a check. Other aggregates need the primary metric.
     """
-    names = set()
-    for metric in metrics:
-        is_deciding_success = metric.role == "primary" or (metric.role == "guardrail" and metric.goal == "increase")
-        pair = stats[metric.name].overall
-        is_common = all(sample.units_with_rows >= EXPECTED_SHARE * sample.units for sample in pair)
-        if (is_deciding_success or is_common) and _reads_both_answers(metric.parts[0], stats[metric.name]):
-            names.add(metric.parts[0].event)
-    return frozenset(names)
+    if metric.reads != "outcome" or metric.event != reader.parts[0].event:
+        return False
+    if all(sample.units_with_rows >= EXPECTED_SHARE * sample.units for sample in pair):
+        return True
+    if reader.role == "primary":
+        return metric.aggregate not in {"any", "max"}
+    return metric.aggregate == "all" and reader.role == "guardrail" and reader.goal == "increase"
 
 
 def _reads_both_answers(metric: Metric, stats: MetricStats) -> bool:
@@ -114,17 +124,17 @@ def _reads_both_answers(metric: Metric, stats: MetricStats) -> bool:
 
 
 def find_only_answer(
-    metric: Metric | RatioMetric, stats: MetricStats, pair: SamplePair, sent_for_no: Collection[str | None]
+    metric: Metric | RatioMetric, stats: MetricStats, pair: SamplePair, sent_for_no: Collection[str]
 ) -> int | None:
     """Return 1 if the metric's event seems to be sent only for a yes, and 0 if only for a no, and the metric misses it.
 
     All values are then the same, and units without a failed request have none. A sampled check that always passes
     looks the same, unless the flag file declares it optional. A check that never finds harm is not in doubt.
     """
-    part = metric.parts[0]
-    if part.reads == "outcome" and part.event in sent_for_no:
+    if metric.name in sent_for_no:
         return None
 
+    part = metric.parts[0]
     is_incomplete = any(
         sample.summary and min(rate, sample.units_with_rows / sample.units) + sample.failed_share < COMPLETE_SHARE
         for sample, rate in zip(pair, response_rates(pair), strict=True)

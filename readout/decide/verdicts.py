@@ -64,8 +64,8 @@ class VerdictContext:
     """Whether an import has guessed which variation is control, or what a metric means."""
     has_dropped_events: bool = False
     """Whether different events were dropped as duplicates."""
-    sent_for_no: frozenset[str | None] = frozenset()
-    """The names of the outcomes that are sent for both answers."""
+    sent_for_no: frozenset[str] = frozenset()
+    """The names of the metrics whose event is sent for both answers."""
 
 
 class MetricVerdict(NamedTuple):
