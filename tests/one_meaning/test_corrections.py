@@ -194,11 +194,17 @@ def test_the_readout(play):
     assert row(play.read(), "paid").value == pytest.approx(np.mean([*EXPECTED.values()]))
 
 
-def test_a_correction_belongs_to_the_latest_use_of_an_id(tmp_path):
-    records = [payment(0.1, 1), payment(4, 100), payment(5, 10, 1)]
+@pytest.mark.parametrize(
+    ("amount", "time"), [(100, {}), (100, dated(4)), (1, {})], ids=["undated", "dated", "unchanged"]
+)
+def test_a_correction_belongs_to_the_latest_use_of_an_id(tmp_path, amount, time):
+    records = [payment(0.1, 1), payment(4, amount), payment(5, 10, 1, eventId="a", **time)]
     play = played(tmp_path, {"with": (True, records, 1), "without": (False, records, 1)})
     assert read_rule_values(play) == ([1, 1], {"with": 1, "without": 1})
     assert play.ask("SELECT paid FROM comparison_route WHERE variation = 'candidate'") == [(1,), (1,)]
+
+    query = "SELECT values['amount'], epoch_us(event_time) FROM events_once WHERE event = 'paid' ORDER BY unit_id, 2"
+    assert play.ask(query) == [(1, to_microseconds(at(0.1))), (10, to_microseconds(at(4)))] * 2
 
 
 def test_sql_and_the_kernel_agree_on_random_records(play):

@@ -25,10 +25,11 @@ from sinks.committing.manifest import FileRef
 from sinks.formats import version_1
 from sinks.formats.file_index import flag_tag
 from sinks.formats.tables import TABLES, day_of, group_by_large_flag
-from sinks.snapshot import LakeSnapshot
-from sinks.sql_text import empty_select, literal, parquet_rows, select_list
+from sinks.snapshot import LakeSnapshot, longest_window_of
+from sinks.sql_text import empty_select, literal, parquet_rows, select_list, string_list
 from sinks.storage import Storage, is_bucket, open_storage
 from unit_metrics.files.session import open_database
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
@@ -103,6 +104,7 @@ def create_views(connection: duckdb.DuckDBPyConnection, source: LakeSource, open
     """Add the views to a connection from `connect_to_tables`, except those of single flags."""
     storage = open_storage(source.location)
     _create_segments(connection, open_events, source)
+    _create_longest_window(connection, source.snapshot)
     connection.execute(_VIEWS)
     _fill_tables(connection, storage, source.snapshot)
     if source.snapshot.flag is None and not source.since:  # otherwise the other records would seem lost
@@ -211,6 +213,21 @@ def _table_queries(source: LakeSource) -> dict[str, str]:
     is_published = _published_by(source.checkpoints)
     queries["facts"] = f"SELECT * REPLACE ({route}) FROM ({queries['facts']}) WHERE {is_published}"
     return queries
+
+
+def _create_longest_window(connection: duckdb.DuckDBPyConnection, snapshot: LakeSnapshot) -> None:
+    """Create the macro that says after how many µs an ID may be used again.
+
+    An event without a flag has the longest window of the flags that read it.
+    """
+    contracts = [versions[-1] for versions in snapshot.versions_by_flag.values()]
+    windows = []
+    for contract in contracts:
+        events = string_list(sorted({metric.event for metric in contract.plain_metrics if metric.event}))
+        is_reader = f"coalesce(flag = {literal(contract.flag_key)}, list_contains({events}, event))"
+        windows.append(f"CASE WHEN {is_reader} THEN {longest_window_of(contract)} END")
+    longest = f"coalesce(list_max([{', '.join(windows)}]::BIGINT[]), {NEVER})"
+    connection.execute(f"CREATE MACRO source.longest_window(flag, event) AS {longest}")
 
 
 def _fill_tables(connection: duckdb.DuckDBPyConnection, storage: Storage, snapshot: LakeSnapshot) -> None:

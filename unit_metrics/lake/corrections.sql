@@ -4,6 +4,7 @@ if(contains(event_id, '~'), regexp_replace(event_id, {{ CONTENT_SUFFIX | literal
 
 -- The rows of a relation that count after corrections, which get the `copy` and `event_time` of their originals.
 -- kernel/corrections.py explains the rule and its terms. `flag` and `entries` give a row's flag key and list of values.
+-- `reused_at` is NULL, except in a correction of a later use of an ID, where it is the time of that use.
 CREATE MACRO source.corrected(relation, flag, entries, max_gap := {{ NEVER }}) AS TABLE
 WITH with_subject AS NOT MATERIALIZED (
     SELECT
@@ -42,7 +43,9 @@ with_start AS (
 ),
 with_original AS (
     -- Unmatched corrections are left out.
-    SELECT *, if(is_correction, max(own) FILTER (is_original) OVER so_far, own) AS original
+    SELECT *, if(is_correction, max(own) FILTER (is_original) OVER so_far, own) AS original,
+        min(event_time) FILTER (is_original) OVER (PARTITION BY subject) AS first_used_at,
+        bool_or(has_own_time) OVER (PARTITION BY subject) AS is_relayed
     FROM with_start
     WINDOW so_far AS (PARTITION BY subject ORDER BY matched_at), same_time AS (PARTITION BY subject, event_time)
     QUALIFY NOT is_correction OR coalesce(
@@ -50,12 +53,12 @@ with_original AS (
         min(copy) FILTER (is_original) OVER so_far = max(copy) FILTER (is_original) OVER so_far AND event_id IS NOT NULL
     )
 )
-SELECT * EXCLUDE (subject, version) FROM with_subject ANTI JOIN versioned USING (subject)
+SELECT * EXCLUDE (subject, version), NULL::TIMESTAMPTZ AS reused_at FROM with_subject ANTI JOIN versioned USING (subject)
 UNION ALL
-SELECT * EXCLUDE (subject, version, has_own_time, lowest, is_correction, is_original, gap, matched_at, own, original) REPLACE (
+SELECT * EXCLUDE (subject, version, has_own_time, lowest, is_correction, is_original, gap, matched_at, own, original, first_used_at, is_relayed) REPLACE (
     original.copy AS copy,
     if(is_correction OR is_original AND flag IS NULL AND version >= 0, original.start, event_time) AS event_time
-)
+), if(is_correction AND NOT is_relayed, nullif(original.start, first_used_at), NULL)
 FROM with_original
 WINDOW newest_first AS (PARTITION BY subject, has_own_time, original.copy, original.start ORDER BY version DESC, generation DESC, "offset" DESC)
 -- Without a flag, the last copy of a version counts.

@@ -122,7 +122,7 @@ QUALIFY "values"['evidence.deleted'] IS NULL
 
 -- A row is such an event that no correction replaces.
 CREATE VIEW source.current_unit_events WITH (defer_binding) AS
-FROM source.corrected('source.unit_records', NULL, map_entries("values"));
+FROM source.corrected('source.unit_records', NULL, map_entries("values"), max_gap := source.longest_window(NULL, event));
 
 -- Formats 1 and 2 stored no duplicate key. records.py sets this to false if the lake has no events in those formats.
 CREATE MACRO source.may_lack_keys() AS true;
@@ -186,7 +186,7 @@ with_flag AS (
 without_flag AS (
     SELECT *, 'by_unit' AS fate
     FROM source.current_unit_events
-    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, copy ORDER BY {{ UNIT_EVENT_ORDER }})
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, copy, reused_at ORDER BY {{ UNIT_EVENT_ORDER }})
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,

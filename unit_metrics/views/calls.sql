@@ -43,7 +43,7 @@ WITH without_flag AS (
     SELECT unit_id, event, event_time, map_entries("values") AS "values"
     FROM source.current_unit_events
     WHERE kind = 'outcome' AND list_contains({{ metric_events | texts }}, event) AND event_time >= make_timestamptz({{ outcomes_since }})
-    QUALIFY row_number() OVER (PARTITION BY unit_id, copy ORDER BY {{ UNIT_EVENT_ORDER }}) = 1
+    QUALIFY row_number() OVER (PARTITION BY unit_id, copy, reused_at ORDER BY {{ UNIT_EVENT_ORDER }}) = 1
 )
 SELECT without_flag.*, call_starts.variation
 FROM without_flag

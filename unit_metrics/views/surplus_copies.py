@@ -113,15 +113,15 @@ def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iter
             WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({_HASH}) IN (FROM repeated)
         ),
         counted AS (
-            FROM source.corrected('copies', flag_key, "values")
-            QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id, copy ORDER BY {COPY_ORDER})
+            FROM source.corrected('copies', flag_key, "values", max_gap := source.longest_window(flag_key, event))
+            QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id, copy, reused_at ORDER BY {COPY_ORDER})
         ),
         judged AS (
             SELECT
                 flag_key, unit_id, copies.topic, copies.generation, copies."offset",
                 copies.generation = counted.generation AND copies."offset" = counted."offset" AS is_counted,
                 counted.kind IS NULL OR 1 < row_number() OVER (
-                    PARTITION BY flag_key, unit_id, copy ORDER BY is_counted DESC NULLS LAST, copies."offset"
+                    PARTITION BY flag_key, unit_id, copy, event_time ORDER BY is_counted DESC NULLS LAST, copies."offset"
                 ) AS is_surplus,
                 map_from_entries(counted."values") AS corrected_values,
                 map_from_entries(counted.attributes) AS corrected_attributes

@@ -5,13 +5,13 @@ WITH with_flag AS (
 counted AS (
     -- A row is the copy of an event that counts, with the time at which it counts.
     SELECT generation, topic, "offset", event_time AS counted_at, checksum AS counted_checksum
-    FROM source.corrected('with_flag', flag_key, "values")
-    QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, copy ORDER BY $copy_order)
+    FROM source.corrected('with_flag', flag_key, "values", max_gap := source.longest_window(flag_key, event))
+    QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, copy, reused_at ORDER BY $copy_order)
     UNION ALL
     SELECT generation, topic, "offset", event_time, (hash(unit_id, copy) >> 33)::INTEGER
     FROM source.current_unit_events
     WHERE unit_id = $unit
-    QUALIFY 1 = row_number() OVER (PARTITION BY copy ORDER BY $unit_event_order)
+    QUALIFY 1 = row_number() OVER (PARTITION BY copy, reused_at ORDER BY $unit_event_order)
 ),
 unit_records AS (
     SELECT
