@@ -15,6 +15,9 @@ Among a unit's outcomes with the same name and ID, the highest version counts, a
 without a version is the oldest.
 """
 
+MIN_TIME_VERSION: Final = 1e9
+"""A version from here on is a Unix time, and not a counter."""
+
 SEQUENCE_MARKER: Final = "evidence.sequence"
 """The sequence number that orders changes of a database row with the same timestamp.
 

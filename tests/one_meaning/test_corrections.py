@@ -22,6 +22,7 @@ from signals.unit_values.timeline import MetricTimeline
 from sinks.views import connect
 from tests.support.readout.releases import BEGIN, MINUTE, Play, at, metric, row
 from unit_metrics.kernel.corrections import Versions, hash_subjects
+from unit_metrics.kernel.duplicates import rank_versions
 
 pytestmark = pytest.mark.slow
 
@@ -114,7 +115,12 @@ STORIES = {  # longer than two records; with the sum of the first day
     "a correction is dated too early": ([payment(0.1, 1), payment(2, 10, 1, eventId="a", **dated(-1))], 10),
     "one of two tickets, by its time": ([*TICKETS, payment(2, 10, 1, event_id=7, **dated(0.1))], 110),
     "one of two tickets, but which": ([*TICKETS, payment(0.3, 10, 1, event_id=7)], 101),
-    "the time as a version, without IDs": ([payment(day, 1, day, event_id=0) for day in (0.1, 0.2)], 2),
+    "the time as a version, without IDs": ([payment(day, 1, 2e9 + day, event_id=0) for day in (0.1, 0.2)], 2),
+    "the time as a version, in one second": ([payment(0.1, 1, 2e9 + part, **dated(0.1)) for part in (0, 0.5)], 2),
+    "a running number as a version": ([payment(0.1, 1, 2, event_id=0), payment(0.2, 100, 3, event_id=0)], 101),
+    "versions from 1, without IDs": ([payment(0.1, 1, 1, **dated(0.1)), payment(2, 10, 2, **dated(0.1))], 10),
+    "versions from 5, without IDs": ([payment(0.1, 1, 5, **dated(0.1)), payment(2, 10, 6, **dated(0.1))], 10),
+    "versions from 1, without IDs or times": ([payment(0.1, 1, 1, event_id=0), payment(0.2, 10, 2, event_id=0)], 1),
     "an ID is used again": ([payment(0.1, 1), payment(4, 100)], 1),
     "the relay corrects a time": ([payment(0.1, 1), payment(2, 1, 1, eventId="a", **{MOVED_MARKER: 1})], 0),
 }
@@ -209,19 +215,22 @@ def test_a_correction_belongs_to_the_latest_use_of_an_id(tmp_path, amount, time)
 
 def test_sql_and_the_kernel_agree_on_random_records(play):
     rng = np.random.default_rng(1)
-    unit, copy, time, rank = (rng.integers(limit, size=4_000) for limit in (500, 4, 8, 4))
+    unit, copy, time, rank = (rng.integers(limit, size=4_000) for limit in (500, 4, 8, 7))
+    version = np.array([np.nan, 0, 1, 2, 3, 2e9, 3e9])[rank]
     ids = pa.array([None, "7", "7~" + "a" * 16, "7~" + "b" * 16]).take(copy)
-    corrected = Versions(hash_subjects(ids, unit), rank, copy, time, has_flag=unit >= 0).correct(within=3)
+    corrected = Versions(hash_subjects(ids, unit), rank_versions(version), copy, time, has_flag=unit >= 0).correct(
+        within=3
+    )
     offset = np.arange(len(unit))
     expected = np.column_stack([offset, corrected.copy, corrected.time])[corrected.counts]
 
-    columns = {"unit_id": unit, "copy": copy, "time": time, "rank": rank, "event_id": ids, "offset": offset}
+    columns = {"unit_id": unit, "copy": copy, "time": time, "sent": version, "event_id": ids, "offset": offset}
     with connect(play.root) as connection:
         connection.register("drawn", pa.table(columns))
         rows = connection.sql(f"""
             WITH outcomes AS (
                 SELECT *, 'outcome' AS kind, 'paid' AS event, 1 AS generation, make_timestamptz(time) AS event_time,
-                    [{{key: '{VERSION_MARKER}', value: nullif(rank, 0) - 1}}] AS markers
+                    [{{key: '{VERSION_MARKER}', value: nullif(sent, 'NaN')}}] AS markers
                 FROM drawn
             )
             SELECT "offset", copy, epoch_us(event_time)

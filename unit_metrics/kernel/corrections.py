@@ -16,15 +16,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from contracts.durations import Duration
-from contracts.wire.markers import OWN_TIME_MARKERS
+from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set, min_by_group, unit_time_keys
+from unit_metrics.kernel.duplicates import rank_versions
 
 _HAS_ID: Final = 1
 """The last bit of a subject."""
-_RANK_OF_ZERO: Final = 1
-"""What `rank_versions` makes of version 0."""
+_RANK_OF_ONE, _RANK_OF_TIMES = rank_versions(np.array([1, MIN_TIME_VERSION]))
 
 
 class Corrected(NamedTuple):
@@ -84,14 +84,12 @@ def _correct(rows: Versions, within: Duration) -> Corrected:
     count = len(rows.time)
     _, subject = np.unique(rows.subject, return_inverse=True)
     has_id = rows.subject & _HAS_ID > 0
-    lowest = min_by_group(rows.version, subject, count)[subject]
-    # Without IDs, a service may send the current time as the version of every outcome.
-    is_correction = (rows.version > lowest) & (has_id | (lowest <= _RANK_OF_ZERO))
+    wanted = unit_time_keys(subject, rows.time)
+    is_correction = _find_corrections(rows.version, subject, wanted, has_id)
 
     originals = np.flatnonzero(~is_correction)
     originals = originals[np.lexsort([rows.copy[originals], rows.time[originals], subject[originals]])]
     keys = unit_time_keys(subject[originals], rows.time[originals])
-    wanted = unit_time_keys(subject, rows.time)
     first = np.searchsorted(subject[originals], subject)
     nearest_key = keys[np.maximum(np.searchsorted(keys, wanted, side="right") - 1, first)]
     nearest = np.searchsorted(keys, nearest_key, side="right") - 1
@@ -114,6 +112,21 @@ def _correct(rows: Versions, within: Duration) -> Corrected:
         is_replaced=(rows.version < highest) & ~is_unmatched,
         is_unmatched=is_unmatched,
     )
+
+
+def _find_corrections(version: Integers, subject: Integers, subject_and_time: Integers, has_id: Booleans) -> Booleans:
+    """Return which rows are corrections.
+
+    Without IDs, a service may send the current time or a running number as the version of every outcome. So a higher
+    version corrects only if the versions start at 1 or below, or if an outcome of the same time has a lower counter.
+    """
+    lowest = min_by_group(version, subject, len(version))[subject]
+    follows_first = (version > lowest) & (has_id | (lowest <= _RANK_OF_ONE))
+
+    _, moment = np.unique(subject_and_time, return_inverse=True)
+    lowest_at_time = min_by_group(version, moment, len(version))[moment]
+    follows_counter = (version > lowest_at_time) & (lowest_at_time < _RANK_OF_TIMES)
+    return np.asarray(follows_first | follows_counter)
 
 
 def _find_earliest_copies(rows: Versions, originals: Integers, within: Duration) -> Integers:

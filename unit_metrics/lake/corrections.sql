@@ -21,7 +21,11 @@ with_role AS (
         *,
         list_has_any(list_transform(entries, lambda entry: entry.key), {{ OWN_TIME_MARKERS | texts }}) IS TRUE AS has_own_time,
         min(version) FILTER (NOT has_own_time) OVER (PARTITION BY subject) AS lowest,
-        NOT has_own_time AND version > lowest AND (event_id IS NOT NULL OR lowest <= 0) AS is_correction,
+        min(version) FILTER (NOT has_own_time) OVER (PARTITION BY subject, event_time) AS lowest_at_time,
+        NOT has_own_time AND (
+            version > lowest AND (event_id IS NOT NULL OR lowest <= 1)
+            OR version > lowest_at_time AND lowest_at_time < {{ MIN_TIME_VERSION }}
+        ) AS is_correction,
         NOT has_own_time AND NOT is_correction AS is_original
     FROM with_subject SEMI JOIN versioned USING (subject)
 ),
@@ -55,7 +59,7 @@ with_original AS (
 )
 SELECT * EXCLUDE (subject, version), NULL::TIMESTAMPTZ AS reused_at FROM with_subject ANTI JOIN versioned USING (subject)
 UNION ALL
-SELECT * EXCLUDE (subject, version, has_own_time, lowest, is_correction, is_original, gap, matched_at, own, original, first_used_at, is_relayed) REPLACE (
+SELECT * EXCLUDE (subject, version, has_own_time, lowest, lowest_at_time, is_correction, is_original, gap, matched_at, own, original, first_used_at, is_relayed) REPLACE (
     original.copy AS copy,
     if(is_correction OR is_original AND flag IS NULL AND version >= 0, original.start, event_time) AS event_time
 ), if(is_correction AND NOT is_relayed, nullif(original.start, first_used_at), NULL)

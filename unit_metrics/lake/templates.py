@@ -6,7 +6,7 @@ from typing import Final
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.wire.markers import OWN_TIME_MARKERS
+from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from sinks.sql_text import literal, quote_identifier, string_list
 from unit_metrics.kernel.arrays import NEVER
@@ -26,6 +26,7 @@ _ENVIRONMENT.globals |= {
     "EARLINESS": ALLOWED_EARLINESS,
     "NEVER": NEVER,
     "CONTENT_SUFFIX": CONTENT_SUFFIX,
+    "MIN_TIME_VERSION": MIN_TIME_VERSION,
     "OWN_TIME_MARKERS": OWN_TIME_MARKERS,
     "UNIT_EVENT_KEY": UNIT_EVENT_KEY,
     "COPY_ORDER": COPY_ORDER,
