@@ -58,6 +58,23 @@ def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary):
     assert row(result, "bought").cause == "only_yes"
 
 
+def test_a_text_can_show_that_an_event_is_sent_for_a_no(tmp_path):
+    metrics = {
+        "solved": metric(None, "proportion", "happened", "increase", event="task", where={"status": "solved"}),
+        "valid": metric("valid", "proportion", "all", "increase", event="task"),
+        "sold": metric("valid", "proportion", "any", "increase", event="task", where={"status": "sold"}),
+    }
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["valid"])
+    for day, unit, variation, _ in serve_better_candidate(play):
+        if play.rng.random() < 0.9:
+            status = str(play.rng.choice(["solved", "failed", "sold"]))
+            play.send("outcomes", day, unit, variation, event="task", status=status, valid=True)
+
+    result = play.read()
+    assert row(result, "valid").verdict == "as_good"
+    assert row(result, "sold").cause == "only_yes"
+
+
 @pytest.mark.parametrize(("signups", "is_healthy"), [((0.5, 0.7), True), ((0.7, 0.5), False)], ids=["more", "fewer"])
 def test_signups_hold_only_the_verdicts_that_they_could_explain(tmp_path, signups, is_healthy):
     factors = {"revenue": 1.3, "saving": 0.4, "diluted": 0.5 / 0.7}

@@ -105,6 +105,8 @@ def _shows_no(reader: Metric | RatioMetric, pair: SamplePair, metric: Metric) ->
     """
     if metric.reads != "outcome" or metric.event != reader.parts[0].event:
         return False
+    if any(condition.needs_field and condition not in reader.parts[0].where for condition in metric.where):
+        return False  # `where: {type: purchase}` may select only the events that are a yes
     if all(sample.units_with_rows >= EXPECTED_SHARE * sample.units for sample in pair):
         return True
     if reader.role == "primary":
@@ -118,8 +120,7 @@ def _reads_both_answers(metric: Metric, stats: MetricStats) -> bool:
     if uses := stats.field_use.get(metric.name):
         return any(use.with_zero and use.with_one for use in uses)
 
-    filters_on_answer = any(condition.numbers in {(0,), (1,)} for condition in metric.where)
-    reads_answer = metric.kind == "proportion" if metric.field else filters_on_answer
+    reads_answer = metric.kind == "proportion" if metric.field else bool(metric.where)
     return reads_answer and any(0 < sample.units_with_zero < sample.units_with_rows for sample in stats.overall)
 
 
