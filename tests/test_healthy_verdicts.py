@@ -93,3 +93,21 @@ def test_signups_hold_only_the_verdicts_that_they_could_explain(tmp_path, signup
     assert [name for name in factors if row(result, name).verdict == "unfit"] == (
         ["diluted"] if is_healthy else [*factors]
     )
+
+
+def test_more_signups_hold_a_rating_only_if_the_additional_accounts_could_explain_it(tmp_path):
+    metrics = {
+        name: metric(name, "mean", "mean", "increase", event="rated", unit="account_id") for name in ("raised", "mixed")
+    }
+    play = Play(tmp_path, metrics={"solved": SOLVED} | metrics, guardrailMetrics=["raised"])
+    for day, _, variation, account in serve_better_candidate(play, (0.75, 0.9)):
+        is_candidate = variation == "candidate"
+        is_additional = is_candidate and play.rng.random() < 1 / 6
+        stars = play.rng.uniform(2, 3)
+        ratings = {"raised": stars + 2 * is_candidate, "mixed": 5 if is_additional else stars}
+        if account:
+            play.send("outcomes", day, account, None, event="rated", **ratings)
+
+    result = play.read()
+    assert result.next_step == "expand", said(result)
+    assert [row(result, name).verdict for name in metrics] == ["better", "unfit"]

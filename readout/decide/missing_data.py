@@ -178,6 +178,7 @@ class _CompletenessCheck:
 
         More accounts, each with more revenue, are more revenue per visitor, whoever the additional people are. But they
         may dilute a cost: with 25% more accounts, a mean of 8 may be 10 among the accounts that control has too.
+        For an average, such as a rating, control is assumed to lack the accounts with the best values.
         """
         metric = self.metric
         control = self.sample
@@ -189,14 +190,20 @@ class _CompletenessCheck:
 
         control_ids, control_visitors = control.identified
         candidate_ids, candidate_visitors = candidate.identified
-        if metric.goal == "increase":
-            is_total = metric.missing == 0 or aggregate_traits(metric.aggregate).reduction.trend == "rises"
-            has_more_accounts = candidate.units / candidate_visitors >= control.units / control_visitors
-            return 0.0 if is_total and has_more_accounts else math.inf
-
         relative_error = math.sqrt((1 - shares.actual) / control_ids + (1 - shares.expected) / candidate_ids)
         max_growth = shares.expected / shares.actual * (1 + WORST_CASE_DEVIATIONS * relative_error)
-        return candidate.summary.value * (max_growth - 1)
+        if metric.goal != "increase":
+            return candidate.summary.value * (max_growth - 1)
+
+        accounts = DataShares(control.units / control_visitors, candidate.units / candidate_visitors)
+        if accounts.gap < 0:
+            return math.inf
+        if metric.missing == 0 or aggregate_traits(metric.aggregate).reduction.trend == "rises":
+            return 0.0
+
+        # If few accounts give a rating, the additional accounts may give most of the ratings.
+        values = DataShares(accounts.actual * control.value_share, accounts.expected * candidate.value_share)
+        return self._bound_missing_units(max(1 - 1 / max_growth, values.missing)).up
 
     def _check_values(self) -> Iterator[MissingData]:
         """Look for units without a value.
