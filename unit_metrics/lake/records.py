@@ -129,6 +129,18 @@ class LakeRecords(LakeSource):
         for rows in batches:
             yield filter_batch(rows, DictionaryColumn.encode(rows["flag_key"]).where(lambda key: key == flag_key))
 
+    def has_version_without_id(self, condition: str) -> bool:
+        """Return whether any outcome that meets a condition may have a version but no ID. The view is far slower."""
+        with translated_file_errors(self.location):
+            for rows in self._open_events.rows.read(["event_id", "values"]):
+                ids = rows["event_id"]
+                if ids.null_count and ids.filter(map_lookup(rows["values"], VERSION_MARKER).is_valid()).null_count:
+                    return True
+
+        is_wanted = f"""kind = 'outcome' AND event_id IS NULL AND map_contains("values", '{VERSION_MARKER}')"""
+        queries = (f"FROM {table} SELECT 1 WHERE {condition} AND {is_wanted} LIMIT 1" for table in DECIDED_TABLES)
+        return any(self.tables.sql(query).fetchall() for query in queries)
+
     def has_files(self, table: str) -> bool:
         return any(file.table == table for file in self.snapshot.files)
 

@@ -173,13 +173,13 @@ WITH copies AS (
     UNION ALL BY NAME
     SELECT * REPLACE (
         coalesce(record_partition, partition) AS partition,
-        map_from_entries(attributes) AS attributes, coalesce(map_from_entries("values"), MAP {}) AS "values"
+        map_from_entries(attributes) AS attributes, map_from_entries("values") AS "values"
     )
     FROM source.records
     WHERE fate <> 'joined'
 ),
 with_flag AS (
-    SELECT * REPLACE (coalesce(corrected_values, "values") AS "values", coalesce(corrected_attributes, attributes) AS attributes)
+    SELECT * REPLACE (coalesce(corrected_values, "values", MAP {}) AS "values", coalesce(corrected_attributes, attributes) AS attributes)
     FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
     WHERE is_surplus IS NOT TRUE  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
 ),

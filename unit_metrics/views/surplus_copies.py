@@ -11,7 +11,6 @@ here. Changing the correction's time instead would keep a query's filter on time
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -22,17 +21,16 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
 from contracts.durations import DAY
-from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import equals_neighbour
 from sinks.query_streams import stream_batches
 from sinks.snapshot import group_partitions
 from sinks.sql_text import literal
-from unit_metrics.files.session import configure_for_entries
 from unit_metrics.lake.batches import BATCH_ROWS
-from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
+from unit_metrics.lake.connection import translated_errors
 from unit_metrics.lake.duplicates import COPY_ORDER
 from unit_metrics.lake.hashing import Hashes
 from unit_metrics.lake.lazy import LazyDataset, flags_of_query
+from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart
 
@@ -76,10 +74,11 @@ def _read(lake: LakePart, progress: Progress, _: Sequence[str], condition: pc.Ex
 
     for number, part in enumerate(parts):
         progress("Finding copies", number / len(parts) if len(parts) > 1 else None)
-        with translated_errors(lake.location), closing(connect_to_snapshot(replace(lake, snapshot=part))) as connection:
-            configure_for_entries(connection, 1)
-            lacks_keys = connection.sql("SELECT 1 FROM source.records WHERE checksum IS NULL LIMIT 1").fetchall()
-            connection.execute(f"CREATE OR REPLACE MACRO source.may_lack_keys() AS {bool(lacks_keys)}")
+        records = LakeRecords(lake.location, part, since=lake.since)
+        with translated_errors(lake.location), closing(records):
+            has_versions = records.has_version_without_id(" AND ".join(filters) or "true")
+            connection = records.connection
+            connection.execute(f"SET VARIABLE has_version_without_id = {has_versions}")
 
             pass_count = part.rows // ROWS_PER_PASS + 1
             for remainder in range(pass_count):
@@ -89,13 +88,6 @@ def _read(lake: LakePart, progress: Progress, _: Sequence[str], condition: pc.Ex
 
 
 def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iterator[pa.RecordBatch]:
-    connection.execute(f"""
-        SET VARIABLE has_version_without_id = EXISTS (
-            FROM source.records
-            WHERE {condition} AND kind = 'outcome' AND event_id IS NULL
-                AND source.value_of("values", '{VERSION_MARKER}') IS NOT NULL
-        )
-    """)
     hashes, days = _find_repeated(connection, condition)
     if not days:
         return
@@ -121,7 +113,8 @@ def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iter
                 flag_key, unit_id, copies.topic, copies.generation, copies."offset",
                 copies.generation = counted.generation AND copies."offset" = counted."offset" AS is_counted,
                 counted.kind IS NULL OR 1 < row_number() OVER (
-                    PARTITION BY flag_key, unit_id, copy, event_time ORDER BY is_counted DESC NULLS LAST, copies."offset"
+                    PARTITION BY flag_key, unit_id, copy, event_time
+                    ORDER BY is_counted DESC NULLS LAST, copies."offset"
                 ) AS is_surplus,
                 map_from_entries(counted."values") AS corrected_values,
                 map_from_entries(counted.attributes) AS corrected_attributes
