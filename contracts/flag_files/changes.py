@@ -79,7 +79,8 @@ def changes(
     The step from one release to the next begins a new epoch, but loses nothing. `have_ended` says by flag whether the
     old file's release plan has ended. Where that is unknown, the new file shows it by retiring the loser.
     """
-    all_changes = [*_changes_of_flag_keys(old, new)]
+    running = [contract for contract in old if _is_live(contract, now_us) and not have_ended.get(contract.flag_key)]
+    all_changes = [*_changes_of_flag_keys(old, new, running)]
     for before in old:
         if (after := new.flags.get(before.flag_key)) is not None:
             differences = [*_compare_fields(before, after, now_us)]
@@ -156,14 +157,21 @@ def _after_release(change: ContractChange) -> ContractChange:
     return replace(change, restarts=False, effect="epoch" if change.field == "experiment.key" else change.effect)
 
 
-def _changes_of_flag_keys(old: ContractBook, new: ContractBook) -> Iterator[ContractChange]:
-    """Yield the flags that were removed, renamed or added. A renamed flag keeps its experiment key or its file."""
+def _changes_of_flag_keys(old: ContractBook, new: ContractBook, running: list[Contract]) -> Iterator[ContractChange]:
+    """Yield the flags that were removed, renamed or added.
+
+    A renamed flag keeps its experiment key or its file. A running flag may also be renamed by search and replace.
+    """
     added = {_file_name(contract): contract for contract in new if contract.flag_key not in old.flags}
     renamed = set()
     for before in old:
         if before.flag_key in new.flags:
             continue
-        if after := new.experiments.get(before.experiment_key or "") or added.get(_file_name(before)):
+        after = new.experiments.get(before.experiment_key or "") or added.get(_file_name(before))
+        if after is None and before in running:
+            after = next((contract for contract in added.values() if _differ_only_in_key(before, contract)), None)
+
+        if after:
             renamed.add(after)
             yield _change_of_key(after, "breaking", f"{before.flag_key} became {after.flag_key}")
         else:  # workers keep using a flag whose file was deleted
@@ -172,6 +180,11 @@ def _changes_of_flag_keys(old: ContractBook, new: ContractBook) -> Iterator[Cont
     for contract in new:
         if contract.flag_key not in old.flags and contract not in renamed:
             yield _change_of_key(contract, "additive", f"added: {contract.flag_key}")
+
+
+def _differ_only_in_key(before: Contract, after: Contract) -> bool:
+    shorter, longer = sorted([before.flag_key, after.flag_key], key=len)
+    return before.text.replace(longer, shorter) == after.text.replace(longer, shorter)
 
 
 def _file_name(contract: Contract) -> str:

@@ -54,10 +54,15 @@ def test_a_fact_window_must_fit_the_retention(monkeypatch, retention, exit_code)
     [
         pytest.param("voice.yaml", ("tone\n", "voice\n"), 1, id="the experiment stays"),
         pytest.param("tone.yaml", ("tone", "voice"), 1, id="the file stays"),
-        pytest.param("voice.yaml", ("tone", "voice"), 0, id="one flag is deleted, and another added"),
+        pytest.param("voice.yaml", ("tone", "voice"), 1, id="all names are replaced"),
         pytest.param("voice.yaml", ("", ""), 0, id="only the file is renamed"),
     ],
 )
 def test_a_renamed_flag_key_is_breaking(file, tmp_path, name, edit, exit_code):
     (tmp_path / name).write_text(file.read_text().replace(*edit))
     assert run("contracts", "diff", "flags", tmp_path, "--fail-on", "breaking").returncode == exit_code
+
+
+def test_one_flag_can_be_deleted_while_another_is_added(file, tmp_path):
+    (tmp_path / "voice.yaml").write_text(file.read_text().replace("tone", "voice").replace("p2", "p3"))
+    assert run("contracts", "diff", "flags", tmp_path, "--fail-on", "breaking").returncode == 0
