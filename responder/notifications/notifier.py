@@ -19,6 +19,7 @@ GENERAL: Final = ""
 """The audience of the channels without an owner."""
 
 _OWNER_PREFIX: Final = re.compile(r"((?:(?!://).)+)=")  # an equals sign before the URL's scheme
+_SECOND_OWNER: Final = re.compile(r"://.*,[^,&?=]+=\w+://")
 _PAUSES_S: Final = (0, 5, 30, 120, 600)
 _MAX_LINE_LENGTH: Final = 1200
 _SPECIAL: Final = re.compile(
@@ -138,6 +139,9 @@ class _Channel:
             from apprise import Apprise  # noqa: PLC0415 - an extra
         except ModuleNotFoundError:
             raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
+
+        if _SECOND_OWNER.search(url):
+            raise SettingsError(f"--notify number {number} has a comma before OWNER=URL; separate channels by spaces")
 
         self.audience = GENERAL
         if prefix := _OWNER_PREFIX.match(url):

@@ -74,6 +74,12 @@ def test_channels_of_owners_require_a_general_channel():
         Notifier(["search=json://127.0.0.1:1"])
 
 
+def test_channels_of_owners_cannot_be_separated_by_commas():
+    with pytest.raises(SettingsError, match="separate channels by spaces"):
+        Notifier(["json://127.0.0.1:1,search=json://127.0.0.1:2"])
+    assert not Notifier(["json://127.0.0.1:1,json://127.0.0.1:2?a=1,2&b=http://c"]).owners
+
+
 def test_an_incident_ends_for_its_former_owner_too(scene):
     scene.inbox.owners = {"ai_platform", "search"}
     burst(scene, **NO_HEALTHIER)
