@@ -25,7 +25,8 @@ from sinks.storage import LocalStorage
 from tests.support import ROOT
 from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stage_rows, stamp, table, topic
 from unit_metrics.lake.flag_views import view_name
-from unit_metrics.lake.segment_rows import SegmentRows
+from unit_metrics.lake.lazy import LazyDataset
+from unit_metrics.lake.segment_rows import COLUMNS, SegmentRows
 from unit_metrics.views import connect, read_with_retries
 
 FLAG_FILE = ROOT / "examples" / "support_answer_model_route.yaml"
@@ -570,7 +571,8 @@ def test_each_segment_is_read_with_its_own_dictionaries(lake: _Lake) -> None:
 
 def test_segments_apply_a_filter_on_a_column_that_is_not_selected(lake: _Lake) -> None:
     lake.commit(segments=(segment_of(lake.storage, events(opened(5), opened(6)), stamp()),))
-    segments = SegmentRows(lake.storage, take_snapshot(lake.storage)).all()
+    stored = SegmentRows(lake.storage, take_snapshot(lake.storage))
+    segments = LazyDataset(COLUMNS, lambda names, _: stored.read(names))
     rows = segments.scanner(columns=["partition"], filter=pc.field("offset") == 6).to_reader().read_all()
     assert rows.to_pylist() == [{"partition": 3}]
 

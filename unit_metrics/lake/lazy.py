@@ -117,5 +117,6 @@ def matching_keys(schema: pa.Schema, name: str, keys: Iterable[_Key], condition:
 def flags_of_query(snapshot: LakeSnapshot, schema: pa.Schema, condition: pc.Expression) -> frozenset[str]:
     """Return the flags of a snapshot that a query's filter on `flag_key` allows."""
     with_events = {flag for manifest in snapshot.manifests for flag in manifest.horizons}
-    flags = {snapshot.flag} if snapshot.flag else with_events.union(snapshot.versions_by_flag)
+    in_segments = {flag for _, segment in snapshot.segments for flag in segment.flags}
+    flags = {snapshot.flag} if snapshot.flag else {*snapshot.versions_by_flag, *with_events, *in_segments}
     return frozenset(matching_keys(schema, "flag_key", flags, condition))
