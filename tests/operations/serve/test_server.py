@@ -179,6 +179,20 @@ def test_a_first_readout_that_takes_long_holds_up_no_page(lake: Path, readouts: 
         assert "computation" in computed(address + "answers").text
 
 
+def test_a_starting_server_leaves_a_process_to_small_flags(lake: Path, readouts: Readouts, monkeypatch) -> None:
+    readouts.durations = dict.fromkeys(["answers", "large", "larger"], 60)
+    rows = dict.fromkeys(readouts.durations, 10**8) | {"small": 10**7}
+    monkeypatch.setattr("operations.readouts.inputs.count_recent_rows", lambda *_: rows)
+    add_flags(lake, "large", "larger", "small")
+    readouts.may_finish.clear()
+
+    with served(lake) as address:
+        until(lambda: get(address) and len(readouts.calls) >= 2, 30, "two readouts")
+        assert "computation" in computed(address + "small").text
+        assert len(readouts.calls) == 2
+        readouts.may_finish.set()
+
+
 @pytest.mark.parametrize(("duration_s", "at_once"), [(30.1, 1), (30, 2)])
 def test_slow_flags_take_turns_and_say_that_they_are_computed(lake, readouts, monkeypatch, duration_s, at_once) -> None:
     monkeypatch.setattr("operations.serve.site.FRESH_S", 0.01)
