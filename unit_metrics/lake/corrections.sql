@@ -59,7 +59,10 @@ with_original AS (
 )
 SELECT * EXCLUDE (subject, version), NULL::TIMESTAMPTZ AS reused_at FROM with_subject ANTI JOIN versioned USING (subject)
 UNION ALL
-SELECT * EXCLUDE (subject, version, has_own_time, lowest, lowest_at_time, is_correction, is_original, gap, matched_at, own, original, first_used_at, is_relayed) REPLACE (
+SELECT * EXCLUDE (
+    subject, version, has_own_time, lowest, lowest_at_time, is_correction, is_original, gap, matched_at, own, original,
+    first_used_at, is_relayed
+) REPLACE (
     original.copy AS copy,
     if(is_correction OR is_original AND flag IS NULL AND version >= 0, original.start, event_time) AS event_time
 ), if(is_correction AND NOT is_relayed, nullif(original.start, first_used_at), NULL)
