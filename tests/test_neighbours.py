@@ -9,6 +9,7 @@ import pytest
 from operations.live_facts import connect
 from sinks.committing.lineage import open_lake
 from sinks.formats.file_index import flag_tag
+from sinks.formats.tables import edit_count
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.snapshot import take_snapshot
 from sinks.storage import open_storage
@@ -20,10 +21,12 @@ from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 UNITS = {"large": 40, "wide": 30, "small": 1, "tiny": 1}
 """The new units of each flag in each checkpoint."""
 
+GROUPS = [{"large"}, {"wide"}, {"small", "tiny"}]
+
 VIEWS = ["events", "facts", "open_events", "all_events", "live_facts"]
 
 
-def play(large_rows):
+def play(large_rows, *, compacts=True):
     """Return a lake with compacted and other tables, residue, and sorted, merged and new segments."""
     lab = Lab(contracts=tuple(contract(FLAG.replace("key: route", f"key: {flag}")) for flag in UNITS))
     open_lake(lab.storage, lambda: "lake")
@@ -41,7 +44,7 @@ def play(large_rows):
                 lab.publish("outcomes", *(outcome(unit, hour, flagKey=flag) for unit in [*units, units[0]]))
             lab.read_all(writer)
             lab.checkpoint(writer, close=hour not in {8, 40, 72})
-        assert lab.compact(writer)
+        assert not compacts or lab.compact(writer)
     return lab
 
 
@@ -62,17 +65,34 @@ def rows_of(lake, view, condition):
 
 def test_large_flags_have_their_own_segments_residue_and_table_files(apart):
     manifest = apart.writer().base
-    groups = [{"large"}, {"wide"}, {"small", "tiny"}]
-    assert all(file.flags.keys() in groups for file in (*manifest.segments, *manifest.residue))
+    assert all(file.flags.keys() in GROUPS for file in (*manifest.segments, *manifest.residue))
     assert {flag for file in manifest.segments if file.index_size for flag in file.flags} == {"large", "wide"}
 
     tags = {frozenset(file.flag_tags.split()) for file in manifest.files if file.table != "unjoined"}
-    assert tags == {frozenset(map(flag_tag, group)) for group in groups}
+    assert tags == {frozenset(map(flag_tag, group)) for group in GROUPS}
 
 
 def test_the_files_of_flags_change_no_result(apart, mixed):
     assert apart.fates() == mixed.fates()
     assert sorted(map(repr, apart.rows("facts"))) == sorted(map(repr, mixed.rows("facts")))
+
+
+def test_a_compaction_separates_the_flags_that_small_closes_have_mixed(monkeypatch):
+    lab = play(large_rows=10_000, compacts=False)
+    UnitRemover(lab.storage, ["u0-1"], clock=lab.clock, new_id=lab.new_id).forget(0)
+    writer = lab.writer()
+    before = {file.name for file in writer.base.files}
+    facts = sorted(map(repr, lab.rows("facts")))
+
+    monkeypatch.setattr("sinks.formats.flag_groups.LARGE_IN_TABLES", 25)
+    assert lab.compact(writer)
+    assert not lab.compact(writer)
+
+    merged = [file for file in writer.base.files if file.name not in before and file.table != "unjoined"]
+    assert {frozenset(file.flag_tags.split()) for file in merged} == {frozenset(map(flag_tag, g)) for g in GROUPS}
+    assert sorted(map(repr, lab.rows("facts"))) == facts
+    assert any(edit_count(file.name) for file in merged)
+    assert sum(edit_count(file.name) for file in writer.base.files) == sum(map(edit_count, before))
 
 
 def test_in_a_shared_table_file_a_large_flag_has_its_own_row_groups(mixed):

@@ -4,9 +4,9 @@ Each close writes a file for each table, day and partition. A compaction merges 
 day up to `TARGET_BYTES`. It is committed like a checkpoint in which nothing was read (see `sinks.committing.commit`):
 
 1. *stage*: each small file is verified against its CRC-32; the rows of all are sorted and written to one new file in
-   the staging directory.
+   the staging directory. A large flag gets a file of its own.
 2. *commit*: the manifest lists the new files in place of the small ones, and names those as `replaced`.
-3. *publish*: in each directory the new file replaces the small ones. Meanwhile the directory has a file that is not
+3. *publish*: in each directory the new files replace the small ones. Meanwhile the directory has a file that is not
    Parquet, so that queries fail.
 4. *prune*: as for a checkpoint.
 
@@ -16,17 +16,19 @@ with other tools, do so yourself.
 
 import glob
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate
 from typing import Final
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 
 from contracts.durations import DAY, Instant
 from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
-from sinks.formats import version_1
+from sinks.formats import flag_groups, version_1
 from sinks.formats.file_index import FileIndex
 from sinks.formats.parquet import ROW_GROUP_ROWS, FileOrigin, origin_of_replacement, write_pieces, writer_partition
 from sinks.formats.tables import (
@@ -56,7 +58,7 @@ _MAX_ROUND_FILES: Final = 2_000  # the limit per compaction, because its manifes
 _THREADS: Final = 1  # leaves the other cores to reading and checkpoints
 
 MergeGroup = tuple[FileRef, ...]
-"""Files of one table and day that are merged into one."""
+"""Files of one table and day that are merged."""
 
 
 def decided_through(manifest: Manifest) -> Instant:
@@ -155,7 +157,7 @@ class TableCompactor:
             if not groups:
                 return None
             origin = self._rewriter.stage(base)
-            new = [_merge_files(self._storage, group, origin, self._memory_limit) for group in groups]
+            new = [file for group in groups for file in _merge_files(self._storage, group, origin, self._memory_limit)]
             replaced = {file.name for group in groups for file in group}
             others = (file for file in files if file.name not in replaced)
             return NewFiles(origin, base.segments, base.residue, [*others, *new])
@@ -176,10 +178,10 @@ def _limit_to_one_round(groups: Sequence[MergeGroup]) -> list[MergeGroup]:
     return chosen
 
 
-def _merge_files(storage: Storage, files: MergeGroup, origin: FileOrigin, memory_limit: str) -> FileRef:
-    """Write the rows of these published files of one table and day to one staged file; return it.
+def _merge_files(storage: Storage, files: MergeGroup, origin: FileOrigin, memory_limit: str) -> list[FileRef]:
+    """Write the rows of these published files of one table and day to staged files; return these.
 
-    Each file is verified against its CRC-32 first. The new file is named after the newest checkpoint that wrote one of
+    Each file is verified against its CRC-32 first. Each new file is named after the newest checkpoint that wrote one of
     them, and after the writer of `origin`; its metadata covers their offsets. Raises `FileNotFoundError` for a missing
     file, `DamagedFile` for a changed one, and `StorageUnavailable` if memory or disk space runs out.
     """
@@ -189,26 +191,54 @@ def _merge_files(storage: Storage, files: MergeGroup, origin: FileOrigin, memory
         {file.name: source for file, source in zip(files, sources, strict=True)}, origin
     )
     directory = first.name.rpartition("/")[0]
-    staged = f"{origin.staging_prefix}.{first.table}.{directory.rpartition('=')[2]}.{merged_origin.partition}.parquet"
+    prefix = f"{origin.staging_prefix}.{first.table}.{directory.rpartition('=')[2]}.{merged_origin.partition}"
+    edits = sum(edit_count(file.name) for file in files)
+
+    merged = []
+    for part, condition in enumerate(_conditions_of_new_files(files, sources)):
+        suffix = f".{part}" if part else ""
+        staged = f"{prefix}{suffix}.parquet"
+        index = FileIndex()
+        pieces = _indexed(_sorted_rows(first.table, sources, condition, memory_limit), index)
+        with _resource_errors(memory_limit), storage.write(staged) as sink:
+            rows = write_pieces(sink, pieces, TABLES[first.table], merged_origin)
+        name = replacement_name(first.name, merged_origin.file_stem + suffix, 0 if part else edits)
+        merged.append(staged_file(first.table, name, sink.file(staged, rows), index))
+
+    written = sum(file.rows for file in merged)
     expected = sum(file.rows for file in files)
-    index = FileIndex()
-
-    def indexed_rows() -> Iterator[pa.Table]:
-        for batch in _sorted_rows(first.table, sources, memory_limit):
-            index.add(batch)
-            yield batch
-
-    with _resource_errors(memory_limit), storage.write(staged) as sink:
-        rows = write_pieces(sink, indexed_rows(), TABLES[first.table], merged_origin)
-    if rows != expected:
+    if written != expected:
         raise DamagedFile(
-            f"{first.name} and the files merged with it have {rows} rows, not {expected}; {DAMAGED_FILE_FIX}"
+            f"{first.name} and the files merged with it have {written} rows, not {expected}; {DAMAGED_FILE_FIX}"
         )
-    name = replacement_name(first.name, merged_origin.file_stem, sum(edit_count(file.name) for file in files))
-    return staged_file(first.table, name, sink.file(staged, rows), index)
+    return merged
 
 
-def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Iterator[pa.Table]:
+def _conditions_of_new_files(files: MergeGroup, sources: Sequence[str]) -> list[str]:
+    """Return a SQL condition for each large flag, and one for all other flags.
+
+    Closes with few rows write all flags into one file. The other flags stay together, or they would be merged again.
+    """
+    tags = {tag for file in files for tag in (file.flag_tags or "").split()}
+    if len(tags) <= 1 or not TABLE_ORDERS[files[0].table].is_by_flag:
+        return ["true"]
+
+    rows = Counter[str]()
+    for source in sources:
+        rows.update(flag_groups.count_flags(pq.ParquetFile(source).read(["flag_key"])))
+    groups = flag_groups.group_flags(rows, flag_groups.LARGE_IN_TABLES)
+    large = [flag for flag in rows if frozenset([flag]) in groups and rows[flag] >= flag_groups.LARGE_IN_TABLES]
+    flags_by_file = [*({flag} for flag in large), rows.keys() - large]
+    return [f"flag_key IN ({', '.join(map(literal, flags))})" for flags in flags_by_file if flags]
+
+
+def _indexed(pieces: Iterable[pa.Table], index: FileIndex) -> Iterator[pa.Table]:
+    for piece in pieces:
+        index.add(piece)
+        yield piece
+
+
+def _sorted_rows(table: str, sources: Sequence[str], condition: str, memory_limit: str) -> Iterator[pa.Table]:
     import duckdb  # noqa: PLC0415 - a worker starts without it
 
     from sinks.query_streams import stream_batches  # noqa: PLC0415
@@ -222,7 +252,7 @@ def _sorted_rows(table: str, sources: Sequence[str], memory_limit: str) -> Itera
         columns = select_list(schema, version_1.MISSING_COLUMN_DEFAULTS.get(table, {}))
         files = parquet_rows(f"[{', '.join(literal(glob.escape(path)) for path in sources)}]", schema)
         order = ", ".join(map(quote_identifier, TABLE_ORDERS[table].sort_columns))
-        query = f"SELECT {columns} FROM {files} ORDER BY {order}"  # noqa: S608 - the names are ours
+        query = f"SELECT {columns} FROM {files} WHERE {condition} ORDER BY {order}"  # noqa: S608 - texts are escaped
         for batch in stream_batches(connection.sql(query), ROW_GROUP_ROWS):
             yield pa.Table.from_batches([batch]).cast(schema)
 
