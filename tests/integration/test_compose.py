@@ -93,7 +93,7 @@ def broker(composition: Composition, tmp_path: Path) -> Iterator[ApacheKafka]:
 def test_the_compose_services_work_together(composition: Composition, broker: ApacheKafka, tmp_path: Path) -> None:
     """An empty broker gets topics and traffic, the worker reads exposures into the lake, and the readouts start."""
     program, *arguments = composition.health("kafka")
-    assert broker.tool(KAFKA_BIN[program], *arguments).returncode == 0
+    until(lambda: broker.tool(KAFKA_BIN[program], *arguments).returncode == 0, STARTED_S, "Kafka's health check")
 
     made = run(composition.environment("topics"), *composition.command("topics"))
     assert made.returncode == 0, made.stderr
