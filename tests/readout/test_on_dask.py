@@ -61,12 +61,12 @@ def test_two_workers_on_a_bucket_give_the_same_readout_also_if_one_is_killed(clu
     holders_at_kill = set()
     submit = SchedulerConnection.submit
 
-    async def submit_and_kill_halfway(connection, tasks, workers):
+    async def submit_and_kill_halfway(connection, tasks, workers, *, may_move):
         sent.append(pickle.dumps(tasks))
-        if any(workers) and len(sent) > 15 and not holders_at_kill:
+        if any(workers) and not may_move and len(sent) > 15 and not holders_at_kill:
             holders_at_kill.update(workers)
             cluster.workers.pop("b").kill()
-        return await submit(connection, tasks, workers)
+        return await submit(connection, tasks, workers, may_move=may_move)
 
     slice_finely(monkeypatch, calls_per_slice=200)
     monkeypatch.setattr(SchedulerConnection, "submit", submit_and_kill_halfway)
