@@ -132,9 +132,6 @@ def find_only_answer(
     All values are then the same, and units without a failed request have none. A sampled check that always passes
     looks the same, unless the flag file declares it optional. A check that never finds harm is not in doubt.
     """
-    if metric.name in sent_for_no:
-        return None
-
     part = metric.parts[0]
     is_incomplete = any(
         sample.summary and min(rate, sample.units_with_rows / sample.units) + sample.failed_share < COMPLETE_SHARE
@@ -146,7 +143,8 @@ def find_only_answer(
     answer = _common_answer(metric, stats, pair)
     is_absence_read_as_other = metric is part and part.missing not in {None, answer}
     finds_no_harm = answer == 0 and metric.goal == "decrease"
-    return None if is_absence_read_as_other or finds_no_harm else answer
+    always_passes = answer == 1 and metric.name in sent_for_no
+    return None if is_absence_read_as_other or finds_no_harm or always_passes else answer
 
 
 def _common_answer(metric: Metric | RatioMetric, stats: MetricStats, pair: SamplePair) -> int | None:
