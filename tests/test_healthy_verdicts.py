@@ -38,6 +38,43 @@ def test_a_check_that_always_passes_and_a_filter_for_future_probes_hold_nothing_
     assert row(result, "purchased").cause == "only_yes"
 
 
+@pytest.mark.parametrize("primary", ["solved", "annual"])
+def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary):
+    metrics = {
+        "solved": metric("solved", "proportion", "last", "increase", event="task"),
+        "valid": metric("valid", "proportion", "all", "increase", event="task"),
+        "annual": metric("annual", "proportion", "any", "increase", event="purchase"),
+        "bought": metric("bought", "proportion", "any", "increase", event="purchase"),
+    }
+    play = Play(tmp_path, metrics=metrics, primaryMetric=primary, guardrailMetrics=sorted(metrics.keys() - {primary}))
+    for number, (day, unit, variation, _) in enumerate(serve_better_candidate(play)):
+        if number % 5 < 2:
+            play.send("outcomes", day, unit, variation, event="task", solved=number % 3 > 0, valid=True)
+        if number % 7 == 0:
+            play.send("outcomes", day, unit, variation, event="purchase", annual=number % 3 > 0, bought=True)
+
+    result = play.read()
+    assert row(result, "valid").verdict == "as_good"
+    assert row(result, "bought").cause == "only_yes"
+
+
+def test_a_text_can_show_that_an_event_is_sent_for_a_no(tmp_path):
+    metrics = {
+        "solved": metric(None, "proportion", "happened", "increase", event="task", where={"status": "solved"}),
+        "valid": metric("valid", "proportion", "all", "increase", event="task"),
+        "sold": metric("valid", "proportion", "any", "increase", event="task", where={"status": "sold"}),
+    }
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=["valid"])
+    for day, unit, variation, _ in serve_better_candidate(play):
+        if play.rng.random() < 0.9:
+            status = str(play.rng.choice(["solved", "failed", "sold"]))
+            play.send("outcomes", day, unit, variation, event="task", status=status, valid=True)
+
+    result = play.read()
+    assert row(result, "valid").verdict == "as_good"
+    assert row(result, "sold").cause == "only_yes"
+
+
 @pytest.mark.parametrize(("signups", "is_healthy"), [((0.5, 0.7), True), ((0.7, 0.5), False)], ids=["more", "fewer"])
 def test_signups_hold_only_the_verdicts_that_they_could_explain(tmp_path, signups, is_healthy):
     factors = {"revenue": 1.3, "saving": 0.4, "diluted": 0.5 / 0.7}
@@ -56,3 +93,21 @@ def test_signups_hold_only_the_verdicts_that_they_could_explain(tmp_path, signup
     assert [name for name in factors if row(result, name).verdict == "unfit"] == (
         ["diluted"] if is_healthy else [*factors]
     )
+
+
+def test_more_signups_hold_a_rating_only_if_the_additional_accounts_could_explain_it(tmp_path):
+    metrics = {
+        name: metric(name, "mean", "mean", "increase", event="rated", unit="account_id") for name in ("raised", "mixed")
+    }
+    play = Play(tmp_path, metrics={"solved": SOLVED} | metrics, guardrailMetrics=["raised"])
+    for day, _, variation, account in serve_better_candidate(play, (0.75, 0.9)):
+        is_candidate = variation == "candidate"
+        is_additional = is_candidate and play.rng.random() < 1 / 6
+        stars = play.rng.uniform(2, 3)
+        ratings = {"raised": stars + 2 * is_candidate, "mixed": 5 if is_additional else stars}
+        if account:
+            play.send("outcomes", day, account, None, event="rated", **ratings)
+
+    result = play.read()
+    assert result.next_step == "expand", said(result)
+    assert [row(result, name).verdict for name in metrics] == ["better", "unfit"]

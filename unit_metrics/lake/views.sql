@@ -122,7 +122,7 @@ QUALIFY "values"['evidence.deleted'] IS NULL
 
 -- A row is such an event that no correction replaces.
 CREATE VIEW source.current_unit_events WITH (defer_binding) AS
-FROM source.corrected('source.unit_records', NULL, map_entries("values"));
+FROM source.corrected('source.unit_records', NULL, map_entries("values"), max_gap := source.longest_window(NULL, event));
 
 -- Formats 1 and 2 stored no duplicate key. records.py sets this to false if the lake has no events in those formats.
 CREATE MACRO source.may_lack_keys() AS true;
@@ -173,20 +173,20 @@ WITH copies AS (
     UNION ALL BY NAME
     SELECT * REPLACE (
         coalesce(record_partition, partition) AS partition,
-        map_from_entries(attributes) AS attributes, coalesce(map_from_entries("values"), MAP {}) AS "values"
+        map_from_entries(attributes) AS attributes, map_from_entries("values") AS "values"
     )
     FROM source.records
     WHERE fate <> 'joined'
 ),
 with_flag AS (
-    SELECT * REPLACE (coalesce(corrected_values, "values") AS "values", coalesce(corrected_attributes, attributes) AS attributes)
+    SELECT * REPLACE (coalesce(corrected_values, "values", MAP {}) AS "values", coalesce(corrected_attributes, attributes) AS attributes)
     FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
     WHERE is_surplus IS NOT TRUE  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
 ),
 without_flag AS (
     SELECT *, 'by_unit' AS fate
     FROM source.current_unit_events
-    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, copy ORDER BY {{ UNIT_EVENT_ORDER }})
+    QUALIFY 1 = row_number() OVER (PARTITION BY unit_id, kind, event, copy, reused_at ORDER BY {{ UNIT_EVENT_ORDER }})
 )
 SELECT
     flag_key, unit_id, variation, kind, event, event_id, event_time, "values", attributes, segments, assignment_unit,
