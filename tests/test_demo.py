@@ -205,7 +205,7 @@ def test_the_lake_has_the_whole_release(demo: tuple[Terminal, str]) -> None:
 def test_the_commands_and_the_path_that_the_demo_prints_work(demo: tuple[Terminal, str]) -> None:
     terminal, output = demo
     export, *commands = output.partition("5. Try next\n")[2].partition("\n\n")[0].splitlines()
-    answers = ("fallback_contaminated", "mismatch", "fallback", "Pause the rollout")
+    answers = ("fallback_contaminated", "not the variation of its window", "fallback", "Pause the rollout")
     for command, answer in zip(commands, answers, strict=True):
         assert answer in terminal.type(f"({export}; {command})")
 
