@@ -5,7 +5,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from tests.support.join.chain import close_whole, published, rows_of, waiting
@@ -117,6 +117,7 @@ def test_the_close_gives_the_same_result_from_files_and_from_memory(steps: list[
 @pytest.mark.slow
 @SOME
 @given(st.integers(0, 2**32))
+@example(2273)  # a window grows after its residue was deleted
 def test_the_close_equals_the_oracle_with_many_units(seed: int) -> None:
     """Units of a partition are independent. To reduce a failure, run `tests.support.join.simulate`."""
     _, steps, used, seen_as = stream(seed)

@@ -99,10 +99,11 @@ def with_one_unmatched_reason(rows: Rows) -> Rows:
     """Return the rows with the same reason for all events without a window.
 
     Residue is kept for the longest window in use at that time. If a longer one follows, the reason may be `no_exposure`
-    instead of `outside_window`.
+    instead of `outside_window`. Only the former makes a dead letter.
     """
     unmatched = {"outside_window", "no_exposure"}
-    unjoined = [row | {"reason": "unmatched"} if row["reason"] in unmatched else row for row in rows.unjoined]
+    either = {"reason": "unmatched", "is_dead_letter": None}
+    unjoined = [row | either if row["reason"] in unmatched else row for row in rows.unjoined]
     return Rows(rows.facts, rows.events, unjoined, [row for row in rows.dead_letters if row["reason"] not in unmatched])
 
 
