@@ -117,6 +117,7 @@ bench-small: venv ## check in a few minutes that the main benchmarks still run; 
 	$(BIN)/python -m benchmarks.speed.live 200 --minutes 0.5 --partitions 2
 	$(BIN)/python -m benchmarks.speed.third_day 2 --minutes 1 --partitions 2
 	$(BIN)/python -m benchmarks.speed.fourth_week 1 --days 3
+	$(BIN)/python -m benchmarks.speed.neighbours 5 --hours 0.2 --partitions 1 --workers 1 --minutes 1.5
 	$(BIN)/python -m benchmarks.speed.end_to_end --rounds 1 --units 5000
 	$(BIN)/python -m benchmarks.speed.client_latency 1
 	$(BIN)/python -m benchmarks.speed.relay --records 5000
