@@ -85,7 +85,8 @@ def _correct(rows: Versions, within: Duration) -> Corrected:
     _, subject = np.unique(rows.subject, return_inverse=True)
     has_id = rows.subject & _HAS_ID > 0
     wanted = unit_time_keys(subject, rows.time)
-    is_correction = _find_corrections(rows.version, subject, wanted, has_id)
+    _, subject_and_time = np.unique(wanted, return_inverse=True)
+    is_correction = _find_corrections(rows.version, subject, subject_and_time, has_id)
 
     originals = np.flatnonzero(~is_correction)
     originals = originals[np.lexsort([rows.copy[originals], rows.time[originals], subject[originals]])]
@@ -123,8 +124,7 @@ def _find_corrections(version: Integers, subject: Integers, subject_and_time: In
     lowest = min_by_group(version, subject, len(version))[subject]
     follows_first = (version > lowest) & (has_id | (lowest <= _RANK_OF_ONE))
 
-    _, moment = np.unique(subject_and_time, return_inverse=True)
-    lowest_at_time = min_by_group(version, moment, len(version))[moment]
+    lowest_at_time = min_by_group(version, subject_and_time, len(version))[subject_and_time]
     follows_counter = (version > lowest_at_time) & (lowest_at_time < _RANK_OF_TIMES)
     return np.asarray(follows_first | follows_counter)
 
