@@ -227,7 +227,8 @@ def _conditions_of_new_files(files: MergeGroup, sources: Sequence[str]) -> list[
     for source in sources:
         rows.update(flag_groups.count_flags(pq.ParquetFile(source).read(["flag_key"])))
     groups = flag_groups.group_flags(rows, flag_groups.LARGE_IN_TABLES)
-    large = [flag for flag in rows if frozenset([flag]) in groups and rows[flag] >= flag_groups.LARGE_IN_TABLES]
+    alone = [flag for flag in rows if frozenset([flag]) in groups]
+    large = [flag for flag in alone if rows[flag] >= flag_groups.LARGE_IN_TABLES]
     flags_by_file = [*({flag} for flag in large), rows.keys() - large]
     return [f"flag_key IN ({', '.join(map(literal, flags))})" for flags in flags_by_file if flags]
 
