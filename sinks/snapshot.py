@@ -23,7 +23,7 @@ from sinks.committing.first_windows import merge_first_windows, read_first_windo
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import FileRef, Manifest, PartitionLog, SegmentRef
 from sinks.folders import Folder
-from sinks.formats.file_index import ANY_FLAG, flag_tag
+from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
 from sinks.formats.parquet import writer_partition
 from sinks.formats.tables import day_of
 from sinks.storage import Storage, damaged_file_fix, parallel_map
@@ -101,7 +101,7 @@ class LakeSnapshot:
         tags = {*map(flag_tag, flags), flag_tag(None), ANY_FLAG}
         return replace(
             self,
-            files=[file for file in self.files if tags.intersection((file.flag_tags or ANY_FLAG).split())],
+            files=[file for file in self.files if tags.intersection(split_tags(file.flag_tags))],
             segments=[(manifest, file) for manifest, file in self.segments if not flags.isdisjoint(file.flags)],
         )
 
@@ -260,7 +260,7 @@ def count_recent_rows(
     recent = _list_files(storage, manifests).filter(_is_since(since) & (pc.field("table") != "unit_events"))
     rows = Counter[str]()
     for files in recent.group_by("flag_tags").aggregate([("rows", "sum")]).to_pylist():
-        rows.update(dict.fromkeys((files["flag_tags"] or ANY_FLAG).split(), files["rows_sum"]))
+        rows.update(dict.fromkeys(split_tags(files["flag_tags"]), files["rows_sum"]))
     for manifest in manifests:
         for segment in manifest.segments:
             rows.update({flag_tag(flag): segment.rows for flag, latest in segment.flags.items() if latest >= since})

@@ -17,7 +17,7 @@ from sinks.committing.archives import table_files
 from sinks.committing.lineage import Lineage
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import Booleans, DictionaryColumn, to_microseconds
-from sinks.formats.file_index import ANY_FLAG, flag_tag
+from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
 from sinks.formats.segments import UNIT_HASH, open_segment
 from sinks.formats.tables import UNIT_EVENTS, day_of, read_table_file
 from sinks.storage import Storage
@@ -164,7 +164,7 @@ class NewEvents:
 
         tags = {ANY_FLAG, *map(flag_tag, wanted.windows)}
         with_flag = [file for file in files if file.table != UNIT_EVENTS_SOURCE]
-        closed = [file for file in with_flag if tags.intersection((file.flag_tags or ANY_FLAG).split())]
+        closed = [file for file in with_flag if tags.intersection(split_tags(file.flag_tags))]
         return [*closed, *segments, *without_flag]
 
     def _list_archived(self, manifest: Manifest, position: ReadPosition) -> Sequence[FileRef]:

@@ -28,6 +28,11 @@ def flag_tag(flag_key: str | None) -> str:
     return hashlib.sha256(flag_key.encode(errors="replace")).hexdigest()[:5]
 
 
+def split_tags(flag_tags: str | None) -> list[str]:
+    """Return the tags in a file's index. A file without an index may have any flag."""
+    return (flag_tags or ANY_FLAG).split()
+
+
 @dataclass(slots=True)
 class FileIndex:
     """Collects the flags of the rows of one file, or their event times if the table has no flags."""

@@ -20,7 +20,7 @@ from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
 from sinks.formats import flag_groups
-from sinks.formats.file_index import ANY_FLAG, FileIndex
+from sinks.formats.file_index import ANY_FLAG, FileIndex, split_tags
 from sinks.formats.parquet import FileOrigin, write_parquet
 from sinks.storage import Storage, StoredFile
 
@@ -238,8 +238,8 @@ def group_by_large_flag(files: Collection[FileRef]) -> dict[str | None, list[Fil
 
 
 def _is_large_and_of_one_flag(file: FileRef) -> bool:
-    tags = file.flag_tags or ANY_FLAG
-    has_one_flag = tags != ANY_FLAG and len(tags.split()) == 1
+    tags = split_tags(file.flag_tags)
+    has_one_flag = len(tags) == 1 and ANY_FLAG not in tags
     return has_one_flag and TABLE_ORDERS[file.table].is_by_flag and file.rows >= flag_groups.LARGE_IN_TABLES
 
 

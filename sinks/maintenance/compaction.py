@@ -29,7 +29,7 @@ from contracts.durations import DAY, Instant
 from contracts.errors import DamagedFile, StorageUnavailable
 from sinks.committing.manifest import FileRef, Manifest
 from sinks.formats import flag_groups, version_1
-from sinks.formats.file_index import FileIndex
+from sinks.formats.file_index import FileIndex, split_tags
 from sinks.formats.parquet import ROW_GROUP_ROWS, FileOrigin, origin_of_replacement, write_pieces, writer_partition
 from sinks.formats.tables import (
     TABLE_ORDERS,
@@ -219,7 +219,8 @@ def _conditions_of_new_files(files: MergeGroup, sources: Sequence[str]) -> list[
 
     Closes with few rows write all flags into one file. The other flags stay together, or they would be merged again.
     """
-    tags = {tag for file in files for tag in (file.flag_tags or "").split()}
+    indexed = [file for file in files if file.flag_tags]
+    tags = {tag for file in indexed for tag in split_tags(file.flag_tags)}
     if len(tags) <= 1 or not TABLE_ORDERS[files[0].table].is_by_flag:
         return ["true"]
 
