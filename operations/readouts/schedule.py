@@ -183,27 +183,34 @@ class ReadoutSchedule:
         failed_before = self.failing
         self.failing = frozenset(demands)  # this stays if the lake cannot be read
         inputs = self._inputs_reader.read([demand.contract for demand in demands.values()], now)
-        in_use = self._flags_in_use(demands, now)
-        self._estimates = {flag_key: current.cost for flag_key, current in inputs.items()}
-
-        for lane in (self._quick, self._slow, self._refreshing):
-            lane.due = []
+        outdated = []
+        refreshable = []
         for flag_key, demand in demands.items():
             seen = self.newest[flag_key].inputs if flag_key in self.newest else None
-            if flag_key in in_use and decide(seen, inputs[flag_key], "stores", demand.growth) == "recompute":
-                self._lane_of(flag_key).due.append(flag_key)
+            if decide(seen, inputs[flag_key], "stores", demand.growth) == "recompute":
+                outdated.append(flag_key)
             if decide(seen, inputs[flag_key], "shows", demand.growth) == "refresh":
-                self._refreshing.due.append(flag_key)
-        self._quick.due.sort(key=lambda flag_key: not demands[flag_key].has_plan)
-        self.failing = failed_before.intersection([*self._quick.due, *self._slow.due])
+                refreshable.append(flag_key)
+        due = self._flags_in_use(outdated, demands, now)
 
-    def _flags_in_use(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> set[str]:
-        """Return the flags that have a plan, are at their offline gate, or whose verdicts can still change."""
+        self._estimates = {flag_key: current.cost for flag_key, current in inputs.items()}
+        for lane in (self._quick, self._slow):
+            lane.due = [flag_key for flag_key in due if self._lane_of(flag_key) is lane]
+        self._quick.due.sort(key=lambda flag_key: not demands[flag_key].has_plan)
+        self._refreshing.due = refreshable
+        self.failing = failed_before.intersection(due)
+
+    def _flags_in_use(self, flags: list[str], demands: Mapping[str, ReadoutDemand], now: Instant) -> list[str]:
+        """Return the `flags` that have a plan, are at their offline gate, or whose verdicts can still change."""
         contracts = {flag_key: demand.contract for flag_key, demand in demands.items()}
-        longest_window = max((contract.window.maximum for contract in contracts.values()), default=0)
-        rows = count_recent_rows(self._storage, self._inputs_reader.manifests, demands, now - longest_window - DAY)
-        at_gate = {key for key, contract in contracts.items() if contract.offline_gate and now < contract.live_since}
-        return at_gate | {flag_key for flag_key, demand in demands.items() if demand.has_plan or rows[flag_key]}
+        in_use = {key for key, contract in contracts.items() if contract.offline_gate and now < contract.live_since}
+        in_use |= {flag_key for flag_key, demand in demands.items() if demand.has_plan}
+
+        if others := {*flags} - in_use:  # counting their rows reads the archives
+            longest_window = max(contract.window.maximum for contract in contracts.values())
+            rows = count_recent_rows(self._storage, self._inputs_reader.manifests, others, now - longest_window - DAY)
+            in_use |= {flag_key for flag_key in others if rows[flag_key]}
+        return [flag_key for flag_key in flags if flag_key in in_use]
 
     def _is_awaited(self, flag_key: str, demand: ReadoutDemand, now: Instant) -> bool:
         """Return whether a step waits for records that the lake has, but the newest readout lacks."""
