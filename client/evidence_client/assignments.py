@@ -90,7 +90,12 @@ def promised_route(assignments: Assignment | AssignmentList | None) -> Route:
     routes = [assignment.promised for assignment in as_list(assignments) if isinstance(assignment, Assignment)]
     if len(routes) == 1:
         return routes[0]
-    parts = {name: part for route in reversed(routes) for name in _WIRE_NAMES if (part := getattr(route, name, None))}
+
+    parts: dict[str, Any] = {}
+    for route in routes:
+        for name in _WIRE_NAMES:
+            if part := getattr(route, name, None):
+                parts.setdefault(name, part)
     return Route(**parts)
 
 

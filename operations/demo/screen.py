@@ -25,7 +25,8 @@ _FACT_COLUMNS: Final = ("unit_id", "variation", "model_route", "resolved", "late
 
 def show_pipeline(report: DemoReport, home: Path) -> None:
     """Print the account of all records with any unexpected count, some facts, and the dead letters."""
-    _print(*_account(report), Text(), *_facts(report, home), Text(), *_dead_letters(report), Text())
+    for section in (_account(report), _facts(report, home), _dead_letters(report)):
+        _print(*section, Text())
 
 
 def show_decision(readout: BaseReadout, report: DemoReport, home: Path) -> None:

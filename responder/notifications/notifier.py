@@ -109,8 +109,9 @@ class Notifier:
 
     def _channels_of(self, audience: str) -> list["_Channel"]:
         """Return an audience's channels. A renamed owner has none, so their old alerts are resolved in all pagers."""
-        own = [channel for channel in self._channels if channel.audience == audience]
-        return own or [channel for channel in self._channels if channel.audience == GENERAL or channel.is_pager]
+        if own := [channel for channel in self._channels if channel.audience == audience]:
+            return own
+        return [channel for channel in self._channels if channel.audience == GENERAL or channel.is_pager]
 
     def _deliver(self, channel: "_Channel", notification: Notification, previous: threading.Thread | None) -> None:
         """Send a notification to one channel, with up to five attempts, and record the result in `failed_at`."""

@@ -108,15 +108,22 @@ def matching_keys(schema: pa.Schema, name: str, keys: Iterable[_Key], condition:
 
     Asks Arrow which partitions it would read if each had one of the keys. No file is opened.
     """
+
+    def has_key(key: str | None) -> pc.Expression:
+        return pc.field(name).is_null() if key is None else pc.field(name) == key
+
     by_path = {str(number): key for number, key in enumerate(keys)}
-    partitions = [pc.field(name).is_null() if key is None else pc.field(name) == key for key in by_path.values()]
+    partitions = [*map(has_key, by_path.values())]
     files = ds.FileSystemDataset.from_paths([*by_path], schema, ds.IpcFileFormat(), LocalFileSystem(), partitions)
     return [by_path[fragment.path] for fragment in files.get_fragments(condition)]
 
 
 def flags_of_query(snapshot: LakeSnapshot, schema: pa.Schema, condition: pc.Expression) -> frozenset[str]:
     """Return the flags of a snapshot that a query's filter on `flag_key` allows."""
-    with_events = {flag for manifest in snapshot.manifests for flag in manifest.horizons}
-    in_segments = {flag for _, segment in snapshot.segments for flag in segment.flags}
-    flags = {snapshot.flag} if snapshot.flag else {*snapshot.versions_by_flag, *with_events, *in_segments}
+    if snapshot.flag:
+        flags = {snapshot.flag}
+    else:
+        with_events = {flag for manifest in snapshot.manifests for flag in manifest.horizons}
+        in_segments = {flag for _, segment in snapshot.segments for flag in segment.flags}
+        flags = {*snapshot.versions_by_flag, *with_events, *in_segments}
     return frozenset(matching_keys(schema, "flag_key", flags, condition))

@@ -109,7 +109,9 @@ def _has_share_values(sums: Sequence[_ProvisionalSums]) -> bool:
     unit_values = merge_all(side.unit_values for side in sums)
     if unit_values is None or unit_values.low < 0 or unit_values.high > 1:
         return False
-    reads_booleans = any(side.units_with_one for side in sums) and not any(side.units_with_amount for side in sums)
+    reads_ones = any(side.units_with_one for side in sums)
+    reads_amounts = any(side.units_with_amount for side in sums)
+    reads_booleans = reads_ones and not reads_amounts
     return reads_booleans or are_shares(np.array(astuple(unit_values)))
 
 

@@ -49,7 +49,9 @@ def right_now_section(
         [step.at for step in activity.chart_steps], activity.chart_step, [*variations, *activity.variations]
     )
     plots = [*_request_plot(activity, time), *_share_plots(activity, time), *_measure_plots(activity, time)]
-    titles = [*(_fault_charts(activity) if activity.outages else ()), *leading, *(plot.title for plot in plots)]
+    outage_charts = _fault_charts(activity) if activity.outages else []
+    usual_order = [plot.title for plot in plots]
+    titles = [*outage_charts, *leading, *usual_order]
     plots.sort(key=lambda plot: titles.index(plot.title))
     html = render(
         "right_now.html", "", activity=activity, now=now, time=time, plots=plots, words=words, is_live=is_live
