@@ -1,5 +1,7 @@
 """Healthy tests with a metric that looks suspicious get their verdict. Their unhealthy twins do not."""
 
+from collections import Counter
+
 import pytest
 
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row, said
@@ -56,6 +58,32 @@ def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary):
     result = play.read()
     assert row(result, "valid").verdict == "as_good"
     assert row(result, "bought").cause == "only_yes"
+
+
+@pytest.mark.parametrize(
+    ("buyers", "options", "is_healthy"),
+    [
+        ((10, 8), {"aggregate": "all"}, False),
+        ((10, 8), {"aggregate": "last"}, False),
+        ((95, 80), {"aggregate": "any"}, False),
+        ((95, 87), {"aggregate": "any"}, False),
+        ((95, 87), {"aggregate": "all", "margin": "15%"}, True),
+        ((80, 95), {"aggregate": "all"}, True),
+    ],
+)
+def test_a_second_field_hides_no_lost_purchases(tmp_path, buyers, options, is_healthy):
+    metrics = {
+        "annual": metric("annual", "proportion", "last", "increase", event="purchase"),
+        "bought": metric("bought", "proportion", "any", "increase", event="purchase") | options,
+    }
+    play = Play(tmp_path, metrics=metrics, primaryMetric="annual", guardrailMetrics=["bought"])
+    visitors = Counter()
+    for day, unit, variation, _ in serve_better_candidate(play):
+        visitors[variation] += 1
+        if visitors[variation] * 37 % 100 < buyers[variation == "candidate"]:
+            play.send("outcomes", day, unit, variation, event="purchase", annual=day % 0.1 < 0.05, bought=True)
+
+    assert (row(play.read(), "bought").cause != "only_yes") == is_healthy
 
 
 def test_a_text_can_show_that_an_event_is_sent_for_a_no(tmp_path):

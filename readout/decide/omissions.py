@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
+from contracts.metrics.margins import DEFAULT_MARGIN
 from contracts.metrics.traits import counts_single_yes, is_declared_optional, omissible_field
 from contracts.wire.spellings import call_field
 from readout.decide.comparison import MetricComparison
@@ -94,7 +95,25 @@ def find_metrics_sent_for_no(
         metric.name
         for metric in metrics
         if any(_shows_no(reader, stats[reader.name].overall, metric.parts[0]) for reader in readers)
+        and not _is_worse_per_unit(metric, stats[metric.name].overall)
     )
+
+
+def _is_worse_per_unit(metric: Metric | RatioMetric, pair: SamplePair) -> bool:
+    """Return whether the candidate would look worse if each unit without the event were a no.
+
+    For example, 10% and 8% of the units have a `purchase`. Its `gift: false` does not make that a passed check.
+    """
+    is_cost_per_event = metric.goal == "decrease" and metric.kind != "proportion"  # such as `attempts: 1`
+    if is_cost_per_event or not all(sample.units for sample in pair):
+        return False
+
+    with_event = [sample.units_with_rows for sample in pair]
+    control, candidate = (sample.units_with_rows / sample.units for sample in pair)
+    loss = control - candidate if metric.goal == "increase" else candidate - control
+    if metric.margin is None and proportions_differ(with_event, [sample.units for sample in pair]):
+        return loss > 0
+    return loss > (metric.margin or DEFAULT_MARGIN).in_unit_of(control)
 
 
 def _shows_no(reader: Metric | RatioMetric, pair: SamplePair, metric: Metric) -> bool:
