@@ -25,10 +25,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from contracts.errors import KafkaUnavailable
 from tests.support.chaos.fleet import Fleet, Member, fleet_of
-from tests.support.chaos.load import FLAG, SETTINGS, Load
+from tests.support.chaos.load import FLAG, Load, make_deployment
 from tests.support.chaos.points import BETWEEN_FILES, COMPACTING, STEP_ENDS, Plan
 from tests.support.chaos.verdict import judge
-from tests.support.deployment.deployment import Deployment
 from tests.support.kafka.brokers import ApacheKafka, kafka_jars
 from tests.support.lake.faulty_store import FaultyStore, faulty_store
 from tests.support.lake.object_stores import CREDENTIALS, versity_gateway
@@ -65,9 +64,7 @@ class Round:
         }
         if store is not None:
             intervals["lake"] = f"s3://lakes/{home.name}-{time.time_ns():x}"  # a seed may be tried again
-        self._deployment = Deployment.make(
-            broker.bootstrap, home, partitions=PARTITIONS, flag=FLAG, **{**SETTINGS, **intervals}
-        )
+        self._deployment = make_deployment(broker.bootstrap, home, partitions=PARTITIONS, **intervals)
 
     def run(self) -> None:
         """Cause all faults, then check the lake; raises AssertionError if anything is wrong."""

@@ -30,7 +30,7 @@ def test_recovery_is_correct_after_flag_files_change_during_a_crash(
                 (deployment.home / "flags" / "route.yaml").write_text(f"{FLAG}# version {number + 2}\n")
         deployment.read_to_end("--close-windows")
     judge(deployment, load.expected)
-    assert len({fact["contract_version"] for fact in deployment.facts()}) >= 3
+    assert len({fact["contract_version"] for fact in deployment.facts() if fact["flag_key"] == "route"}) >= 3
 
 
 def test_a_crash_after_sending_dead_letters_loses_nothing(

@@ -7,6 +7,7 @@
 - `CHAOS_CLOCK=5`: the wall clock jumps by up to two days, back and forth; 5 is the seed
 - `CHAOS_RULES=path`: the threads of the rollback rules have the fault that this file names, while it exists
 - `CHAOS_HURRY=1`: failed storage and brokers are retried soon; topics are checked every second
+- `CHAOS_LARGE_ROWS=10`: a flag with this many rows gets files of its own
 
 Without these variables, the worker runs unchanged.
 """
@@ -29,6 +30,7 @@ import pipeline.schedule.scheduler
 import pipeline.schedule.upkeep
 import pipeline.worker
 import pipeline.write.checkpoint
+import sinks.formats.flag_groups
 import sinks.storage.local
 from cli.main import command
 from contracts.errors import KafkaUnavailable, StorageUnavailable
@@ -164,6 +166,9 @@ def _inject_faults() -> None:
         _jump(int(variables["CHAOS_CLOCK"]))
     if "CHAOS_RULES" in variables:
         _break_rules(Path(variables["CHAOS_RULES"]))
+    if "CHAOS_LARGE_ROWS" in variables:
+        for name in ("LARGE_IN_SEGMENTS", "LARGE_IN_TABLES"):
+            setattr(sinks.formats.flag_groups, name, int(variables["CHAOS_LARGE_ROWS"]))
     if "CHAOS_HURRY" in variables:
         setattr(pipeline.schedule.scheduler, "RETRY_S", RETRY_S)  # noqa: B010  # it is Final
         setattr(pipeline.runtime.kafka.producer, "RETRY_S", RETRY_S)  # noqa: B010

@@ -75,6 +75,7 @@ class Fleet:
                     **(plan.variables() if plan else {}),
                     "PYTHONPATH": PYTHONPATH,
                     "CHAOS_HURRY": "1",
+                    "CHAOS_LARGE_ROWS": "10",
                     **variables,
                 },
                 cwd=ROOT,

@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final, Self
 
 from confluent_kafka import Producer
@@ -46,6 +47,9 @@ experiment:
     resolved: {event: done, field: resolved, kind: proportion, aggregate: last, window: 2m, goal: increase}
     cost: {event: done, field: cost, kind: mean, aggregate: sum, window: 90s, goal: decrease}
 """
+
+FLAG_WEIGHTS: Final = {"route": 90, "small": 9, "tiny": 1}
+"""The percentage of units of each flag. All have the metrics of `FLAG`."""
 
 SETTINGS: Final = {
     "session_timeout": "2s",
@@ -96,6 +100,14 @@ class Story:
     expected: Expected
 
 
+def make_deployment(bootstrap: str, home: Path, **options: Any) -> Deployment:
+    """Return a deployment with the load's flags and settings; keywords are those of `Deployment.make`."""
+    deployment = Deployment.make(bootstrap, home, **{"flag": FLAG, **SETTINGS, **options})
+    for key in FLAG_WEIGHTS.keys() - {"route"}:
+        (home / "flags" / f"{key}.yaml").write_text(FLAG.replace("key: route", f"key: {key}"))
+    return deployment
+
+
 def stories(seed: int, partitions: int, step: int) -> Iterator[Story]:
     """Yield stories without end, each beginning at most twice `step` µs after the one before."""
     rng = random.Random(seed)  # noqa: S311
@@ -103,7 +115,8 @@ def stories(seed: int, partitions: int, step: int) -> Iterator[Story]:
     makers = (_plain, _plain, _alone, _guarded, _repeated, _crossed, _astray, _orphan, _broken, _misplaced)
     for number in itertools.count():
         at += rng.randrange(MS, 2 * step, MS)
-        yield rng.choice(makers)(_Unit(f"u{seed}-{number}", at, rng, partitions))
+        [flag] = rng.choices([*FLAG_WEIGHTS], [*FLAG_WEIGHTS.values()])
+        yield rng.choice(makers)(_Unit(f"u{seed}-{number}", flag, at, rng, partitions))
 
 
 class Load:
@@ -212,6 +225,7 @@ class Load:
 @dataclass(frozen=True)
 class _Unit:
     name: str
+    flag: str
     at: int
     rng: random.Random
     partitions: int
@@ -243,7 +257,7 @@ class _Unit:
         return (right + self.rng.randrange(1, self.partitions)) % self.partitions
 
     def _message(self, kind: str, at: int, variation: str, body: dict[str, Any]) -> tuple[int, SyntheticMessage]:
-        value = {"flagKey": "route", "unitId": self.name, "variation": variation, "timestamp": format_time(at)} | body
+        value = {"flagKey": self.flag, "unitId": self.name, "variation": variation, "timestamp": format_time(at)} | body
         return at, SyntheticMessage(kind, self.name.encode(), json.dumps(value).encode(), 0)
 
 
