@@ -22,12 +22,13 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from contracts.flags import Contract, Metric, RatioMetric
+from contracts.flags import ALLOWED_EARLINESS, Contract, Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.times import MAX_TIME
 from contracts.wire.columns import Kind
 from contracts.wire.markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from signals.unit_values.observations import (
     ALWAYS_SAMPLED_UNIT,
     EXCLUDED,
@@ -51,7 +52,7 @@ from sinks.formats.arrays import (
     number_lookup,
     to_microseconds,
 )
-from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts
+from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.calls import ATTEMPT_COLUMNS
 from unit_metrics.kernel.corrections import has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import OFFSET_BITS, rank_versions
@@ -223,7 +224,19 @@ def _observe_part(contract: Contract, part: Metric, events: pa.Table, label: int
         return rows.at(rows.variation >= 0)
 
     rows.rank = _integers(events["generation"]) << OFFSET_BITS | _integers(events["offset"])
-    return _rank_latest_version_first(rows, events) if rows.version.any() else rows
+    if not rows.version.any():
+        return rows
+
+    rows.subject[_is_unmarked_retry(events)] = 0
+    return _rank_latest_version_first(rows, events)
+
+
+def _is_unmarked_retry(events: pa.Table) -> Booleans:
+    """Return which outcomes keep their own time although they lack `MOVED_MARKER`, which explains why."""
+    has_declared_id = is_set(pc.invert(pc.match_substring_regex(events["event_id"].cast(pa.string()), CONTENT_SUFFIX)))
+    version = _read_marker(events, VERSION_MARKER)
+    is_dated_earlier = to_microseconds(events["event_time"]) + ALLOWED_EARLINESS <= version
+    return np.asarray(has_declared_id & is_dated_earlier & (version <= MAX_TIME))
 
 
 def _rank_latest_version_first(rows: EventArrays, events: pa.Table) -> EventArrays:

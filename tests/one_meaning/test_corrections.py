@@ -108,6 +108,7 @@ def payment(day, amount, version=None, **fields):
 BOTH = (True, False)
 CELLS = [*map(Cell._make, product(IDS, BOTH, BOTH, (None, 0), ("retry", "correction", "another event"), DELAYS))]
 TICKETS = [payment(0.1, 1, event_id=7), payment(0.2, 100, event_id=7)]
+SENT_US = to_microseconds(at(2))
 STORIES = {  # longer than two records; with the sum of the first day
     "two corrections, the older last": ([payment(0.1, 1), payment(2, 10, 2), payment(5, 5, 1)], 10),
     "all is retried": ([payment(0.1, 1), payment(2, 1), payment(2, 10, 1), payment(5, 10, 1)], 10),
@@ -121,12 +122,19 @@ STORIES = {  # longer than two records; with the sum of the first day
     "versions from 1, without IDs": ([payment(0.1, 1, 1, **dated(0.1)), payment(2, 10, 2, **dated(0.1))], 10),
     "versions from 5, without IDs": ([payment(0.1, 1, 5, **dated(0.1)), payment(2, 10, 6, **dated(0.1))], 10),
     "versions from 1, without IDs or times": ([payment(0.1, 1, 1, event_id=0), payment(0.2, 10, 2, event_id=0)], 1),
+    "the time in µs as a version": ([payment(0.1, 1), payment(2, 10, SENT_US + 9e6)], 10),
+    "the time in ns as a version": ([payment(0.1, 1), payment(2, 10, SENT_US * 1e3)], 10),
+    "µs, and a ticket's time": ([*TICKETS, payment(2, 10, SENT_US, event_id=7, **dated(0.1))], 110),
+    "µs, and the original's time": ([payment(0.1, 1), payment(2, 10, SENT_US, eventId="a", **dated(0.1))], 10),
     "an ID is used again": ([payment(0.1, 1), payment(4, 100)], 1),
     "the relay corrects a time": ([payment(0.1, 1), payment(2, 1, 1, eventId="a", **{MOVED_MARKER: 1})], 0),
 }
 USERS = {str(cell): (cell.has_flag, cell.records(), cell.paid) for cell in CELLS}
 USERS |= {f"{name}, {has_flag=}": (has_flag, *story) for name, story in STORIES.items() for has_flag in BOTH}
 USERS["a row is updated"] = (False, [payment(day, 1, day, eventId="r", **{SEQUENCE_MARKER: 1}) for day in (0.1, 2)], 0)
+for day, wrong_day, paid in ((0.1, 1.2, 1), (1.2, 0.1, 0)):
+    retried = [payment(wrong_day, 1), payment(2, 1, SENT_US, eventId="a", **dated(day))]
+    USERS[f"a relay of 0.11.0 corrects the day to {day}"] = (False, retried, paid)
 EXPECTED = {user: paid for user, (_, _, paid) in USERS.items()}
 
 

@@ -87,7 +87,11 @@ WHERE (reason <> 'duplicate' OR "values"['evidence.version'] IS NOT NULL) AND ki
 CREATE VIEW source.unit_records WITH (defer_binding) AS
 WITH versions AS NOT MATERIALIZED (
     FROM unit_events WHERE "values"['evidence.version'] IS NOT NULL
-    QUALIFY bool_or(list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }})) OVER (PARTITION BY kind, event, unit_id, event_id)
+    QUALIFY bool_or(
+        list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }})
+        -- a retry of a relay up to 0.11.0
+        OR event_id = source.sent_id(event_id) AND "values"['evidence.version'] BETWEEN epoch_us(event_time) + {{ EARLINESS }} AND {{ MAX_TIME }}
+    ) OVER (PARTITION BY kind, event, unit_id, event_id)
 ),
 latest AS (
     -- A row is the last version of an event, or of a row of one table.
