@@ -12,7 +12,7 @@ here. Changing the correction's time instead would keep a query's filter on time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import duckdb
 import numpy as np
@@ -48,14 +48,23 @@ _SCHEMA: Final = pa.schema(
 _DAY_BITS: Final = 8
 """A key is the hash of an event, followed by this many of the last bits of its day's number."""
 _DAY_MASK: Final = 2**_DAY_BITS - 1
-_HASH: Final = f"""
-    hash(flag_key, unit_id, CASE
-        WHEN event_id IS NOT NULL THEN hash(kind, source.sent_id(event_id))
-        WHEN kind = 'outcome' AND getvariable('has_version_without_id') THEN hash(event)
-        ELSE copy
-    END) >> {_DAY_BITS}
-"""
-"""Equal for an event's copies and corrections."""
+_LACKS_ID: Final = "kind = 'outcome' AND event_id IS NULL"
+_IDENTITY: Final = "if(event_id IS NULL, copy, hash(kind, source.sent_id(event_id)))"
+
+_HASH_BY_ID: Final = f"hash(flag_key, unit_id, {_IDENTITY}) >> {_DAY_BITS}"
+"""Equal for an event's copies, and for its corrections with an ID."""
+
+_HASH_BY_NAME: Final = f"hash(flag_key, unit_id, if({_LACKS_ID}, hash(event), {_IDENTITY})) >> {_DAY_BITS}"
+"""Also equal for corrections without an ID. Far more hashes repeat, so it is used only if there are such versions."""
+
+
+class _RepeatedHashes(NamedTuple):
+    hash_sql: str
+    hashes: Hashes
+    days: list[int]
+    """The days since 1970 on which the records with these hashes may be."""
+    has_outcome_without_id: bool
+    """Among all records that were read. A separate query would add a third to the search."""
 
 
 def create_surplus_copies(connection: duckdb.DuckDBPyConnection, lake: LakePart, progress: Progress) -> None:
@@ -76,25 +85,25 @@ def _read(lake: LakePart, progress: Progress, _: Sequence[str], condition: pc.Ex
         progress("Finding copies", number / len(parts) if len(parts) > 1 else None)
         records = LakeRecords(lake.location, part, since=lake.since)
         with translated_errors(lake.location), closing(records):
-            has_versions = records.has_version_without_id(" AND ".join(filters) or "true")
-            connection = records.connection
-            connection.execute(f"SET VARIABLE has_version_without_id = {has_versions}")
-
             pass_count = part.rows // ROWS_PER_PASS + 1
             for remainder in range(pass_count):
                 share = f"hash(unit_id) % {pass_count} = {remainder}" if pass_count > 1 else "true"
-                yield from _find_surplus(connection, " AND ".join([*filters, share]))
+                yield from _find_surplus(records, " AND ".join([*filters, share]))
     progress("Running the query", None)
 
 
-def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iterator[pa.RecordBatch]:
-    hashes, days = _find_repeated(connection, condition)
-    if not days:
+def _find_surplus(records: LakeRecords, condition: str) -> Iterator[pa.RecordBatch]:
+    connection = records.connection
+    repeated = _find_repeated(connection, condition, _HASH_BY_ID)
+    if repeated.has_outcome_without_id and records.has_version_without_id(condition):
+        repeated = _find_repeated(connection, condition, _HASH_BY_NAME)
+    if not repeated.days:
         return
 
-    connection.register("repeated", pa.table({"key": hashes}))
+    connection.register("repeated", pa.table({"key": repeated.hashes}))
     is_on_day = (
-        f"dated_at >= make_timestamptz({day * DAY}) AND dated_at < make_timestamptz({(day + 1) * DAY})" for day in days
+        f"dated_at >= make_timestamptz({day * DAY}) AND dated_at < make_timestamptz({(day + 1) * DAY})"
+        for day in repeated.days
     )
     surplus = connection.sql(f"""
         WITH copies AS MATERIALIZED (
@@ -102,7 +111,7 @@ def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iter
                 flag_key, unit_id, kind, event, event_id, event_time, copy, checksum, topic, generation, "offset",
                 "values", attributes
             FROM source.records
-            WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({_HASH}) IN (FROM repeated)
+            WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({repeated.hash_sql}) IN (FROM repeated)
         ),
         counted AS (
             FROM source.corrected('copies', flag_key, "values", max_gap := source.longest_window(flag_key, event))
@@ -125,13 +134,16 @@ def _find_surplus(connection: duckdb.DuckDBPyConnection, condition: str) -> Iter
     yield from (rows.cast(_SCHEMA) for rows in stream_batches(surplus, BATCH_ROWS))
 
 
-def _find_repeated(connection: duckdb.DuckDBPyConnection, condition: str) -> tuple[Hashes, list[int]]:
-    """Return the hashes that several records have, and the days since 1970 on which these records may be."""
-    records = connection.sql(f"SELECT {_HASH}, epoch_us(dated_at) // {DAY} FROM source.records WHERE {condition}")
+def _find_repeated(connection: duckdb.DuckDBPyConnection, condition: str, hash_sql: str) -> _RepeatedHashes:
+    """Return the hashes that several records have."""
+    columns = f"{hash_sql}, epoch_us(dated_at) // {DAY}, {_LACKS_ID}"
+    records = connection.sql(f"SELECT {columns} FROM source.records WHERE {condition}")
+    has_outcome_without_id = False
     stored = bytearray()  # grows and is sorted in place
     all_days = set[int]()
     for rows in stream_batches(records, BATCH_ROWS):
-        hashes, days = rows.columns
+        hashes, days, lacks_id = rows.columns
+        has_outcome_without_id |= lacks_id.true_count > 0
         stored.extend((hashes.to_numpy() << _DAY_BITS | days.to_numpy().view(np.uint64) & _DAY_MASK).data)
         all_days.update(days.unique().to_pylist())
     keys = np.frombuffer(stored, np.uint64)
@@ -141,4 +153,5 @@ def _find_repeated(connection: duckdb.DuckDBPyConnection, condition: str) -> tup
     keys >>= _DAY_BITS
     is_repeated = equals_neighbour(keys)
     repeated_bits = np.unique(day_bits[is_repeated])
-    return keys[is_repeated], sorted(day for day in all_days if day & _DAY_MASK in repeated_bits)
+    repeated_days = sorted(day for day in all_days if day & _DAY_MASK in repeated_bits)
+    return _RepeatedHashes(hash_sql, keys[is_repeated], repeated_days, has_outcome_without_id)
