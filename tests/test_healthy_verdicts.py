@@ -40,10 +40,10 @@ def test_a_check_that_always_passes_and_a_filter_for_future_probes_hold_nothing_
     assert row(result, "purchased").cause == "only_yes"
 
 
-@pytest.mark.parametrize("primary", ["solved", "annual"])
-def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary):
+@pytest.mark.parametrize(("primary", "goal"), [("solved", "increase"), ("annual", "increase"), ("annual", "decrease")])
+def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary, goal):
     metrics = {
-        "solved": metric("solved", "proportion", "last", "increase", event="task"),
+        "solved": metric("solved", "proportion", "last", goal, event="task"),
         "valid": metric("valid", "proportion", "all", "increase", event="task"),
         "annual": metric("annual", "proportion", "any", "increase", event="purchase"),
         "bought": metric("bought", "proportion", "any", "increase", event="purchase"),

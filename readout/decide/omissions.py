@@ -128,9 +128,7 @@ def _shows_no(reader: Metric | RatioMetric, pair: SamplePair, metric: Metric) ->
         return False  # `where: {type: purchase}` may select only the events that are a yes
     if all(sample.units_with_rows >= EXPECTED_SHARE * sample.units for sample in pair):
         return True
-    if reader.role == "primary":
-        return metric.aggregate not in {"any", "max"}
-    return metric.aggregate == "all" and reader.role == "guardrail" and reader.goal == "increase"
+    return metric.aggregate == "all" or (reader.role == "primary" and metric.aggregate not in {"any", "max"})
 
 
 def _reads_both_answers(metric: Metric, stats: MetricStats) -> bool:
