@@ -42,6 +42,8 @@ class RecordOfUnit(msgspec.Struct, frozen=True, kw_only=True):
     trace_id: str | None = None
     settings: str | None = None
     user_request_id: str | None = None
+    own_time: datetime | None = None
+    """When a correction is dated, if that is not `time`, which it has from its original."""
 
     @property
     def place(self) -> str:

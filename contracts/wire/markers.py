@@ -38,7 +38,7 @@ DELETED_MARKER: Final = "evidence.deleted"
 """Marks a deleted row, which does not count as an event. It is also the unit ID of a deletion that names no unit."""
 
 MOVED_MARKER: Final = "evidence.moved"
-"""Marks a version with which `evidence relay --retry` corrects the outcome's time.
+"""Marks a version that corrects the outcome's time, from a service or from `evidence relay --retry`.
 
 Relays up to 0.11.0 did not write this marker. Their version is the time of the retry in µs. So an outcome with an
 `eventId` and no flag also keeps its time if it is dated before such a version: that date is not when it was sent.

@@ -139,7 +139,8 @@ def _details(record: RecordOfUnit) -> Iterator[str | None]:
     A phrase that does not apply is None.
     """
     yield f"{record.variation}, not the variation of its window" if record.mismatched else record.variation
-    if record.reason is not None:
+    yield "a correction, at its original's time" if record.own_time else None
+    if record.reason is not None and not record.own_time:
         yield record.flag_key if record.reason == "unknown_flag" else record.event
         yield REASONS.get(record.reason, record.reason)
     elif record.kind == "exposure":

@@ -15,12 +15,14 @@ import pytest
 from contracts.durations import DAY
 from contracts.times import to_microseconds
 from contracts.wire.markers import MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
+from readout.show import unit_words
 from signals.backtest import read_history
 from signals.rules.kinds import detectors_of
 from signals.unit_values.query import UnitSelection, units_sql
 from signals.unit_values.timeline import MetricTimeline
 from sinks.views import connect
 from tests.support.readout.releases import BEGIN, MINUTE, Play, at, metric, row
+from tests.support.readout.units import read_unit_path
 from unit_metrics.kernel.corrections import Versions, hash_subjects
 from unit_metrics.kernel.duplicates import rank_versions
 
@@ -126,6 +128,10 @@ STORIES = {  # longer than two records; with the sum of the first day
     "the time in ns as a version": ([payment(0.1, 1), payment(2, 10, SENT_US * 1e3)], 10),
     "µs, and a ticket's time": ([*TICKETS, payment(2, 10, SENT_US, event_id=7, **dated(0.1))], 110),
     "µs, and the original's time": ([payment(0.1, 1), payment(2, 10, SENT_US, eventId="a", **dated(0.1))], 10),
+    "a time before the exposure is corrected": (
+        [payment(0.1, 1, eventId="a", **dated(-0.2)), payment(0.2, 1, 1, eventId="a", **{MOVED_MARKER: True})],
+        1,
+    ),
     "an ID is used again": ([payment(0.1, 1), payment(4, 100)], 1),
     "the relay corrects a time": ([payment(0.1, 1), payment(2, 1, 1, eventId="a", **{MOVED_MARKER: 1})], 0),
 }
@@ -202,6 +208,13 @@ def test_rules_and_their_queries(play):
     values, queried = read_rule_values(play)
     assert dict(zip(USERS, values, strict=True)) == EXPECTED
     assert queried == EXPECTED
+
+
+def test_the_path_of_a_unit_names_a_late_correction(play):
+    [under_flag] = read_unit_path(play.root, "the number becomes a text, has_flag=True").flags
+    original, correction = (line for line in unit_words.timeline(under_flag) if line.kind == "outcome")
+    assert original.details == "candidate · amount 1"
+    assert correction.details.startswith("candidate · a correction, at its original's time · amount 10")
 
 
 def test_the_readout(play):

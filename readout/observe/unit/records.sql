@@ -53,6 +53,7 @@ judged AS (
     -- Metrics read only the first copy of an event.
     SELECT
         unit_records.* REPLACE (coalesce(counted_at, time) AS time),
+        if(counted_at <> time, time, NULL) AS own_time,
         coalesce(checksum, counted_checksum, 0) AS tiebreak,  -- as in unit_metrics/lake/metrics.sql
         counted_at IS NOT NULL AS is_counted
     FROM unit_records LEFT JOIN counted USING (generation, topic, "offset")
