@@ -9,13 +9,21 @@ from contracts.metrics.traits import custom_conditions
 
 
 class AddedField(NamedTuple):
-    """A field of a metric's `where` that some versions of the flag file do not name."""
+    """A field of a metric's `where` or `default` that some versions of the flag file do not name."""
 
     condition: Condition
     unaware: list[Contract]
     """These versions."""
     is_always_stored: bool
     """Whether the condition asks only for numbers or booleans of an outcome."""
+
+    @property
+    def is_absence_known(self) -> bool:
+        """Whether earlier events count even if none has the field, as for `synthetic: {not: true}`.
+
+        A field that the metric measures, as in `severe: true`, may be new in the service. Its absence is then not a no.
+        """
+        return self.is_always_stored and self.condition.is_negated
 
     @property
     def is_presumed_stored(self) -> bool:
@@ -25,8 +33,17 @@ class AddedField(NamedTuple):
 
 
 def find_added_fields(metric: Metric, versions: Collection[Contract]) -> Iterator[AddedField]:
-    """Yield the fields of a metric's `where` that are new to any of these versions."""
+    """Yield the fields of a metric's `where` and `default` that are new to any of these versions."""
     for condition in custom_conditions(metric):
         if unaware := [version for version in versions if condition.field not in version.named_fields]:
             needs_texts = bool(condition.texts) or condition.has_null
             yield AddedField(condition, unaware, is_always_stored=metric.reads == "outcome" and not needs_texts)
+
+    if metric.field and metric.default is not None and not metric.table:
+        unaware = [version for version in versions if not _reads_field(version, metric)]
+        if unaware:
+            yield AddedField(Condition.of(metric.field, metric.default), unaware, is_always_stored=True)
+
+
+def _reads_field(version: Contract, metric: Metric) -> bool:
+    return any((other.event, other.field) == (metric.event, metric.field) for other in version.outcome_metrics)

@@ -213,7 +213,7 @@ def test_rules_and_their_queries(play):
 def test_the_path_of_a_unit_names_a_late_correction(play):
     [under_flag] = read_unit_path(play.root, "the number becomes a text, has_flag=True").flags
     original, correction = (line for line in unit_words.timeline(under_flag) if line.kind == "outcome")
-    assert original.details == "candidate · amount 1"
+    assert original.details == "candidate · amount 1, event_id 7"
     assert correction.details.startswith("candidate · a correction, at its original's time · amount 10")
 
 

@@ -73,14 +73,28 @@ def test_a_boolean_that_no_earlier_event_has_is_known_unless_it_is_sent_as_text(
     serve(play, 0, reopened="Y")
     added = {
         "real": happened(synthetic={"not": True}),
-        "defaulted": metric("synthetic", "proportion", "last", "decrease", event="closed", default=0),
         "worded": happened(reopened={"not": True}),
     }
     play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=[])
     serve(play, 2, synthetic=True, reopened="Y")
     result = play.read()
-    assert [row(result, name).value for name in added] == pytest.approx([0.75, 0.25, 0.5], abs=0.02)
+    assert [row(result, name).value for name in added] == pytest.approx([0.75, 0.5], abs=0.02)
     assert said(result).count("was not stored") == 1
+
+
+def test_a_boolean_that_the_service_begins_to_measure_is_not_diluted_by_earlier_events(tmp_path):
+    play = Play(tmp_path)
+    serve(play, 0)
+    added = {
+        "selected": happened(severe=True),
+        "defaulted": metric("severe", "proportion", "last", "decrease", event="closed", default=0),
+        "sent_before": happened(escalated=True),
+    }
+    play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=[])
+    serve(play, 2, severe=True)
+    result = play.read()
+    assert [row(result, name).value for name in added] == pytest.approx([0.5] * 3, abs=0.02)
+    assert said(result).count("was not stored") == 2
 
 
 def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_path):

@@ -81,7 +81,7 @@ def _check_field(
 
     forms = {form for (form,) in reader.query(query)}
     may_be_number = len(condition.quoted_numbers) == len(condition.texts)
-    is_number = field.is_always_stored or ("number" in forms and may_be_number)
+    is_number = field.is_absence_known or ("number" in forms and may_be_number)
     needs_texts = "text" in forms and (condition.has_null or "number" not in forms)
     is_stored = "attribute" in forms or (is_number and not needs_texts)
     return UnstoredField(until, name) if "absent" in forms and not is_stored else None

@@ -15,7 +15,7 @@ forms AS (
         source.value_of(attributes, {{ field.condition.field | literal }}) IS NOT NULL AS is_text
     FROM all_events
     WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) = {{ metric.event | literal }}
-        AND (is_earlier OR {{ field.condition.has_null or field.is_always_stored }})
+        AND (is_earlier OR {{ field.condition.has_null or field.is_absence_known }})
 )
 SELECT DISTINCT CASE
     WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'text', NULL)
