@@ -153,7 +153,7 @@ class ReadingConverter:
         scope = hash_rows(hashes, hash_texts(columns["event"]) + is_set(columns["named"].is_valid()))
         columns |= {
             "unit": hashes,
-            "subject": hash_subjects(columns["event_id"], scope) * columns["is_correctable"],
+            "subject": hash_subjects(columns["event_id"], scope, hash_ids) * columns["is_correctable"],
             "time": time,
             "is_dropped": np.zeros(len(time), bool),
             "copy": hash_rows(hashes, columns["copy"].to_numpy()).view(np.uint64),

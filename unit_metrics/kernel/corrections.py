@@ -18,8 +18,9 @@ import pyarrow.compute as pc
 from contracts.durations import Duration
 from contracts.wire.markers import MIN_TIME_VERSION, OWN_TIME_MARKERS
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
-from sinks.formats.arrays import Booleans, Integers, is_run_start
+from sinks.formats.arrays import Booleans, Integers, as_array, is_run_start
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set, min_by_group, unit_time_keys
+from unit_metrics.kernel.call_outcomes import HashTexts
 from unit_metrics.kernel.duplicates import rank_versions
 
 _HAS_ID: Final = 1
@@ -67,12 +68,17 @@ class Versions(NamedTuple):
         return result
 
 
-def hash_subjects(event_ids: pa.Array | pa.ChunkedArray, scope: Integers) -> Integers:
+def hash_subjects(
+    event_ids: pa.Array | pa.ChunkedArray,
+    scope: Integers,
+    hash_ids: HashTexts = hash_texts,
+) -> Integers:
     """Return the subject of each outcome. `scope` is a hash of its unit and name, and of whether it has a flag."""
-    ids = event_ids.cast(pa.string())
-    if pc.any(pc.match_substring(ids, "~")).as_py():
+    ids = as_array(event_ids.cast(pa.string()))
+    *_, characters = ids.buffers()
+    if characters is not None and b"~" in characters.to_pybytes():  # far faster than a search of each ID
         ids = pc.replace_substring_regex(ids, CONTENT_SUFFIX, "")
-    return hash_rows(hash_texts(ids), scope) & ~_HAS_ID | is_set(ids.is_valid())
+    return hash_rows(hash_ids(ids), scope) & ~_HAS_ID | is_set(ids.is_valid())
 
 
 def has_own_time(read_marker: Callable[[str], Floats]) -> Booleans:
