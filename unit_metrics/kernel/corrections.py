@@ -78,7 +78,7 @@ def hash_subjects(
     *_, characters = ids.buffers()
     if characters is not None and b"~" in characters.to_pybytes():  # far faster than a search of each ID
         ids = pc.replace_substring_regex(ids, CONTENT_SUFFIX, "")
-    return hash_rows(hash_ids(ids), scope) & ~_HAS_ID | is_set(ids.is_valid())
+    return hash_rows(hash_ids(ids).view(np.int64), scope) & ~_HAS_ID | is_set(ids.is_valid())
 
 
 def has_own_time(read_marker: Callable[[str], Floats]) -> Booleans:
