@@ -1,6 +1,8 @@
 """`evidence export`: publishes results and tables for other tools."""
 
 import json
+import os
+import shutil
 import threading
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
@@ -12,20 +14,88 @@ import typer
 
 from cli.console import ExitCode, JsonOption, parse_duration_option, print_result, stop_on_signals
 from cli.progress import delayed_progress
+from contracts.durations import Duration
 from contracts.errors import EvidenceError, SettingsError, StorageUnavailable, UnknownFlag
 from contracts.text.formatting import count_of
 from contracts.text.one_line import safe_text
+from pipeline.runtime import logs
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.settings import load
-from sinks.exports import record_export
+from pipeline.runtime.settings import Settings, load
+from sinks.exports import TableFormat, record_results_export
 from sinks.extras import install_hint
 from sinks.storage import open_storage
+from sinks.storage.temporary import process_directory
 from unit_metrics.tasks.choice import engine_for
 
 if TYPE_CHECKING:
     from operations.results.export import ExportDestination, FlagExport
+    from operations.table_export.export import ExportedTables, TableExport
 
-export = typer.Typer(help="Export results as Parquet, or a Delta log.", no_args_is_help=True, add_completion=False)
+export = typer.Typer(
+    help="Export tables for analysts, as Parquet or Delta.", no_args_is_help=True, add_completion=False
+)
+
+
+@export.command("tables")
+def tables(
+    to: Annotated[str, typer.Option(metavar="DIR_OR_BUCKET", help="An empty folder, such as s3://evidence/analytics.")],
+    every: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Update the tables this often, such as 5m, until stopped.")
+    ] = None,
+    table_format: Annotated[
+        TableFormat, typer.Option("--format", metavar="FORMAT", help="parquet for a directory, or delta for a bucket.")
+    ] = "parquet",
+    as_json: JsonOption = False,
+) -> None:
+    """Keep the tables events_once, units, unit_metrics and results up to date, for all flags and experiments.
+
+    Exits 4 if a flag has failed; it keeps its earlier rows.
+    """
+    from operations.table_export.export import TableExport  # noqa: PLC0415 - loads DuckDB
+
+    interval = None if every is None else parse_duration_option("--every", every)
+    if interval and as_json:
+        raise SettingsError(
+            "--json prints the result of one export; leave out --every, or set EVIDENCE_LOG_FORMAT=json"
+        )
+    settings = load()
+    engine_for(settings.dask_scheduler)  # raises if support for Dask is missing
+    table_export = TableExport(settings, to, table_format, Clock())
+    if interval:
+        _keep_exporting(settings, table_export, interval)
+        return
+
+    with delayed_progress() as progress:
+        exported = table_export.run(progress)
+    print_result(msgspec.json.encode(exported).decode() if as_json else _describe_tables(exported))
+    for problem in exported.problems:
+        _warn(problem)
+    if exported.problems:
+        raise typer.Exit(ExitCode.PARTLY)
+
+
+def _keep_exporting(settings: Settings, table_export: "TableExport", interval: Duration) -> None:
+    from operations.table_export.metrics import monitor_of  # noqa: PLC0415
+    from operations.table_export.process import PORT, ExportProcess  # noqa: PLC0415
+
+    logs.configure(settings)
+    stop = threading.Event()
+    stop_on_signals(stop)
+    process = ExportProcess(settings, table_export, interval)
+    with monitor_of(process).serving(settings, PORT):
+        process.run(stop)
+    if not process.await_lanes(timeout_s=2):
+        # The next export continues the round. Python cannot shut down while DuckDB works in another thread.
+        shutil.rmtree(process_directory(), ignore_errors=True)
+        os._exit(ExitCode.FINE)
+
+
+def _describe_tables(exported: "ExportedTables") -> str:
+    width = max(len(f"{count:,}") for count in exported.rows.values())
+    lines = [f"{count:>{width},} rows  {safe_text(exported.directory)}/{name}" for name, count in exported.rows.items()]
+    if exported.complete_through:
+        lines.append(f"Complete through {exported.complete_through:%-d %b, %H:%M} UTC.")
+    return "\n".join(lines)
 
 
 @export.command("results")
@@ -56,7 +126,7 @@ def results(
     engine = engine_for(settings.dask_scheduler)
     # Each flag keeps its `FlagExport`, which remembers what it has written.
     export_of = cache(partial(FlagExport, lake, destination=destination, layout=calls, open_engine=engine))
-    export_flags = partial(_export_flags, lake, flags or (), destination, export_of, as_json=as_json)
+    export_flags = partial(_export_flags, lake, flags or (), calls, destination, export_of, as_json=as_json)
     if pause_s is None:
         is_complete = export_flags()
         raise typer.Exit(ExitCode.FINE if is_complete else ExitCode.PARTLY)
@@ -71,9 +141,10 @@ def results(
             _warn(f"{error}; the next export is in {every}")
 
 
-def _export_flags(
+def _export_flags(  # noqa: PLR0913 - the options of the command
     lake: str,
     requested: Sequence[str],
+    calls: str | None,
     destination: "ExportDestination",
     export_of: Callable[[str], "FlagExport"],
     *,
@@ -90,7 +161,7 @@ def _export_flags(
         _warn("the lake has no flags yet; see: evidence status")
         return True
     try:
-        record_export(storage, destination.place)
+        record_results_export(storage, destination.place, requested, calls)
     except StorageUnavailable as error:
         _warn(f"`evidence forget` will not list this export: {error}")
 

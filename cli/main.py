@@ -70,7 +70,7 @@ def command() -> None:
     """Run the command line in a process of its own."""
     trim_libraries()
     collect_rarely()
-    if sys.argv[1:2] == ["worker"]:
+    if sys.argv[1:2] == ["worker"] or sys.argv[1:3] == ["export", "tables"]:
         keep_heap_small()
     main()
 

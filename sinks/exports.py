@@ -1,18 +1,94 @@
-"""The destinations to which a lake's results were exported, so that `evidence forget` can list them."""
+"""What each export records about itself in the lake, for `evidence forget` and `evidence status`."""
 
 import hashlib
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Final, Literal
 
+import msgspec
+
+from contracts.durations import MINUTE, Duration, Instant
 from sinks.folders import Folder
 from sinks.storage import Storage
 
+TableFormat = Literal["parquet", "delta"]
 
-def record_export(storage: Storage, destination: str) -> None:
-    """Remember an absolute path or URL. Raises StorageUnavailable, also if the lake is read-only."""
-    text = destination.encode(errors="backslashreplace")
-    name = f"{Folder.EXPORTS}/{hashlib.sha256(text).hexdigest()[:16]}.txt"
-    if not storage.exists(name):
-        storage.create_once(name, text)
+ALL_FLAGS: Final = ""
+"""Stands for a flag key in `ResultsExport.calls`, if an export had no `--flag`."""
+
+MAX_SILENCE: Final = 3 * MINUTE
+"""A running export writes its record once a minute. After this time without that, it counts as stopped."""
+
+MAX_DELAY: Final = 15 * MINUTE
+"""Tables are behind once a round is overdue by this time. The alert has the same limit."""
 
 
-def export_destinations(storage: Storage) -> list[str]:
-    return sorted(storage.read(name).decode(errors="replace") for name in storage.list(Folder.EXPORTS))
+class ResultsExport(msgspec.Struct, frozen=True, tag="results"):
+    """A destination of `evidence export results`."""
+
+    place: str
+    """An absolute path or a URL."""
+    calls: Mapping[str, str | None] = {}
+    """The last `--calls` of each exported flag. Empty if only a version up to 0.12.0 has exported there."""
+
+
+class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
+    """A destination of `evidence export tables`, and the last sign of life of its export."""
+
+    place: str
+    format: TableFormat
+    seen_at: Instant
+    complete_through: Instant | None = None
+    """`events_once` has all records that were published before this time; None if that is not known."""
+    every: Duration | None = None
+    """The interval of its rounds; None if the export ran once."""
+    has_stopped: bool = False
+    delay: Duration = 0
+    """By how much a round was overdue at `seen_at`."""
+    problem: str = ""
+    """Why the last round has failed, wholly or for a flag, with the fix."""
+
+    def is_running(self, now: Instant) -> bool:
+        return self.every is not None and not self.has_stopped and now - self.seen_at <= MAX_SILENCE
+
+
+def record_export(storage: Storage, export: ResultsExport | TablesExport) -> None:
+    """Replace the record of an export's destination. Raises StorageUnavailable, also if the lake is read-only."""
+    storage.replace(
+        _name_of(export.place), msgspec.json.encode(msgspec.structs.replace(export, place=_text(export.place)))
+    )
+
+
+def record_results_export(storage: Storage, place: str, flags: Collection[str], calls: str | None) -> None:
+    """Add the options of an export to the record of its destination. No `flags` means all flags."""
+    known = next((export for export in read_exports(storage) if export.place == _text(place)), None)
+    earlier = known.calls if isinstance(known, ResultsExport) else {}
+    options = {**earlier, **dict.fromkeys(flags, calls)} if flags else {ALL_FLAGS: calls}
+    if options != earlier:
+        record_export(storage, ResultsExport(place, options))
+
+
+def read_exports(storage: Storage) -> list[ResultsExport | TablesExport]:
+    """Return the record of each destination, sorted."""
+    exports: dict[str, ResultsExport | TablesExport] = {}
+    for name in storage.list(Folder.EXPORTS):
+        with suppress(FileNotFoundError, msgspec.DecodeError):
+            if name.endswith(".txt"):  # versions up to 0.12.0 stored only the place
+                place = storage.read(name).decode(errors="replace")
+                exports.setdefault(place, ResultsExport(place))
+            else:
+                export = _DECODER.decode(storage.read(name))
+                exports[export.place] = export
+    return [exports[place] for place in sorted(exports)]
+
+
+def _text(place: str) -> str:
+    """Return a place as valid Unicode. The name of a directory may have any bytes."""
+    return place.encode(errors="backslashreplace").decode()
+
+
+def _name_of(place: str) -> str:
+    return f"{Folder.EXPORTS}/{hashlib.sha256(_text(place).encode()).hexdigest()[:16]}.json"
+
+
+_DECODER: Final = msgspec.json.Decoder(ResultsExport | TablesExport)

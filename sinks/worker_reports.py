@@ -75,6 +75,8 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     """The owner of partition 0 evaluates the rules. Other workers pass on what they last knew."""
     has_reached_end: bool = False
     """Whether it ran with `--stop-at-end`, and has stopped at the end of its input."""
+    flags_without_file: Sequence[str] = ()
+    """The flags of the lake for which this worker has no flag file, not even an invalid one."""
 
     @property
     def report_interval(self) -> Duration:
@@ -116,6 +118,15 @@ def read_reports(storage: Storage) -> list[WorkerReport]:
 def complete_through(reports: Iterable[WorkerReport], partition: int) -> Instant:
     """Return the latest time before which a partition's records are known to be in the lake; 0 if none is known."""
     return max((report.complete_through.get(partition, 0) for report in reports), default=0)
+
+
+def flags_without_file(reports: Sequence[WorkerReport]) -> frozenset[str]:
+    """Return the flags whose file none of the latest workers has. The lake's last version of it stays in use."""
+    if not reports:
+        return frozenset()
+    newest = reports[-1]
+    others = (report.flags_without_file for report in reports if report.is_running(newest.seen_at))
+    return frozenset(newest.flags_without_file).intersection(*others)
 
 
 def newest_rules(reports: Sequence[WorkerReport]) -> list[RulesReport]:

@@ -22,7 +22,7 @@ from pipeline.runtime.kafka.topics import await_brokers, topic_offsets
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.committing.manifest import Manifest
-from sinks.exports import export_destinations
+from sinks.exports import ALL_FLAGS, ResultsExport, TablesExport, read_exports
 from sinks.folders import Folder
 from sinks.relay_losses import RelayLosses, read_relay_losses
 from sinks.storage import is_bucket, open_storage
@@ -123,8 +123,8 @@ def copies_outside(
     if sources := source_topics(settings):
         remedy = "ask their owners to delete them; until then, a relay would copy them into any new lake"
         yield ExternalCopy(f"records in the source topics {', '.join(sources)}", remedy)
-    for place in export_destinations(storage):
-        yield ExternalCopy(f"the results in {place}", f"run: evidence export results --to {shlex.quote(place)}")
+    for export in read_exports(storage):
+        yield _describe_tables(export) if isinstance(export, TablesExport) else _describe_results(export)
     if any("/_delta_log/" in name for name in storage.list(Folder.TABLES)):
         yield ExternalCopy(
             "the Delta log", "run: evidence export delta; delete the units where its tables were copied to"
@@ -139,6 +139,32 @@ def copies_outside(
         "backups, exports and notebooks",
         "delete the units from these copies; if you restore a backup of the lake, run this again",
     )
+
+
+def _describe_tables(export: TablesExport) -> ExternalCopy:
+    command = f"evidence export tables --to {shlex.quote(export.place)}"
+    if export.format != "parquet":
+        command += f" --format {export.format}"
+
+    if not export.is_running(Clock().now()):
+        remedy = f"no export is running; run: {command}"
+    elif export.problem:
+        remedy = f"its export is running, but reports: {export.problem}. Fix that, and run: {command}"
+    else:
+        remedy = "nothing: its export is running, and removes them within an hour"
+    return ExternalCopy(f"the tables in {export.place}", remedy)
+
+
+def _describe_results(export: ResultsExport) -> ExternalCopy:
+    """Repeat the export with its own options, since others could export more personal data than before."""
+    command = ["evidence", "export", "results", "--to", export.place]
+    commands = []
+    for flag, calls in export.calls.items():
+        flag_option = [] if flag == ALL_FLAGS else ["--flag", flag]
+        calls_option = ["--calls", calls] if calls else []
+        commands.append(shlex.join([*command, *flag_option, *calls_option]))
+    remedy = " && ".join(commands) or f"{shlex.join(command)}, with the same --flag and --calls as before"
+    return ExternalCopy(f"the results in {export.place}", f"run: {remedy}")
 
 
 def _describe_expiry(names: Sequence[str], topics: Mapping[str, TopicDescription]) -> str:

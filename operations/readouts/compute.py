@@ -52,7 +52,7 @@ def compute_readout(
     from readout.decide.readout import readout
     from readout.observe.lake import observe
 
-    engine = _choose_engine(settings, flag_key, experiment)
+    engine = choose_engine(settings, flag_key, experiment)
     return readout(observe(settings.lake, flag_key, now, experiment=experiment, open_engine=engine, progress=progress))
 
 
@@ -73,7 +73,7 @@ def compute_to_store(settings: Settings, flag_key: str, now: datetime) -> tuple[
     from readout.decide.readout import readout
     from readout.observe.lake import observe_comparison
 
-    comparison = observe_comparison(settings.lake, flag_key, now, _choose_engine(settings, flag_key))
+    comparison = observe_comparison(settings.lake, flag_key, now, choose_engine(settings, flag_key))
     return readout(comparison.release), msgspec.msgpack.encode(comparison)
 
 
@@ -90,7 +90,7 @@ def refresh_in_child(processes: ReadoutProcesses, settings: Settings, flag_key: 
     return ComputedReadout(*_run_in_child(processes, flag_key, refresh))
 
 
-def _choose_engine(settings: Settings, flag_key: str, experiment: str | None = None) -> OpenEngine:
+def choose_engine(settings: Settings, flag_key: str, experiment: str | None = None) -> OpenEngine:
     """Keep a small flag in this process, since on a Dask cluster it would wait for the tasks of large flags."""
     from operations.readouts.reuse import is_quick
 

@@ -6,6 +6,7 @@ from contracts.durations import DAY, Instant
 from contracts.errors import LakeError, UnreadableTable
 from contracts.flags import Contract
 from contracts.times import to_datetime
+from operations.readouts.freshness import ReadoutInputs
 from operations.readouts.inputs import ReadoutInputsReader
 from readout.observe.metadata import FlagMetadata
 from sinks.formats.tables import day_of
@@ -18,27 +19,34 @@ from unit_metrics.lake.warehouse_rows import find_table_files
 def read_fingerprint(lake: str, flag_key: str, now: Instant) -> object:
     """Return the `fingerprint` of a flag's `ReadoutInputs`. Raises UnknownFlag or StorageUnavailable."""
     try:
-        return _read_content(lake, flag_key, now)
+        snapshot = list_snapshot(open_storage(lake), flag_key)
+        inputs = ReadoutInputsReader(lake).read([snapshot.contracts[-1]], now)[flag_key]
+        return fingerprint_of(lake, snapshot, inputs)
     except (LakeError, FileNotFoundError):  # the readout retries, or reports the error
         return object()  # equals no other fingerprint
 
 
-def _read_content(lake: str, flag_key: str, now: Instant) -> object:
+def fingerprint_of(lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs) -> dict[str, object]:
+    """Return all that a readout depends on, given the snapshot of its flag."""
     storage = open_storage(lake)
-    snapshot = list_snapshot(storage, flag_key)
-    contract = snapshot.contracts[-1]
-    responders = running_responders(read_presences(storage), to_datetime(now))
-    inputs = ReadoutInputsReader(lake).read([contract], now)[flag_key]
-    return {
+    flag_key = snapshot.contracts[-1].flag_key
+    responders = running_responders(read_presences(storage), to_datetime(inputs.at))
+    return records_fingerprint(lake, snapshot) | {
         "state": inputs.state,
         "stored": inputs.stored,
-        "versions": [version.version for version in snapshot.contracts],
         "metadata": FlagMetadata.read(storage, flag_key),
         "responders": {(responder.mode_for(flag_key), responder.sets_splits) for responder in responders},
+    }
+
+
+def records_fingerprint(lake: str, snapshot: LakeSnapshot) -> dict[str, object]:
+    """Return the flag files and records of a flag's snapshot, which may have only some days."""
+    return {
+        "versions": [version.version for version in snapshot.contracts],
         "files": {file.name for file in snapshot.files},
         "segments": {segment.name for _, segment in snapshot.segments},
         "unaccounted": snapshot.unaccounted,
-        "watermarks": _relevant_watermarks(snapshot, flag_key),
+        "watermarks": _relevant_watermarks(snapshot, snapshot.contracts[-1].flag_key),
         "tables": [*_table_versions(lake, snapshot.contracts)],
     }
 

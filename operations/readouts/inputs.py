@@ -22,7 +22,7 @@ from sinks.health_reader import HealthReader
 from sinks.snapshot import count_recent_rows
 from sinks.storage import open_storage
 
-_COST_PER_ROW: Final[Duration] = 3
+COST_PER_ROW: Final[Duration] = 3
 _USUAL_TEST: Final = 28 * DAY
 """A comparison's cost is estimated from the rows of this many days."""
 
@@ -76,7 +76,7 @@ class ReadoutInputsReader:
                 ReadoutInputs.of(contract, manifests, now, stored.inputs if stored else None),
                 present=present,
                 records=records[flag] + whole_lake_records,
-                cost=stored.inputs.cost if stored else rows[flag] * _COST_PER_ROW,
+                cost=stored.inputs.cost if stored else rows[flag] * COST_PER_ROW,
             )
         return inputs
 

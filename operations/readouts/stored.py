@@ -41,7 +41,7 @@ def read_stored(storage: Storage, flag_key: str) -> StoredComparison | None:
         if stored_name(flag_key) not in storage.list(Folder.READOUTS):  # all flags share this listing
             return None
         code, _, content = storage.read(stored_name(flag_key)).partition(b"\n")
-        if code != _code_version():
+        if code != code_version():
             return None
         return msgspec.msgpack.decode(zlib.decompress(content), type=StoredComparison)  # zlib has a checksum
     except (FileNotFoundError, StorageUnavailable, zlib.error, msgspec.MsgspecError):
@@ -62,7 +62,7 @@ def write_stored(storage: Storage, flag_key: str, comparison: StoredComparison) 
     if predates_deletion() or (existing and existing.inputs.at > comparison.inputs.at):
         return
     content = zlib.compress(msgspec.msgpack.encode(comparison))
-    storage.replace(stored_name(flag_key), _code_version() + b"\n" + content)
+    storage.replace(stored_name(flag_key), code_version() + b"\n" + content)
     if predates_deletion():
         storage.delete(stored_name(flag_key))
 
@@ -72,7 +72,7 @@ def stored_name(flag_key: str) -> str:
 
 
 @cache
-def _code_version() -> bytes:
+def code_version() -> bytes:
     """Return a hash of the code that computes comparisons. Two commits may have the same version number."""
     root = Path(__file__).parents[2]
     digest = hashlib.sha256()

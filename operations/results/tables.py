@@ -40,16 +40,22 @@ def segments_table(readout: BaseReadout) -> pa.Table:
     return _effects_table(readout, SegmentRow, rows)
 
 
+def effect_columns(row_type: type[EffectRow]) -> dict[str, pa.DataType]:
+    """Return the columns of the table of `MetricRow` or `SegmentRow`."""
+    columns = {"flag_key": pa.string(), "experiment_key": pa.string(), "as_of": TIMESTAMP, "next_step": pa.string()}
+    return columns | {field.encode_name: _arrow_type(field.type) for field in msgspec.structs.fields(row_type)}
+
+
 def _effects_table(readout: BaseReadout, row_type: type[EffectRow], rows: Sequence[EffectRow]) -> pa.Table:
-    columns = {
-        "flag_key": pa.array([readout.flag_key] * len(rows), pa.string()),
-        "experiment_key": pa.array([readout.experiment_key] * len(rows), pa.string()),
-        "as_of": pa.array([readout.as_of] * len(rows), TIMESTAMP),
-        "next_step": pa.array([readout.next_steps.get(row.variation) for row in rows], pa.string()),
+    columns: dict[str, Sequence[object]] = {
+        "flag_key": [readout.flag_key] * len(rows),
+        "experiment_key": [readout.experiment_key] * len(rows),
+        "as_of": [readout.as_of] * len(rows),
+        "next_step": [readout.next_steps.get(row.variation) for row in rows],
     }
     for field in msgspec.structs.fields(row_type):
-        columns[field.encode_name] = pa.array([getattr(row, field.name) for row in rows], _arrow_type(field.type))
-    return pa.table(columns)
+        columns[field.encode_name] = [getattr(row, field.name) for row in rows]
+    return pa.table(columns, pa.schema(effect_columns(row_type)))
 
 
 def _arrow_type(annotation: object) -> pa.DataType:

@@ -59,6 +59,13 @@ class FlagsInUse:
         """The paths of the flag files of this worker that are invalid."""
         return [error.file for error in self._local_files.errors]
 
+    @property
+    def flags_without_file(self) -> list[str]:
+        """The flags in use for which this worker has no file, not even an invalid one."""
+        invalid = {Path(file).name for file in self.invalid_files}
+        in_use = self._in_use.items()
+        return [flag for flag, (release, local) in in_use if local is None and _file_name(release) not in invalid]
+
     def read(self) -> ContractBook:
         """Return the contracts in use; the lake has the text of each.
 
@@ -172,7 +179,7 @@ class FlagsInUse:
         for flag, (release, local_version) in self._in_use.items():
             if before.get(flag) == (release, local_version):
                 continue
-            if local_version is None and _file_name(release) not in {Path(file).name for file in self.invalid_files}:
+            if flag in self.flags_without_file:
                 log.info("flag %s: this worker has no file for it; using %s", flag, release.source)
             elif local_version not in {None, release.file_version}:
                 log.warning(

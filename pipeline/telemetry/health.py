@@ -56,6 +56,7 @@ class WorkerState:
     """Paths of flag files of this worker that are not used, because something is wrong in them."""
     disk: tuple[int, int] | None
     """Free and total bytes of the lake's disk; None if unknown."""
+    flags_without_file: Sequence[str] = ()
     rule_lags: Mapping[tuple[str, RuleGroup], int] = field(default_factory=dict)
     """How far rollback rules are behind the clock, by flag and kind; empty unless this worker evaluates them."""
     rule_progress: Sequence[RuleProgress] | None = None

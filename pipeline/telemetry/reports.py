@@ -72,6 +72,7 @@ class WorkerReporter:
             relay=worker.relay,
             rules=self._rules,
             has_reached_end=is_at_end,
+            flags_without_file=worker.flags_without_file,
         )
 
     def is_due(self, report: WorkerReport) -> bool:

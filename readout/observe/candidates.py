@@ -1,6 +1,6 @@
 """Reduces a candidate's cohorts to `CandidateStats`: each metric overall, over time, by segment and recently."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 from typing import Final
@@ -199,7 +199,7 @@ class CandidateReader:
             gap_start, _ = coverage.gaps[-1]
             if to_microseconds(gap_start) < self.final_at:  # the source has yet to deliver for some of these units
                 return None
-        return sampler.without([*self._undeclared_spans, TimeSpan(self.final_at, ALL_TIME.until)]).pair()
+        return sampler.without(outside_final_analysis(self._periods, self.final_at)).pair()
 
     def _sample_segments(self, sampler: MetricSampler, scope: str, unit: str | None) -> list[SegmentSamples]:
         """Return a metric's samples in each segment of the cohort with this scope and kind of unit."""
@@ -253,15 +253,24 @@ class CandidateReader:
 
     @cached_property
     def _undeclared_spans(self) -> list[TimeSpan]:
-        """The periods whose observed split differs from the split that the flag file declares."""
-        periods = [period for period in self._periods if period.is_declared is False]
-        return [TimeSpan(to_microseconds(period.from_), to_microseconds(period.until)) for period in periods]
+        return _find_undeclared(self._periods)
 
     @cached_property
     def _spans_without_rival(self) -> dict[str, list[TimeSpan]]:
         """For each other candidate: the times in which that candidate was not compared with control."""
         rivals = [name for name in self.population.candidates if name != self.candidate]
         return {rival: _uncompared_spans(self.population.cohort(rival)) for rival in rivals}
+
+
+def outside_final_analysis(periods: Iterable[PeriodRow], final_at: Instant) -> list[TimeSpan]:
+    """Return the entry times of the units that the final analysis leaves out."""
+    return [*_find_undeclared(periods), TimeSpan(final_at, ALL_TIME.until)]
+
+
+def _find_undeclared(periods: Iterable[PeriodRow]) -> list[TimeSpan]:
+    """Return the periods whose observed split differs from the split that the flag file declares."""
+    undeclared = [period for period in periods if period.is_declared is False]
+    return [TimeSpan(to_microseconds(period.from_), to_microseconds(period.until)) for period in undeclared]
 
 
 def _uncompared_spans(cohort: Cohort) -> list[TimeSpan]:

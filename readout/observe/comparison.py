@@ -109,14 +109,21 @@ def add_comparison(
 
 def add_unit_counts(observed: ObservedRelease, reader: SnapshotReader, history: ExperimentHistory) -> ObservedRelease:
     """Return a release with the units of each variation, for a flag file that defines no comparison."""
-    contract = history.contract
-    reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
-    entries = ExperimentPopulation(reader, history, observed.phase, reference).entries(since=0)
-    units = {name: entries.units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
+    units = select_uncompared_units(reader, history, observed.phase)
     counts = {name: len(members) for name, members in units.items()}
-    shown = {name: count for name, count in counts.items() if count or name == contract.control}
+    shown = {name: count for name, count in counts.items() if count or name == history.contract.control}
     entered = entry_span(units.values())
     return replace(observed, units=shown, first_entry=to_datetime(entered.since) if entered else None)
+
+
+def select_uncompared_units(
+    reader: SnapshotReader, history: ExperimentHistory, phase: Phase, *, with_ids: bool = False
+) -> dict[str, UnitSet]:
+    """Return the units of each variation, for a flag file that defines no comparison."""
+    contract = history.contract
+    reference = contract.control or next(iter(contract.variations))  # a population needs a control, but any will do
+    population = ExperimentPopulation(reader, history, phase, reference, with_ids=with_ids, with_profiles=with_ids)
+    return {name: population.entries(since=0).units(name, PHASE_SCOPE) for name in [reference, *contract.variations]}
 
 
 def _planned_end(population: ExperimentPopulation, metadata: FlagMetadata, entered: TimeSpan) -> Instant | None:

@@ -24,7 +24,7 @@ from sinks.formats.tables import TABLES, edit_count
 from sinks.maintenance.delta_exports import note_export
 from sinks.storage import Storage, open_storage, summarize_store_error
 
-_STORAGE_OPTIONS: Final = {
+STORAGE_OPTIONS: Final = {
     "allow_http": "true",  # an endpoint with http:// is the user's choice
     "aws_force_credential_load": "true",  # use AWS's credential chain, even with a custom endpoint
 }
@@ -64,9 +64,9 @@ def _update_tables(lake: str, storage: Storage, now: Instant) -> Iterator[LogCha
     locations = {table: f"{lake}/tables/{table}" for table in TABLES}
     # Read the Delta logs before the manifests. Otherwise outdated manifests could undo another process's newer update.
     logs = {
-        table: DeltaTable(location, storage_options=_STORAGE_OPTIONS)
+        table: DeltaTable(location, storage_options=STORAGE_OPTIONS)
         for table, location in locations.items()
-        if DeltaTable.is_deltatable(location, _STORAGE_OPTIONS)
+        if DeltaTable.is_deltatable(location, STORAGE_OPTIONS)
     }
     manifests = newest_manifests(storage)
     files = [file for manifest in manifests for file in table_files(storage, manifest)]
@@ -79,7 +79,7 @@ def _update_tables(lake: str, storage: Storage, now: Instant) -> Iterator[LogCha
                 location,
                 _schema(table),
                 partition_by=["dt"],
-                storage_options=_STORAGE_OPTIONS,
+                storage_options=STORAGE_OPTIONS,
                 configuration=_TABLE_PROPERTIES,
             )
         if table in logs:

@@ -183,7 +183,11 @@ WITH copies AS (
     WHERE fate <> 'joined'
 ),
 with_flag AS (
-    SELECT * REPLACE (coalesce(corrected_values, "values", MAP {}) AS "values", coalesce(corrected_attributes, attributes) AS attributes)
+    -- A close turns a missing map into an empty map. Here, both give the same row.
+    SELECT * REPLACE (
+        coalesce(corrected_values, "values", MAP {}) AS "values",
+        coalesce(nullif(corrected_attributes, MAP {}), attributes, MAP {}) AS attributes
+    )
     FROM copies LEFT JOIN source.surplus_copies USING (flag_key, unit_id, generation, topic, "offset")
     WHERE is_surplus IS NOT TRUE  -- unlike an anti join, this passes a query's filters on to surplus_copies.py
 ),

@@ -43,7 +43,7 @@ _FIELDS: Final = pa.schema(
 CALLS: Final = "calls"
 """The column with the individual values of per-call metrics: a struct with one list per metric."""
 
-_DETAILS: Final = {
+DETAILS: Final = {
     **dict.fromkeys(["requests", "retries", "fallbacks", "failures"], pa.int64()),
     **dict.fromkeys(["cancelled", "route_drift", "crossover", "variation_mismatch"], pa.bool_()),
 }
@@ -52,7 +52,7 @@ _DETAILS: Final = {
 There is no `fallback` or `failed`: users join this view with `units_…` to get those, and the names would be ambiguous.
 """
 
-_PROFILE: Final = {"segments": SEGMENTS, "attributes": ATTRIBUTES}
+PROFILE: Final = {"segments": SEGMENTS, "attributes": ATTRIBUTES}
 
 
 @dataclass(frozen=True)
@@ -61,7 +61,7 @@ class _ViewColumns:
 
     metrics: Mapping[str, str]
     details: Mapping[str, str]
-    """The column of each name in `_DETAILS` and `_PROFILE`."""
+    """The column of each name in `DETAILS` and `PROFILE`."""
     attributes: Mapping[str, str]
     """The column of each attribute that any version of the flag file lists, from the newest version to the oldest."""
 
@@ -69,14 +69,14 @@ class _ViewColumns:
     def of(cls, versions: Sequence[Contract]) -> Self:
         metrics = comparison_columns(versions)
         taken = [*_FIELDS.names, CALLS, *metrics.values()]
-        details = added_columns(_DETAILS | _PROFILE, taken, "evidence_")
+        details = added_columns(DETAILS | PROFILE, taken, "evidence_")
         listed = dict.fromkeys(name for contract in reversed(versions) for name in contract.attributes or ())
         return cls(metrics, details, added_columns(listed, [*taken, *details.values()], "attribute_"))
 
     @property
     def of_profile(self) -> set[str]:
         """The columns for which entries need their attributes and segments."""
-        return {*(self.details[name] for name in _PROFILE), *self.attributes.values()}
+        return {*(self.details[name] for name in PROFILE), *self.attributes.values()}
 
 
 def comparison_columns(versions: Sequence[Contract]) -> dict[str, str]:
@@ -92,7 +92,7 @@ def comparison_schema(versions: Sequence[Contract]) -> pa.Schema:
     per_call = [columns.metrics[metric.name] for metric in _metrics(versions) if metric.per_call]
     if per_call:
         types[CALLS] = pa.struct(dict.fromkeys(per_call, pa.list_(pa.float64())))
-    types |= {columns.details[name]: kind for name, kind in (_DETAILS | _PROFILE).items()}
+    types |= {columns.details[name]: kind for name, kind in (DETAILS | PROFILE).items()}
     types |= dict.fromkeys(columns.attributes.values(), pa.string())
     return pa.schema([*_FIELDS, *types.items()])
 
@@ -195,7 +195,7 @@ class _RowBuilder:
             fields = [*self.schema.field(CALLS).type]
             rows[CALLS] = pa.StructArray.from_arrays(_align_to_fields(lists, fields, len(group)), fields=fields)
 
-        rows |= {self.columns.details[name]: pa.array(group[name]) for name in _DETAILS}
+        rows |= {self.columns.details[name]: pa.array(group[name]) for name in DETAILS}
         if group.entries.layout.query.with_profiles:
             rows |= self._profiles_of(group)
         return pa.RecordBatch.from_arrays(_align_to_fields(rows, [*self.schema], len(group)), schema=self.schema)

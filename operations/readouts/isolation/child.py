@@ -35,13 +35,13 @@ def answer_calls(parent: Connection) -> None:
     with suppress(EOFError, ConnectionError):
         while True:
             with releasing_memory():
-                reply = _call(parent.recv())
+                reply = call_for_reply(parent.recv())
                 gc.collect()
             # Send a plain tuple: here the class is `__main__.Reply`, which the parent could not unpickle.
             parent.send((tuple(reply), time.process_time()))
 
 
-def _call(function: Callable[[], object]) -> Reply:
+def call_for_reply(function: Callable[[], object]) -> Reply:
     """Return a function's result, or whatever it raises as an EvidenceError that the parent can show."""
     try:
         return Reply(function())

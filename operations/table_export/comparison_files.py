@@ -1,0 +1,132 @@
+"""Computes the rows of one experiment, from the readout's own entries. A child process can run it."""
+
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from contracts.durations import Duration
+from contracts.flags import Metric, RatioMetric
+from contracts.times import to_microseconds
+from operations.readouts.compute import choose_engine
+from operations.results.tables import metrics_table
+from operations.table_export.experiments import Experiment
+from operations.table_export.table import UNIT_METRICS, UNITS, TableSpec, write_file
+from pipeline.runtime.settings import Settings
+from readout.decide.readout import readout
+from readout.observe.candidates import outside_final_analysis
+from readout.observe.comparison import select_uncompared_units
+from readout.observe.lake import observe_snapshot
+from readout.observed import ObservedRelease, metrics_by_role
+from readout.result import BaseReadout, FullReadout
+from sinks.time_selection import TimeSelection
+from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.tasks.progress import Progress, no_progress
+from unit_metrics.tasks.reader import SnapshotReader
+from unit_metrics.views import read_experiment
+from unit_metrics.views.unit_tables import unit_rows, value_rows
+
+_ENDED_STATES: Final = frozenset({"decision", "cleanup"})
+
+
+class ComparisonFiles(NamedTuple):
+    """The rows of an experiment, and what `ExportedExperiment` needs to know of their computation."""
+
+    paths: Mapping[str, Path]
+    """The temporary files, by table."""
+    results: pa.Table
+    """Its rows of `results`, without `complete_through`."""
+    digest: str
+    days: TimeSelection | None
+    is_running: bool
+    cpu: Duration = 0
+
+
+@dataclass(frozen=True)
+class ComparisonTask:
+    """Writes an experiment's files to a directory."""
+
+    settings: Settings
+    experiment: Experiment
+    now: datetime
+    directory: Path
+
+    def __call__(self, progress: Progress = no_progress) -> ComparisonFiles:
+        began = time.process_time()
+        experiment = self.experiment
+        engine = choose_engine(self.settings, experiment.flag_key, None if experiment.is_newest else experiment.key)
+        files = read_experiment(
+            experiment.lake,
+            experiment.flag_key,
+            self._read,
+            experiment=experiment.key,
+            open_engine=engine,
+            progress=progress,
+        )
+        return files._replace(cpu=round((time.process_time() - began) * 1_000_000))
+
+    def _read(self, reader: SnapshotReader, history: ExperimentHistory) -> ComparisonFiles:
+        has_successor = history.span.until != ALL_TIME.until
+        days = _own_days(reader) if has_successor else None
+        digest = self.experiment.digest(days)  # before any row is read, so that no later change is missed
+        observed, population = observe_snapshot(reader, history, self.now, with_ids=True)
+        result = readout(observed)
+
+        reader.progress("Exporting units", None)
+        if population:
+            units = population.units_by_variation()
+        else:
+            units = select_uncompared_units(reader, history, observed.phase, with_ids=True)
+        listed = history.contract.attributes
+        unit_tables = (rows for members in units.values() for rows in unit_rows(members, listed))
+        paths = {
+            UNITS.name: self._write(UNITS, digest, _with_texts(unit_tables, state=observed.phase)),
+            UNIT_METRICS.name: self._write(UNIT_METRICS, digest, _read_values(population, observed, result)),
+        }
+
+        [results] = _with_texts([metrics_table(result)], state=result.state, owner=history.contract.owner)
+        return ComparisonFiles(paths, results, digest, days, is_running=result.state not in _ENDED_STATES)
+
+    def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:
+        path = self.directory / f"{spec.name}-{self.experiment.file_key}.parquet"
+        complete = _with_texts(pieces, flag_key=self.experiment.flag_key, experiment_key=self.experiment.key)
+        write_file(path, spec, digest, (rows.select(spec.schema.names).cast(spec.schema) for rows in complete))
+        return path
+
+
+def _read_values(
+    population: ExperimentPopulation | None, observed: ObservedRelease, result: BaseReadout
+) -> Iterator[pa.Table]:
+    """Yield the values behind each figure of the readout. A source that the readout finds unusable gives no values."""
+    if population is None:
+        return
+    rows = result.metrics if isinstance(result, FullReadout) else ()
+    final = {(row.variation, row.name) for row in rows if row.is_final}
+
+    for candidate, stats in observed.candidates.items():
+        left_out: dict[Metric | RatioMetric, Sequence[TimeSpan]] = {}
+        for metric in metrics_by_role(population.history.contract):
+            if observed.planned_end and (candidate, metric.name) in final:
+                left_out[metric] = outside_final_analysis(stats.periods, to_microseconds(observed.planned_end))
+            elif not stats.metrics[metric.name].coverage.problem:
+                left_out[metric] = ()
+        yield from _with_texts(value_rows(population, candidate, left_out), candidate=candidate)
+
+
+def _own_days(reader: SnapshotReader) -> TimeSelection | None:
+    """Return the days that a past experiment has read, without the flag's latest traffic."""
+    selection = reader.whole.snapshot.selection
+    return replace(selection, spans=selection.spans[:1]) if selection else None
+
+
+def _with_texts(pieces: Iterable[pa.Table], **texts: str | None) -> Iterator[pa.Table]:
+    """Yield tables with further columns, each of which has one text in all rows."""
+    for rows in pieces:
+        columns = {name: pa.repeat(pa.scalar(text, pa.string()), len(rows)) for name, text in texts.items()}
+        yield pa.table(dict(zip(rows.column_names, rows.columns, strict=True)) | columns)

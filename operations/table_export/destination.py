@@ -1,0 +1,132 @@
+"""The folder or bucket prefix of the four tables. A marker file says which lake and format they belong to."""
+
+import time
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import msgspec
+
+from contracts.durations import Instant
+from contracts.errors import SettingsError
+from operations.results.export import ExportDestination
+from operations.table_export.parquet_table import ParquetTable
+from operations.table_export.place import top_names
+from operations.table_export.table import TABLES, Table, TableSpec, write_file
+from sinks.exports import TableFormat
+from sinks.extras import install_hint
+from sinks.storage import is_bucket
+from sinks.storage.temporary import process_directory
+
+MARKER: Final = "_evidence.json"
+
+_ABANDONED_S: Final = 600
+"""A half-written file of this age belongs to an export that was killed."""
+
+
+class _Marker(msgspec.Struct, frozen=True):
+    lake_id: str
+    format: str
+
+
+class TableDestination:
+    """The tables in one place. It never changes or deletes a file that no export of this lake has written."""
+
+    def __init__(
+        self,
+        place: ExportDestination,
+        table_format: TableFormat,
+        clock: Callable[[], Instant],
+        new_id: Callable[[], str],
+    ) -> None:
+        """Read and write nothing yet. Raises SettingsError if support for the format is missing."""
+        self.place = place
+        self.format = table_format
+        self.storage = place.storage
+        self._key_of = ParquetTable.key_of
+        self.tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
+        if table_format == "delta":
+            try:
+                from operations.table_export.delta_table import DeltaFiles  # noqa: PLC0415 - an extra
+            except ModuleNotFoundError as missing:
+                raise SettingsError(f"support for Delta is not installed; {install_hint('delta')}") from missing
+            self._key_of = DeltaFiles.key_of
+            self.tables = {spec.name: DeltaFiles(self.storage, spec, place.place, clock, new_id) for spec in TABLES}
+
+    def claim(self, lake_id: str) -> None:
+        """Raise SettingsError unless the place has this lake's tables in this format, or is empty. Mark an empty place."""
+        own = _Marker(lake_id, self.format)
+        found = self._read_marker()
+        if found is None:
+            others = [name for name in self._top_names() if name != MARKER]
+            found = self._read_marker()  # another export may have begun meanwhile
+            if found is None and others:
+                raise self._error(f"has other files, such as {others[0]}", "name an empty folder")
+        if found is None:
+            self.storage.replace(MARKER, msgspec.json.encode(own))
+        elif found.lake_id != lake_id:
+            raise self._error("has the tables of another lake", "name another folder, or delete this one")
+        elif found.format != self.format:
+            fix = f"add --format {found.format}, or name another folder"
+            raise self._error(f"has tables in the format {found.format}", fix)
+
+    def check_tables(self) -> None:
+        """Raise SettingsError if a table's folder has other files, whose rows readers would take for the table's."""
+        for name in self.storage.list(*self.tables):
+            _, _, inside = name.partition("/")
+            is_hidden = inside.startswith("_") or inside.endswith("$folder$")  # readers skip these
+            if not is_hidden and self._key_of(inside) is None:
+                raise self._error(f"has a file that no export has written, {name}", "move it out of the table's folder")
+
+    def update(
+        self, spec: TableSpec, existing: Collection[str], new: Mapping[str, Path], kept: Collection[str]
+    ) -> None:
+        """Publish new files, and remove the `existing` files that are neither new nor `kept`.
+
+        A table that would have no file gets a file without rows, so that readers find its columns.
+        """
+        table = self.tables[spec.name]
+        remaining = {*new} | ({*existing} & {*kept})
+        if remaining or spec.empty_key in existing:
+            table.update(new, {*existing} - (remaining or {spec.empty_key}))
+            return
+        with scratch_directory() as scratch:
+            empty = Path(scratch, "empty.parquet")
+            write_file(empty, spec, "", ())
+            table.update({spec.empty_key: empty}, existing)
+
+    def delete_unused(self, spec: TableSpec, *, at_once: bool = False) -> None:
+        """Delete a table's replaced files, and in a directory also what a killed export has left."""
+        self.tables[spec.name].delete_unused(at_once=at_once)
+        if is_bucket(self.place.place):
+            return
+        folder = Path(self.place.place, spec.name)
+        for half_written in folder.rglob(".*.parquet.*"):
+            with suppress(OSError):
+                if half_written.suffix != ".crc" and half_written.stat().st_mtime < time.time() - _ABANDONED_S:
+                    half_written.unlink()
+        for day in folder.glob("dt=*"):
+            with suppress(OSError):  # it is not empty
+                day.rmdir()
+
+    def _read_marker(self) -> _Marker | None:
+        try:
+            return msgspec.json.decode(self.storage.read(MARKER), type=_Marker)
+        except FileNotFoundError:
+            return None
+        except msgspec.DecodeError:
+            raise self._error(f"has a damaged {MARKER}", "delete the folder, and export again") from None
+
+    def _top_names(self) -> list[str]:
+        """Return the files and folders at the top of the place, except those of the operating system."""
+        return [name for name in top_names(self.place.place) if not name.startswith(".") and name != "lost+found"]
+
+    def _error(self, problem: str, fix: str) -> SettingsError:
+        return SettingsError(f"--to {self.place.as_given} {problem}; {fix}")
+
+
+def scratch_directory() -> TemporaryDirectory[str]:
+    """Return a temporary directory for files that are not published yet."""
+    return TemporaryDirectory(prefix="tables-", dir=process_directory())

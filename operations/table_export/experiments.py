@@ -1,0 +1,112 @@
+"""Lists the experiments of a lake, and says whether their exported rows are still right. It reads no event."""
+
+import hashlib
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+import msgspec
+
+from contracts.durations import Duration, Instant
+from contracts.flags import Contract
+from operations.readouts.fingerprint import fingerprint_of, records_fingerprint
+from operations.readouts.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, decide
+from operations.readouts.inputs import COST_PER_ROW
+from operations.table_export.digests import digest_of
+from sinks.snapshot import LakeSnapshot
+from sinks.time_selection import TimeSelection
+
+_MAX_NAME_LENGTH: Final = 60
+
+
+class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
+    """What an experiment's exported rows were computed from. The metadata of the table `results` stores it."""
+
+    flag_key: str
+    experiment_key: str
+    digest: str
+    inputs: ReadoutInputs
+    """What the comparison has seen, with its cost."""
+    days: TimeSelection | None
+    """The files that an experiment with a successor depends on. None stands for all files of the flag."""
+    is_running: bool
+    """Whether its results also follow the clock."""
+    erasure: str
+    """The last `evidence forget` that the rows are known to reflect."""
+    complete_through: Instant | None
+    is_removed: bool = False
+    """Whether its rows of `results` say that the flag file was removed."""
+
+
+@dataclass(frozen=True)
+class Experiment:
+    """An experiment, as the lake has it now."""
+
+    key: str
+    lake: str
+    snapshot: LakeSnapshot
+    """All files of its flag."""
+    inputs: ReadoutInputs
+    fingerprint: object
+    """All that a readout of the flag depends on."""
+    is_removed: bool
+    """Whether it is the flag's last experiment, and no worker has a flag file with it any more."""
+
+    @classmethod
+    def all_of(cls, lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs, *, is_removed: bool) -> list[Self]:
+        """Return the experiments of a flag, the oldest first."""
+        fingerprint = fingerprint_of(lake, snapshot, replace(inputs, stored=None))
+        keys = _experiment_keys(snapshot.contracts)
+        is_removed |= snapshot.contracts[-1].experiment_key is None
+        return [cls(key, lake, snapshot, inputs, fingerprint, is_removed and key == keys[-1]) for key in keys]
+
+    @property
+    def flag_key(self) -> str:
+        return self.snapshot.contracts[-1].flag_key
+
+    @property
+    def file_key(self) -> str:
+        """The key of its files. Any flag key and experiment key give a name that all tools and file systems accept."""
+        readable = re.sub(r"[^a-z0-9]+", "-", self.key.lower()).strip("-")[:_MAX_NAME_LENGTH]
+        identity = msgspec.json.encode([self.flag_key, self.key])
+        return f"{readable or 'test'}-{hashlib.sha256(identity).hexdigest()[:12]}"
+
+    @property
+    def is_newest(self) -> bool:
+        return self.key == self.snapshot.contracts[-1].experiment_key
+
+    def digest(self, days: TimeSelection | None) -> str:
+        """Return the digest of what its rows depend on, given `ExportedExperiment.days`."""
+        if days is None or self.is_newest:
+            return digest_of(self.fingerprint)
+
+        keys = _experiment_keys(self.snapshot.contracts)
+        position = keys.index(self.key)
+        neighbours = keys[max(position - 1, 0) : position + 2]  # they say when it began and ended
+        contracts = [contract for contract in self.snapshot.contracts if contract.experiment_key in neighbours]
+        return digest_of(records_fingerprint(self.lake, replace(self.snapshot.during(days), contracts=contracts)))
+
+    def is_current(self, exported: ExportedExperiment) -> bool:
+        """Return whether a new comparison would give the exported rows."""
+        follows_clock = exported.is_running and not self.is_removed
+        has_aged = follows_clock and not 0 <= self.inputs.at - exported.inputs.at < MAX_AGE
+        is_restored = exported.is_removed and not self.is_removed
+        return exported.digest == self.digest(exported.days) and not has_aged and not is_restored
+
+    def cost(self, exported: ExportedExperiment | None) -> Duration:
+        """Return the CPU time of its last comparison, or else an estimate."""
+        return exported.inputs.cost if exported else max(self.inputs.cost, self.snapshot.rows * COST_PER_ROW)
+
+    def may_wait(self, exported: ExportedExperiment) -> bool:
+        """Return whether a slow comparison is as recent as the responder keeps those of the pages."""
+        if exported.inputs.cost <= MAX_QUICK_COST or exported.is_removed != self.is_removed:
+            return False
+        pages_are_newer = self.inputs.stored is not None and self.inputs.stored.at > exported.inputs.at
+        return not pages_are_newer and decide(None, replace(self.inputs, stored=exported.inputs), "stores") == "refresh"
+
+
+def _experiment_keys(versions: Sequence[Contract]) -> list[str]:
+    """Return the keys of a flag's experiments, in the order of their newest versions."""
+    newest_first = dict.fromkeys(version.experiment_key for version in reversed(versions) if version.experiment_key)
+    return [*reversed(newest_first)]

@@ -1,0 +1,139 @@
+"""One export of all four tables."""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from typing import Final
+from uuid import uuid4
+
+import msgspec
+
+from contracts.durations import MINUTE, Duration, Instant
+from contracts.errors import StorageUnavailable
+from contracts.times import to_datetime
+from operations.readouts.isolation.child import call_for_reply
+from operations.results.export import ExportDestination
+from operations.table_export.comparison_files import ComparisonFiles, ComparisonTask
+from operations.table_export.comparisons import ComparisonLane, ComparisonsExport
+from operations.table_export.destination import TableDestination
+from operations.table_export.events import EventsExport
+from operations.table_export.lake_state import LakeState, read_erasure
+from operations.table_export.table import TABLES
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
+from sinks.committing.lineage import read_lake_id
+from sinks.exports import TableFormat, TablesExport, record_export
+from sinks.storage import location_of, open_storage
+from unit_metrics.tasks.progress import Progress, no_progress
+
+log = logging.getLogger(__name__)
+
+PUBLISH_AFTER: Final = MINUTE
+"""A long round publishes what it has after about this time, and then looks at the lake again.
+
+So a first export that is killed loses little, and new events or a deletion never wait for a backlog.
+"""
+
+
+class ExportedTables(msgspec.Struct, frozen=True):
+    """The result of an export, as --json prints it."""
+
+    directory: str
+    format: TableFormat
+    rows: Mapping[str, int]
+    """The number of rows in each table."""
+    complete_through: datetime | None
+    """The tables have all records that were published before this time; null if no worker has reported."""
+    problems: Sequence[str]
+    """What could not be updated, and why."""
+
+
+class TableExport:
+    """The parts of an export. `run` uses them once, and `ExportProcess` until it is stopped."""
+
+    def __init__(self, settings: Settings, place: str, table_format: TableFormat, clock: Clock) -> None:
+        """Read and write nothing yet. Raises SettingsError if the place or the format cannot be used."""
+        self.clock = clock
+        self.lake = open_storage(settings.lake)
+        self.destination = TableDestination(
+            ExportDestination(place, settings.lake), table_format, clock.now, new_id=lambda: uuid4().hex[:12]
+        )
+        self.events = EventsExport(location_of(settings.lake), self.destination)
+        self.comparisons = ComparisonsExport(settings, self.destination, clock.now)
+        self._has_warned = False
+
+    def open(self) -> None:
+        """Check the lake and the destination. Raises LakeError, SettingsError or StorageUnavailable."""
+        self.destination.claim(read_lake_id(self.lake))
+        self.destination.check_tables()
+
+    def run(self, progress: Progress = no_progress) -> ExportedTables:
+        """Bring all tables up to date in this process. A flag that fails keeps its rows, and is among the problems."""
+        self.open()
+        self.record()  # before the first file, so that `evidence forget` lists even an export that is killed
+        lane = ComparisonLane("any", partial(_compute_here, progress))
+        while True:
+            state = LakeState.read(self.lake)
+            while not self.update_events(progress):
+                pass
+            while not self.update_comparisons(lane):
+                pass
+            if read_erasure(self.lake) == state.erasure:
+                break
+
+        problems = [*self.events.problems.values(), *lane.problems.values(), *self.tidy(state.erasure.__ne__)]
+        self.record(complete_through=state.complete_through, problem=next(iter(problems), ""))
+        tables = self.destination.tables
+        return ExportedTables(
+            directory=self.destination.place.as_given,
+            format=self.destination.format,
+            rows={name: sum(file.rows for file in table.files().values()) for name, table in tables.items()},
+            complete_through=to_datetime(state.complete_through) if state.complete_through else None,
+            problems=problems,
+        )
+
+    def update_events(self, progress: Progress = no_progress) -> bool:
+        """Continue a round of events, and return whether it is complete."""
+        return self.events.update(read_erasure(self.lake), partial(self._timer(), 0), progress)
+
+    def update_comparisons(self, lane: ComparisonLane) -> bool:
+        """Continue a lane's round of comparisons, and return whether it is complete."""
+        return self.comparisons.update(lane, self._timer())
+
+    def tidy(self, is_overdue: Callable[[str], bool]) -> list[str]:
+        """Delete old files, and call `ComparisonsExport.withdraw`. Return a message for each withdrawn experiment."""
+        self.destination.claim(read_lake_id(self.lake))
+        withdrawn = self.comparisons.withdraw(is_overdue)
+        for spec in TABLES:
+            self.destination.delete_unused(spec)
+        return [
+            f"the units of {exported.experiment_key} are removed until its next comparison, since some may be forgotten"
+            for exported in withdrawn
+        ]
+
+    def record(self, **state: object) -> None:
+        """Record this export in the lake, with further fields of `TablesExport`. A lake that is read-only is no error."""
+        record = TablesExport(self.destination.place.place, self.destination.format, self.clock.now())
+        try:
+            record_export(self.lake, msgspec.structs.replace(record, **state))
+        except StorageUnavailable as error:
+            if not self._has_warned:
+                log.warning("`evidence forget` and `evidence status` do not know of this export: %s", error)
+            self._has_warned = True
+
+    def _timer(self) -> Callable[[Duration], bool]:
+        """Return a function that says whether work of some cost would end before the next publication is due."""
+        deadline: Instant = self.clock.mono() + PUBLISH_AFTER
+        return lambda cost: self.clock.mono() + cost < deadline
+
+
+def _compute_here(progress: Progress, task: ComparisonTask) -> ComparisonFiles:
+    """Compute in this process. As in a child process, any error becomes an EvidenceError."""
+    reply = call_for_reply(partial(task, lambda step, share: progress(f"{task.experiment.key}: {step}", share)))
+    if reply.traceback:
+        log.error("%s", reply.traceback)
+    if reply.error:
+        raise reply.error
+    files: ComparisonFiles = reply.value
+    return files

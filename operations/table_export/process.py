@@ -1,0 +1,224 @@
+"""Repeats an export until it is stopped.
+
+Three lanes work side by side: events, quick comparisons and slow comparisons. Comparisons run in child processes, as in
+the responder. The main thread looks for deletions, which make all lanes due at once.
+"""
+
+import logging
+import threading
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from contracts.durations import MINUTE, SECOND, Duration, Instant
+from contracts.errors import LakeError, StorageUnavailable
+from operations.readouts.freshness import last_deletion
+from operations.readouts.isolation.processes import ReadoutProcesses
+from operations.table_export.comparison_files import ComparisonFiles, ComparisonTask
+from operations.table_export.comparisons import ComparisonLane
+from operations.table_export.export import TableExport
+from operations.table_export.lake_state import LakeState, read_erasure
+from pipeline.runtime.allocator import releasing_memory
+from pipeline.runtime.settings import Settings
+from signals.failures import Failures
+from sinks.committing.lineage import newest_manifests
+
+log = logging.getLogger(__name__)
+
+PORT: Final = 6063
+"""The default for `EVIDENCE_WEB_PORT`."""
+
+POLL_INTERVAL: Final = 30 * SECOND
+"""How often it looks for deletions, and retries a round that has failed, unless rounds are more frequent."""
+
+ERASURE_DEADLINE: Final = 40 * MINUTE
+"""Units that were compared before an `evidence forget` stay this long at most, if no new comparison replaces them."""
+
+_RECORD_INTERVAL: Final = MINUTE
+_TIDY_INTERVAL: Final = 5 * MINUTE
+
+
+@dataclass(eq=False)
+class Lane:
+    """A thread that repeats one kind of round."""
+
+    task: str
+    """A phrase that can follow "cannot"."""
+    advance: Callable[[], bool]
+    """Continues the round, and returns whether it is complete."""
+    problems: Callable[[], Collection[str]]
+    """What the last round could not update."""
+    succeeded_at: Instant
+    """When the last round without a problem began, by the monotonic clock; at first, when the process began."""
+    may_take_long: bool = False
+    wake: threading.Event = field(default_factory=threading.Event)
+
+
+class ExportProcess:
+    """Keeps the tables up to date. Any thread may read its state."""
+
+    def __init__(self, settings: Settings, export: TableExport, every: Duration) -> None:
+        self._export = export
+        self._every = every
+        self.clock = export.clock
+        self._failures = Failures()
+        self._children = [
+            ReadoutProcesses(1, settings.readout_disk_limit),
+            ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=True),
+        ]
+        self._began = self.clock.mono()
+        quick = ComparisonLane("quick", partial(_compute_in_child, self._children[0]))
+        slow = ComparisonLane("slow", partial(_compute_in_child, self._children[1]))
+        self.lanes: Mapping[str, Lane] = {
+            "events": Lane(
+                "export events", self._advance_events, lambda: [*export.events.problems.values()], self._began
+            ),
+            "quick": self._comparison_lane("export comparisons", quick),
+            "slow": self._comparison_lane("export slow comparisons", slow),
+        }
+
+        self._threads: list[threading.Thread] = []
+        self._deletions: object = None
+        self._erasures: dict[str, Instant] = {}
+        """When each `LakeState.erasure` was last seen to be the newest."""
+        self._recorded_at: Instant | None = None
+        self._tidied_at = self._began
+        self.complete_through: Instant | None = None
+        self.polled_at = self._began
+        self.events_progressed_at: Instant | None = None
+        """When the present round of events last made progress; None between rounds."""
+
+    def run(self, stop: threading.Event) -> None:
+        """Export until `stop` is set. Waits for a lake that is missing. Raises SettingsError for a wrong destination."""
+        if not self._await_lake(stop):
+            return
+        self._poll()
+        for name, lane in self.lanes.items():
+            self._threads.append(threading.Thread(target=self._repeat, args=(lane, stop), name=name, daemon=True))
+            self._threads[-1].start()
+        try:
+            while not stop.wait(self._poll_interval / SECOND):
+                self._poll()
+        finally:
+            stop.set()
+            for lane in self.lanes.values():
+                lane.wake.set()
+            for children in self._children:
+                children.stop()
+            self._record(has_stopped=True)
+
+    def await_lanes(self, timeout_s: float) -> bool:
+        """Wait after `run` for each lane's present work, and return whether all lanes have ended."""
+        for thread in self._threads:
+            thread.join(timeout_s)
+        return not any(thread.is_alive() for thread in self._threads)
+
+    def delay_of(self, lane: Lane) -> Duration:
+        """Return by how much a lane's round is overdue. A slow comparison is late only while it fails."""
+        if lane.may_take_long and not self._problems_of(lane):
+            return 0
+        return max(self.clock.mono() - lane.succeeded_at - self._every, 0)
+
+    @property
+    def problems(self) -> list[str]:
+        return [problem for lane in self.lanes.values() for problem in self._problems_of(lane)]
+
+    @property
+    def _poll_interval(self) -> Duration:
+        return min(self._every, POLL_INTERVAL)
+
+    def _problems_of(self, lane: Lane) -> list[str]:
+        return [*filter(None, [self._failures.problem(lane.task)]), *lane.problems()]
+
+    def _comparison_lane(self, task: str, lane: ComparisonLane) -> Lane:
+        advance = partial(self._export.update_comparisons, lane)
+        return Lane(task, advance, lambda: [*lane.problems.values()], self._began, may_take_long=lane.speed == "slow")
+
+    def _await_lake(self, stop: threading.Event) -> bool:
+        """Open the lake and the destination, and return whether that has succeeded before the stop."""
+        reported = ""
+        while not stop.is_set():
+            self.polled_at = self.clock.mono()
+            try:
+                self._export.open()
+            except (LakeError, StorageUnavailable) as error:
+                if str(error) != reported:
+                    reported = str(error)
+                    log.warning("the export waits: %s", error)
+                stop.wait(self._poll_interval / SECOND)
+            else:
+                return True
+        return False
+
+    def _repeat(self, lane: Lane, stop: threading.Event) -> None:
+        reported: Collection[str] = ()
+        while not stop.is_set():
+            lane.wake.clear()
+            began = self.clock.mono()
+            with self._failures.attempt(lane.task), releasing_memory():
+                while not lane.advance() and not stop.is_set():
+                    pass
+            if stop.is_set():  # it has aborted the comparisons
+                return
+
+            if not self._problems_of(lane):
+                lane.succeeded_at = began
+            for problem in {*lane.problems()}.difference(reported):
+                log.warning("%s", problem)
+            reported = lane.problems()
+
+            pause = self._poll_interval if self._failures.problem(lane.task) else self._every
+            lane.wake.wait(max(began + pause - self.clock.mono(), 0) / SECOND)
+
+    def _advance_events(self) -> bool:
+        state = LakeState.read(self._export.lake)
+        self._note_progress("", None)
+        try:
+            is_complete = self._export.update_events(self._note_progress)
+        finally:
+            self.events_progressed_at = None
+        if is_complete and not self._export.events.problems:
+            self.complete_through = state.complete_through
+        return is_complete
+
+    def _note_progress(self, _step: str, _share: float | None) -> None:
+        self.events_progressed_at = self.clock.mono()
+
+    def _poll(self) -> None:
+        """Wake all lanes after a deletion, enforce its deadline, and tell the lake that this export runs."""
+        now = self.polled_at = self.clock.mono()
+        if self._recorded_at is None or now - self._recorded_at >= _RECORD_INTERVAL - POLL_INTERVAL // 2:
+            self._recorded_at = now
+            self._record()
+
+        with self._failures.attempt("follow deletions"):
+            erasure = read_erasure(self._export.lake)
+            deletions = erasure, last_deletion(newest_manifests(self._export.lake))
+            if deletions != self._deletions:
+                self._deletions = deletions
+                for lane in self.lanes.values():
+                    lane.wake.set()
+
+            self._erasures[erasure] = now
+
+            if now - self._tidied_at >= _TIDY_INTERVAL:
+                self._tidied_at = now
+                for message in self._export.tidy(self._is_overdue):
+                    log.warning("%s", message)
+
+    def _is_overdue(self, erasure: str) -> bool:
+        return self.clock.mono() - self._erasures.get(erasure, self._began) > ERASURE_DEADLINE
+
+    def _record(self, *, has_stopped: bool = False) -> None:
+        self._export.record(
+            every=self._every,
+            complete_through=self.complete_through,
+            has_stopped=has_stopped,
+            delay=max(map(self.delay_of, self.lanes.values())),
+            problem=next(iter(self.problems), ""),
+        )
+
+
+def _compute_in_child(children: ReadoutProcesses, task: ComparisonTask) -> ComparisonFiles:
+    return children.run(task.experiment.flag_key, task)
