@@ -1,17 +1,10 @@
 # Alerts for on-call: severity `page` is urgent, `ticket` can wait until morning. The runbooks are in docs/alerts.md.
 # Links lead to `evidence serve`: set its address as the external label `evidence_url` of Prometheus.
+#
+# An alert about a flag states its condition twice, since PromQL has no outer join: with the flag's owner, and alone if no owner is known.
+# Each selector names its metric, as Google's managed Prometheus requires.
 
 groups:
-  - name: who owns a flag
-    rules:
-      # 1 for each flag, with the owner that workers have last reported, even if they are down. Alerts are joined with it, so it
-      # also has the flags without a known owner. They use `topk`, since a restart of Prometheus may leave a former owner's series.
-      - record: evidence:flag:owner
-        expr: >-
-          group by (flag_key, owner) (topk by (flag_key) (1, last_over_time(evidence_flag_owner_timestamp_seconds[1d])))
-          or on (flag_key) group by (flag_key) ({__name__=~"evidence_.+", flag_key!=""})
-          or on (flag_key) group by (flag_key) (last_over_time(evidence_rollback_signal_timestamp_seconds[1d]))
-
   - name: evidence is stuck
     rules:
       - alert: EvidenceWorkerDown
@@ -120,6 +113,7 @@ groups:
         expr: >-
           (time() - evidence_responder_rollback_failure_timestamp_seconds < 900)
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (time() - evidence_responder_rollback_failure_timestamp_seconds < 900)
         for: 1m
         keep_firing_for: 2m # a restart of the responder must not resolve the page
         labels: {severity: page}
@@ -131,6 +125,7 @@ groups:
         expr: >-
           (max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1)
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (max by (flag_key) (evidence_responder_release_problem{problem="unapproved"}) == 1)
         for: 1m
         keep_firing_for: 2m
         labels: {severity: page}
@@ -142,6 +137,7 @@ groups:
         expr: >-
           (max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1)
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (max by (flag_key, problem) (evidence_responder_release_problem{problem!="unapproved"}) == 1)
         for: 1m
         labels: {severity: ticket}
         annotations:
@@ -162,6 +158,7 @@ groups:
         expr: >-
           (evidence_responder_flag_access == 0)
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (evidence_responder_flag_access == 0)
         for: 15m
         labels: {severity: ticket}
         annotations:
@@ -190,6 +187,7 @@ groups:
         expr: >-
           (max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"}))
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (max by (flag_key) (evidence_responder_late_links{link="rules"} or evidence_late_links{link="rules"}))
         for: 30s
         keep_firing_for: 2m
         labels: {severity: page}
@@ -201,6 +199,7 @@ groups:
         expr: >-
           (max by (flag_key) (evidence_responder_late_links{link="service"}))
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (max by (flag_key) (evidence_responder_late_links{link="service"}))
         for: 15s
         keep_firing_for: 2m
         labels: {severity: page}
@@ -310,6 +309,13 @@ groups:
             and sum by (flag_key, reason) (increase(evidence_dead_letters_total[1h])) >= 5
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            (
+              evidence:refused:rate / on (flag_key) group_left sum by (flag_key) (rate(evidence_events_total[10m]))
+              or evidence:refused:rate / on () group_left sum(rate(evidence_records_total[10m]))
+            ) > 0.001
+            and sum by (flag_key, reason) (increase(evidence_dead_letters_total[1h])) >= 5
+          )
         for: 2m
         labels: {severity: page}
         annotations:
@@ -320,6 +326,7 @@ groups:
         expr: >-
           (max by (flag_key, event, field, type) (evidence_valueless_fields) == 1)
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (max by (flag_key, event, field, type) (evidence_valueless_fields) == 1)
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }} gets no values: {{ $labels.field }} in {{ $labels.event }} is {{ $labels.type }}."
@@ -362,6 +369,11 @@ groups:
             and sum by (flag_key) (increase(evidence_dead_letters_total{reason="late"}[30m])) >= 5
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            sum by (flag_key) (rate(evidence_dead_letters_total{reason="late"}[90m]))
+            / sum by (flag_key) (rate(evidence_events_total[90m])) > 0.01
+            and sum by (flag_key) (increase(evidence_dead_letters_total{reason="late"}[30m])) >= 5
+          )
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -377,6 +389,11 @@ groups:
             and sum by (flag_key) (increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            sum by (flag_key) (rate(evidence_dead_letters_total{reason="no_exposure"}[30m]))
+            / sum by (flag_key) (rate(evidence_joined_total[30m])) > 0.05
+            and sum by (flag_key) (increase(evidence_dead_letters_total{reason="no_exposure"}[30m])) >= 5
+          )
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -391,6 +408,11 @@ groups:
             and sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h])) >= 5
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h]))
+            / on (flag_key) group_left sum by (flag_key) (increase(evidence_facts_total[1h])) > 0.2
+            and sum by (flag_key, mark) (increase(evidence_marked_facts_total[1h])) >= 5
+          )
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -399,6 +421,11 @@ groups:
 
   - name: a release does harm
     rules:
+      # 1 for each flag, with the owner that workers have last reported, even if they are down. It precedes this group's alerts, which
+      # fire at their first evaluation. Alerts use `topk`, since a restart of Prometheus may leave a former owner's series.
+      - record: evidence:flag:owner
+        expr: group by (flag_key, owner) (topk by (flag_key) (1, last_over_time(evidence_flag_owner_timestamp_seconds[1d])))
+
       # The open signals, with the time at which each was raised. They keep their state for a day while no worker runs.
       - record: evidence:signals:open
         expr: >-
@@ -424,6 +451,19 @@ groups:
             ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            (
+              max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceRollbackSignal"})
+              and on (flag_key, variation) (
+                evidence:signals:open{severity="severe"}
+                or time() - last_over_time(evidence_rollback_signal_end_timestamp_seconds{severity="severe"}[1d]) < 3600
+              )
+              or on (flag_key, variation, segment) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe", segment=""})
+              or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="severe"})
+            ) unless on (flag_key, variation) max by (flag_key, variation) (
+              last_over_time(evidence_rollback_signal_timestamp_seconds{severity="severe"}[1d])
+            ) <= max by (flag_key, variation) (last_over_time(evidence_responder_rolled_back_timestamp_seconds[1d]))
+          )
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.flag_key }}: rollback rules report an incident{{ with $labels.variation }} of {{ . }}{{ end }}."
@@ -438,6 +478,11 @@ groups:
             or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceExcludedUsersFailing"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment!=""}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment!=""})
+          )
         keep_firing_for: 1h
         labels: {severity: page}
         annotations:
@@ -453,6 +498,11 @@ groups:
             or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceTelemetryMissing"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", segment="", rule!~"field:.*|.*:(slow|expensive)"})
+          )
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:
@@ -468,6 +518,11 @@ groups:
             or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
           )
           * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner)
+          or on (flag_key) (
+            max by (flag_key, rule, variation, segment) (ALERTS{alertname="EvidenceModelUnusual"})
+            and on (flag_key, variation) evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"}
+            or on (flag_key, variation) bottomk by (flag_key, variation) (1, evidence:signals:open{severity="warning", rule=~".*:(slow|expensive)"})
+          )
         keep_firing_for: 1h
         labels: {severity: ticket}
         annotations:

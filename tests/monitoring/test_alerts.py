@@ -74,6 +74,20 @@ def test_each_alert_about_a_flag_has_its_owner() -> None:
         assert ("evidence:flag:owner" in rule["expr"]) == ("flag_key" in rule["annotations"]["summary"]), alert
 
 
+def test_no_alert_needs_an_owner_to_fire() -> None:
+    join = " * on (flag_key) group_left (owner) topk by (flag_key) (1, evidence:flag:owner) or on (flag_key) "
+    for alert, rule in RULES.items():
+        if "evidence:flag:owner" in rule["expr"]:
+            with_owner, _, without_owner = " ".join(rule["expr"].split()).partition(join)
+            assert with_owner == without_owner, alert
+
+
+def test_each_selector_names_its_metric() -> None:
+    """Google's managed Prometheus refuses any other selector."""
+    rules = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
+    assert [rule["expr"] for rule in rules if re.search(r"__name__|(?<!\w)\{", rule["expr"])] == []
+
+
 def test_each_alert_has_a_severity() -> None:
     assert {rule["labels"]["severity"] for rule in RULES.values()} == {"page", "ticket"}
 
