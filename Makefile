@@ -94,6 +94,10 @@ site: build/site/venv/has-site ## build the manual's site in build/site/html; a 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
 	$(BIN)/python -m benchmarks.speed.third_day
 	$(BIN)/python -m benchmarks.speed.fourth_week
+	$(BIN)/python -m benchmarks.speed.export
+	$(BIN)/python -m benchmarks.speed.export --hours 648 --partitions 3
+	$(BIN)/python -m benchmarks.speed.export 200
+	$(BIN)/python -m benchmarks.speed.export --bucket
 	$(BIN)/python -m benchmarks.speed.neighbours --minutes 10
 	$(BIN)/python -m benchmarks.speed.neighbours 50 --hours 72 --partitions 12
 	$(BIN)/python -m benchmarks.speed.closes
@@ -117,6 +121,7 @@ bench-small: venv ## check in a few minutes that the main benchmarks still run; 
 	$(BIN)/python -m benchmarks.speed.live 200 --minutes 0.5 --partitions 2
 	$(BIN)/python -m benchmarks.speed.third_day 2 --minutes 1 --partitions 2
 	$(BIN)/python -m benchmarks.speed.fourth_week 1 --days 3
+	$(BIN)/python -m benchmarks.speed.export 1 --minutes 0.5 --partitions 2
 	$(BIN)/python -m benchmarks.speed.neighbours 5 --hours 0.2 --partitions 1 --workers 1 --minutes 1.5
 	$(BIN)/python -m benchmarks.speed.end_to_end --rounds 1 --units 5000
 	$(BIN)/python -m benchmarks.speed.client_latency 1

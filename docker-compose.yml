@@ -1,5 +1,5 @@
-# A broker, a worker, a responder to rollback signals, and readouts at localhost:8080. `--profile traffic` adds a running
-# A/B test; `--profile monitoring` adds Prometheus at localhost:9090 and Grafana at localhost:3000 (no login to look).
+# A broker, a worker, a responder to rollback signals, readouts at localhost:8080, and tables in ./analytics. `--profile traffic`
+# adds a running A/B test; `--profile monitoring` adds Prometheus at localhost:9090 and Grafana at localhost:3000 (no login to look).
 #
 #   docker compose up --build --detach
 #   docker compose --profile traffic up --build --detach
@@ -7,6 +7,9 @@
 #   docker compose --profile relay up --build --detach    # reads the topics of examples/compose/sources
 #   EVIDENCE_DASK_SCHEDULER=tcp://dask-scheduler:8786 docker compose --profile dask up --build --detach
 #   docker compose run --rm worker query "SELECT * FROM facts_by_variation"
+#   duckdb -c "SELECT dt, count(*) FROM 'analytics/events_once/**/*.parquet' GROUP BY dt"
+#
+# The tables belong to one lake, so after `docker compose down --volumes`, also run: rm -r analytics/*
 #
 # Producers on this host reach the broker at localhost:9092. `--scale worker=3` runs three workers on one lake.
 
@@ -136,6 +139,35 @@ services:
     depends_on:
       topics:
         condition: service_completed_successfully
+
+  analytics:  # lets the export write to the folder, and keeps your group's access to all its files
+    <<: *evidence
+    user: root
+    entrypoint: [sh, -c, "chown evidence /analytics && chmod 2775 /analytics"]
+    volumes:
+      - ./analytics:/analytics
+    restart: on-failure
+    depends_on:
+      topics:
+        condition: service_completed_successfully
+
+  export:
+    <<: *evidence
+    entrypoint: [sh, -c, 'umask 002 && exec evidence "$$@"', sh]
+    command: [export, tables, --to, /analytics, --every, 1m]
+    hostname: export
+    environment:
+      <<: *environment
+      EVIDENCE_WEB_HOST: export
+    volumes:
+      - lake:/lake
+      - ./analytics:/analytics
+    restart: unless-stopped
+    depends_on:
+      analytics:
+        condition: service_completed_successfully
+      worker:
+        condition: service_started
 
   relay:
     <<: *evidence

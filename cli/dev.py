@@ -31,7 +31,7 @@ def dev(  # noqa: PLR0913 - the options of the command
     project: Annotated[str, typer.Option(help="The project in the flag service.")] = "",
     environment: Annotated[str, typer.Option(help="The environment in the flag service.")] = "",
 ) -> None:
-    """Run a broker, a worker, the responder and the pages on this machine, until Ctrl-C. All data is temporary.
+    """Run a broker, a worker, the responder, the pages and the export here, until Ctrl-C. All data is temporary.
 
     It ignores the lake, the cluster and the flag service that environment variables configure.
     """

@@ -230,7 +230,11 @@ class Folder(StrEnum):
         recovery="repeated",
     )
     EXPORTS = _Declaration(
-        "exports", "the destinations of exported results", writers=("export",), unit_ids="never", recovery="copied"
+        "exports",
+        "the destination and the last sign of life of each export",
+        writers=("export",),
+        unit_ids="never",
+        recovery="copied",
     )
     FORGOTTEN = _Declaration(
         "forgotten", "salted hashes of forgotten units", writers=("forget",), unit_ids="never", recovery="repeated"

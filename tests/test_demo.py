@@ -1,11 +1,14 @@
 """The demo prints what the manual shows, and its lake answers the queries and scripts of the documentation."""
 
 import re
-from contextlib import closing
+from contextlib import chdir, closing
 from datetime import UTC, datetime
 
+import duckdb
 import nbclient
 import nbformat
+import pandas as pd
+import polars as pl
 import pytest
 from obstore.store import from_url
 
@@ -15,6 +18,7 @@ from operations.demo.traffic import RESOLVED
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.result import FullReadout
+from tests.support.exported_tables import connect_to_tables
 from tests.support.installation import installed
 from tests.support.pages import ROOT, Terminal, assert_shown, blocks, docs, exchanges, rehearse
 from unit_metrics.views import connect
@@ -38,7 +42,8 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> tuple[Terminal, str]:
     output = terminal.type(f"{installed(tmp_path_factory.mktemp('wheel'))} demo")
     terminal.variables.clear()
     assert re.search(r"build/demo-[\d-]+/lake", output), output
-    (directory / "lake").symlink_to("build/demo/lake")
+    for folder in ("lake", "analytics"):
+        (directory / folder).symlink_to(f"build/demo/{folder}")
     return terminal, output
 
 
@@ -54,69 +59,77 @@ def test_the_plan_matches_the_manual(demo: tuple[Terminal, str]) -> None:
     rehearse(terminal, exchanges("How long a test takes", docs("planning")))
 
 
-def test_queries_and_scripts_print_what_the_pages_for_analysts_show(demo: tuple[Terminal, str]) -> None:
+def test_queries_print_what_the_pages_show(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    page = docs("analysing")
-    for chapter in ("Five questions", "Comparing variations", "One unit"):
-        rehearse(terminal, exchanges(chapter, page))
-    rehearse(terminal, exchanges("", docs("forgetting")))
-    page, chapter = docs("other-tools"), "Reading the files"
-    [shown] = blocks(chapter, "text", page)
-    assert rows(shown.text) == rows(blocks("Comparing variations", "console", docs("analysing"))[0].text)
-    terminal.type("evidence export results --to results")
-    for script in blocks(chapter, "python", page):
-        (terminal.directory / "analyse.py").write_text(script.text)
-        assert rows(terminal.type("python analyse.py")) == rows(shown.text)
+    for page in ("querying", "forgetting", "exporting"):
+        rehearse(terminal, exchanges("", docs(page)))
 
 
-def test_the_recipes_for_maps_and_for_one_file_print_what_the_page_shows(demo: tuple[Terminal, str]) -> None:
-    terminal, _ = demo
+def test_pandas_polars_and_the_demos_own_query_give_the_figures_of_the_readout(demo: tuple[Terminal, str]) -> None:
+    terminal, output = demo
     page = docs("other-tools")
-    rehearse(terminal, exchanges("One file with a column per metric", page))
-
-    figures = re.compile(r"(business|enterprise|team)\W+(\d+)\W+([\d.]+)")
-    [shown] = blocks("Map columns", "text", page)
-    with_pandas, with_polars = blocks("Map columns", "python", page)
-    assert len(figures.findall(shown.text)) == 3
-    for script in (with_pandas, with_polars):
+    [shown] = blocks("pandas and Polars", "text", page)
+    assert means(shown.text) == means(
+        re.sub(r" \d+ ", " ", blocks("", "console", docs("querying"))[0].text.partition("──")[2])
+    )
+    for script in blocks("pandas and Polars", "python", page):
         (terminal.directory / "analyse.py").write_text(script.text)
-        assert figures.findall(terminal.type("python analyse.py")) == figures.findall(shown.text)
+        assert means(terminal.type("python analyse.py")) == means(shown.text)
+
+    query, _, answer = output.partition("any other tool\n")[2].partition("\n\n")[0].partition("→")
+    with chdir(terminal.directory):
+        figures = duckdb.connect().sql(query).select("variation, round(resolved, 3)").fetchall()
+    assert means(str(figures)) == means(answer) == means(shown.text)
 
 
-def test_the_export_and_the_scripts_on_the_results_page_work(demo: tuple[Terminal, str]) -> None:
+def test_the_recipes_for_maps_agree(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    page = docs("results")
-    rehearse(terminal, exchanges("Exporting Parquet files", page))
-    scripts = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
-    (terminal.directory / "analyse.py").write_text("\nprint('====')\n".join(scripts))
-    metrics, segments, units, calls, api = terminal.type("python analyse.py").split("====")
+    folder = terminal.directory / "analytics" / "units"
+    recipes = dict(re.findall(r"^\| (\w+).*? \| `(.*plan.*)` \|", docs("other-tools"), re.MULTILINE))
+    plans = [
+        plan for (plan,) in duckdb.connect().read_parquet(f"{folder}/*.parquet").select(recipes["DuckDB"]).fetchall()
+    ]
+    assert {*plans} == {"business", "enterprise", "team"}
+    for tool, library in (("pandas", pd), ("Polars", pl)):
+        assert [*eval(recipes[tool], {"units": library.read_parquet(folder)})] == plans  # noqa: S307 - our own page
 
-    [shown] = re.findall(r"```text\n(.*?)```", page, re.DOTALL)
-    means = r"(candidate|control)\W+([\d.]+)"
-    assert re.findall(means, units) == re.findall(means, shown)
-    control, candidate = re.findall(r"resolved +([\d.]+) +([\d.]+)", metrics)[0]
-    assert re.findall(means, shown) == [("candidate", f"{float(candidate):.3f}"), ("control", f"{float(control):.3f}")]
+
+def test_the_export_of_results_and_the_python_api_work(demo: tuple[Terminal, str]) -> None:
+    terminal, _ = demo
+    rehearse(terminal, exchanges("Exporting Parquet files", docs("results")))
+    folder = terminal.directory / "results" / "support_answer_model_route"
+    [shown] = blocks("pandas and Polars", "text", docs("other-tools"))
+    units = duckdb.connect().read_parquet(f"{folder}/units.parquet")
+    assert means(str(units.aggregate("variation, round(weighted_avg(resolved, weight), 3)").fetchall())) == means(
+        shown.text
+    )
+    resolved = pd.read_parquet(folder / "metrics.parquet").set_index("name").loc["resolved"]
+    assert means(f"control {resolved['control_value']:.3f} candidate {resolved['value']:.3f}") == means(shown.text)
+    segments = pd.read_parquet(folder / "segments.parquet").to_string()
     assert all(word in segments for word in ("enterprise", "en-GB", "resolved", "latency", "worse"))
-    assert "support_model_b" in calls
-    assert api.strip() == "Pause the rollout of candidate"
+    assert "support_model_b" in {*pd.read_parquet(folder / "calls.parquet")["model_route"]}
+
+    [script] = blocks("The Python API", "python", docs("querying"))
+    (terminal.directory / "analyse.py").write_text(script.text)
+    assert terminal.type("python analyse.py").strip() == "Pause the rollout of candidate"
 
 
-def rows(table: str) -> list[tuple[str, ...]]:
-    """Return variation, units and mean of each row, whatever the tool that printed them."""
-    found = re.findall(r"(candidate|control)\W+(\d+)\W+([\d.]+)", table)
+def means(table: str) -> dict[str, str]:
+    """Return the mean of each variation, whatever the tool that printed them."""
+    found = dict(re.findall(r"(candidate|control)\W+([\d.]+)", table))
     assert len(found) == 2, table
     return found
 
 
 def test_a_lake_copied_into_a_bucket_can_be_read_there(demo: tuple[Terminal, str], bucket_lake: str) -> None:
-    """The audit and the scripts of the page on other tools read it; DuckDB does so through our file system."""
+    """The audit and the readers in the manual read it; DuckDB does so through our file system."""
     terminal, _ = demo
     lake, store = terminal.directory / "lake", from_url(bucket_lake, client_options={"allow_http": True})
     for file in lake.rglob("*"):
         if file.is_file():
             store.put(file.relative_to(lake).as_posix(), file)
     assert "verdict: nothing wrong" in terminal.type(f"EVIDENCE_LAKE={bucket_lake} evidence verify --lake-only")
-    readers = re.findall(r"\| `(\w+\.read_parquet.+)` \|", docs("other-tools"))
+    readers = re.findall(r"\| `(\w+\.read_parquet.+)` \|", docs("results"))
     script = [
         "import duckdb, pandas as pd, polars as pl",
         "from sinks.storage.bucket_files import BucketFiles",
@@ -145,13 +158,12 @@ def test_the_notebook_runs(demo: tuple[Terminal, str], monkeypatch: pytest.Monke
 def test_a_ratio_metric_in_growthbook_is_the_figure_of_the_readout(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
     page = docs("other-tools")
-    [shown] = blocks("Reading the files", "text", page)
+    [shown] = blocks("pandas and Polars", "text", page)
     assignment, metric = (block.text for block in blocks("GrowthBook", "sql", page))
-    with closing(connect(terminal.directory / "lake")) as connection:
-        connection.execute("CREATE TABLE units AS FROM comparison_support_answer_model_route")
-        ratio = "SELECT variation_id, count(*), round(sum(resolved) / sum(weight), 3)"
+    with connect_to_tables(terminal.directory / "analytics") as connection:
+        ratio = "SELECT variation_id, round(sum(numerator) / sum(denominator), 3)"
         found = connection.sql(f"{ratio} FROM ({assignment}) LEFT JOIN ({metric}) USING (unit_id) GROUP BY ALL")
-        assert sorted(rows(str(found.fetchall()))) == rows(shown.text)
+        assert means(str(found.fetchall())) == means(shown.text)
 
 
 def test_every_record_has_the_fate_that_was_planted(demo: tuple[Terminal, str]) -> None:
@@ -204,10 +216,11 @@ def test_the_lake_has_the_whole_release(demo: tuple[Terminal, str]) -> None:
 
 def test_the_commands_and_the_path_that_the_demo_prints_work(demo: tuple[Terminal, str]) -> None:
     terminal, output = demo
-    export, *commands = output.partition("5. Try next\n")[2].partition("\n\n")[0].splitlines()
+    export, *commands = output.partition("6. Try next\n")[2].partition("\n\n")[0].splitlines()
     answers = ("fallback_contaminated", "not the variation of its window", "fallback", "Pause the rollout")
     for command, answer in zip(commands, answers, strict=True):
         assert answer in terminal.type(f"({export}; {command})")
 
-    [files] = re.findall(r"\S+\.parquet", output)
-    assert any(terminal.directory.glob(files))
+    facts, values = re.findall(r"build\S+\.parquet", output)
+    assert any(terminal.directory.glob(facts))
+    assert any(terminal.directory.glob(values))

@@ -16,6 +16,7 @@ from packaging.utils import canonicalize_name
 
 from hatch_build import FURTHER_PAGES, PACKAGES
 from operations.relay.metrics import PORT
+from operations.table_export.process import PORT as EXPORT_PORT
 from pipeline.runtime.settings import PREFIX, describe_settings
 from tests.support.installation import pins
 from tests.support.readout.dask_cluster import parse_dask_command
@@ -174,8 +175,11 @@ def test_the_dask_workers_of_the_compose_file_find_their_scheduler_and_the_lake(
 
 def test_prometheus_scrapes_the_workers_of_the_compose_file(checkout: Path, composition: dict[str, Any]) -> None:
     config = yaml.safe_load((checkout / "monitoring" / "prometheus" / "prometheus.yml").read_text())
-    job, relays, responder = config["scrape_configs"]
+    job, relays, responder, export = config["scrape_configs"]
     assert "6064" in str(responder)
+    assert export["dns_sd_configs"] == [
+        {"names": [composition["services"]["export"]["hostname"]], "type": "A", "port": EXPORT_PORT}
+    ]
     assert relays["dns_sd_configs"] == [
         {"names": [composition["services"]["relay"]["hostname"]], "type": "A", "port": PORT}
     ]

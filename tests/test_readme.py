@@ -5,9 +5,11 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+import pyarrow.parquet as pq
 import pytest
 import yaml
 
@@ -58,12 +60,12 @@ def test_a_file_of_tickets_becomes_the_readout_that_is_shown(tmp_path: Path) -> 
     rehearse(Terminal(tmp_path), exchanges("", page))
 
 
-# from JSON to facts
+# from JSON to Parquet
 
 
 @pytest.mark.embedded
-def test_json_on_kafka_becomes_a_fact_and_a_dead_letter_that_is_repaired(tmp_path, monkeypatch) -> None:
-    chapter = "From JSON to facts"
+def test_json_on_kafka_becomes_a_row_and_a_dead_letter_that_is_repaired(tmp_path, monkeypatch) -> None:
+    chapter = "From JSON to Parquet"
     start, publish = blocks(chapter, "sh")
     [script] = blocks(chapter, "python")
     _, make_folder, init, dev = start.text.splitlines()
@@ -72,9 +74,10 @@ def test_json_on_kafka_becomes_a_fact_and_a_dead_letter_that_is_repaired(tmp_pat
     terminal = Terminal(tmp_path, replaced={"uv run --no-project --with confluent-kafka": "python"})
     assert SERVICE.text in terminal.type(init)
 
-    def wait_for_solved(value):
-        lake = open_lake(terminal.variables["EVIDENCE_LAKE"])
-        until(lambda: lake.sql("FROM live_facts WHERE metrics['solved'] = ?", [value]), 120, "the joined outcome")
+    def wait_for_events(count):
+        files = partial(Path(terminal.variables["TABLES"], "events_once").glob, "dt=2*/*.parquet")
+        until(lambda: sum(pq.read_metadata(file).num_rows for file in files()) == count, 120, "the exported events")
+        until(lambda: not Path(terminal.variables["TABLES"], "events_once/dt=1970-01-01/00.parquet").exists())
 
     log = tmp_path / "dev.log"
     with running({}, *dev.split()[1:], "--port=0", "--broker-port=0", log=log) as process:
@@ -86,10 +89,11 @@ def test_json_on_kafka_becomes_a_fact_and_a_dead_letter_that_is_repaired(tmp_pat
             Path("publish.py").write_text(script.text.replace("127.0.0.1:19092", broker))
             terminal.type(publish.text)
 
-            wait_for_solved(1)
+            wait_for_events(2)
             rehearse(terminal, exchanges(chapter))
             terminal.type(re.search("evidence dlq replay .+", README)[0])
-            wait_for_solved(0.5)
+            wait_for_events(3)
+            assert open_lake(terminal.variables["EVIDENCE_LAKE"]).sql("FROM live_facts WHERE metrics['solved'] = 0.5")
             diagnosis = terminal.type("evidence doctor; echo exit $?")
             assert diagnosis.endswith("exit 0\n"), diagnosis
             assert not re.search(r"\b1 (record|exposure|unit|key|event)s", diagnosis)

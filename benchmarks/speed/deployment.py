@@ -82,15 +82,15 @@ def _measure(deployment, minio, options):
 
 def _is_idle(responder):
     """Return whether the responder's child process, which computes its readouts, has rested for five seconds."""
-    before = _cpu_of_children(responder)
+    before = cpu_of_children(responder.pid)
     time.sleep(5)
-    return _cpu_of_children(responder) - before < 0.1
+    return cpu_of_children(responder.pid) - before < 0.1
 
 
-def _cpu_of_children(process):
+def cpu_of_children(pid):
     """Return the CPU seconds of a process's running and finished children."""
-    folder = Path(f"/proc/{process.pid}")
-    running = [pid for file in folder.glob("task/*/children") for pid in file.read_text().split()]
+    folder = Path(f"/proc/{pid}")
+    running = [child for file in folder.glob("task/*/children") for child in file.read_text().split()]
     fields = (folder / "stat").read_text().rpartition(")")[2].split()
     return sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK") + sum(map(cpu_seconds, running))
 
@@ -104,7 +104,7 @@ def read_usage(processes, minio):
         usage["dollars"] += float(count) * sum(price for kind, price in PRICES.items() if api.startswith(kind))
     usage["bytes"] = float(re.search(r"^minio_s3_traffic_sent_bytes.* (\S+)$", page, re.MULTILINE)[1])
     for name, process in processes.running.items():
-        usage[name] = cpu_seconds(process.pid) + _cpu_of_children(process)
+        usage[name] = cpu_seconds(process.pid) + cpu_of_children(process.pid)
     return usage
 
 

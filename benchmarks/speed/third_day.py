@@ -51,7 +51,7 @@ _CHECKPOINT_LINE: Final = re.compile(r"checkpoint \d+, \d+ events read.*, ([\d.]
 class Visits:
     """Publishes the requests of users who come for short visits."""
 
-    def __init__(self, settings: Mapping[str, str], rate: int, since: float, flag_key: str = FLAG_KEY) -> None:
+    def __init__(self, settings: Mapping[str, str], rate: float, since: float, flag_key: str = FLAG_KEY) -> None:
         self.until = since
         """The time up to which events are published, in seconds since the epoch."""
         self.events = 0

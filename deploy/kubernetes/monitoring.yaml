@@ -28,3 +28,19 @@ spec:
     - port: web
       relabelings:
         - {targetLabel: job, replacement: evidence-respond}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: evidence-export
+  labels:
+    release: kube-prometheus-stack
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: evidence
+      app.kubernetes.io/component: export
+  podMetricsEndpoints:
+    - port: web
+      relabelings:
+        - {targetLabel: job, replacement: evidence-export}

@@ -3,7 +3,7 @@ kind: Deployment
 metadata:
   name: evidence-serve
 spec:
-  replicas: 1 # each replica computes all readouts itself
+  replicas: 1 # each replica computes the quick readouts itself, and reuses the responder's slow comparisons
   selector:
     matchLabels: &labels
       app.kubernetes.io/name: evidence

@@ -174,6 +174,16 @@ groups:
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencereadoutsfailing'
 
       # Both alerts follow the same judgement as `evidence status`. The responder sees all links, a worker only two.
+      - alert: EvidenceTablesBehind
+        expr: >-
+          max without (part) (evidence_export_delay_seconds) > 900 or up{job="evidence-export"} == 0
+          or (absent(up{job="evidence-export"}) and on () count(last_over_time(up{job="evidence-export"}[7d])))
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The analysts' tables are not updated.
+          runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetablesbehind'
+
       - alert: EvidenceUnguarded
         expr: max by (link) (evidence_responder_late_links{link!~"rules|service"} or evidence_late_links{link!="rules"})
         for: 30s

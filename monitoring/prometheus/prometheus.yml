@@ -33,3 +33,8 @@ scrape_configs:
       - names: [respond]
         type: A
         port: 6064
+  - job_name: evidence-export
+    dns_sd_configs:
+      - names: [export]
+        type: A
+        port: 6063

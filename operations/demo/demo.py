@@ -30,6 +30,7 @@ from operations.demo.planted import PlantedTraffic, generate_traffic
 from operations.demo.ramp import INTERNAL, RAMP, TEST, with_ramp
 from operations.demo.report import DETAILS_FILE, PAGE_FILE, DemoReport, compare_with_planted, detail_lines
 from operations.publishing import SyntheticMessage, publish
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka import topics
 from pipeline.runtime.settings import PREFIX, Settings
 from sinks.committing.contract_store import ContractStore
@@ -59,8 +60,8 @@ class _TrafficPart:
 def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     """Run the demo, print its report, and return it.
 
-    `home` must not exist yet; it gets the flag file, the logs, the lake and the reports. The default is a new directory
-    in ./build, and ./build/demo links to the newest such directory.
+    `home` must not exist yet; it gets the flag file, the logs, the lake, the tables and the reports. The default is a new
+    directory in ./build, and ./build/demo links to the newest such directory.
     """
     broker_program()  # raises if the broker is not installed, before anything is created
     now = time.time()
@@ -121,8 +122,9 @@ def _flag_file(home: Path, now_us: Instant, share: float) -> Contract:
 
 
 def _show_results(report: DemoReport, home: Path, flag_key: str, now: datetime) -> None:
-    """Print the summary, and write the details of the report and the page of the readout."""
-    from operations.demo.screen import show_decision, show_pipeline  # noqa: PLC0415
+    """Print the summary, and write the details of the report, the page of the readout and the tables."""
+    from operations.demo.screen import TABLES_FOLDER, show_decision, show_pipeline  # noqa: PLC0415
+    from operations.table_export.export import TableExport  # noqa: PLC0415
     from readout.decide.readout import readout  # noqa: PLC0415
     from readout.observe.lake import observe  # noqa: PLC0415
     from readout.show.web.page import page  # noqa: PLC0415 - `evidence traffic` does not need it
@@ -133,6 +135,8 @@ def _show_results(report: DemoReport, home: Path, flag_key: str, now: datetime) 
     result = readout(observe(home / "lake", flag_key, now))
     result = replace(result, protection=None)  # the simulation has ended, so no traffic is left to protect
     (home / PAGE_FILE).write_text(page(result), encoding="utf-8")
+    with _progress_step("export the tables"):
+        TableExport(Settings(lake=home / "lake"), str(home / TABLES_FOLDER), "parquet", Clock()).run()
     show_decision(result, report, home)
 
 

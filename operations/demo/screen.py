@@ -1,10 +1,12 @@
 """What the demo prints: one screen that follows the records from the services to the decision."""
 
+import glob
 import shlex
 import shutil
 import sys
 import textwrap
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +19,10 @@ from readout.decide.explain import explanation
 from readout.format import join_names
 from readout.result import BaseReadout, FullReadout
 from readout.show import evidence_words
+from sinks.sql_text import literal
+from unit_metrics.files.session import open_database
+
+TABLES_FOLDER: Final = "analytics"
 
 _WIDTH: Final = 100
 _INDENT: Final = "   "
@@ -30,8 +36,8 @@ def show_pipeline(report: DemoReport, home: Path) -> None:
 
 
 def show_decision(readout: BaseReadout, report: DemoReport, home: Path) -> None:
-    """Print the decision with its metrics, and commands that need only the demo's lake."""
-    _print(*_decision(readout), Text(), *_next_commands(readout, report, home))
+    """Print the decision with its metrics, a query of the tables, and commands that need only the demo's lake."""
+    _print(*_decision(readout), Text(), *_query(home), Text(), *_next_commands(readout, report, home))
 
 
 def _account(report: DemoReport) -> Iterator[Text]:
@@ -78,6 +84,22 @@ def _decision(readout: BaseReadout) -> Iterator[Text]:
         yield from _table(evidence_words.COLUMNS, rows, alignments="<>>>><")
 
 
+def _query(home: Path) -> Iterator[Text]:
+    """Yield a query of the exported tables, and what DuckDB answers without any code of ours."""
+    files = literal(f"{glob.escape(str(home))}/{TABLES_FOLDER}/unit_metrics/*.parquet")
+    lines = [
+        "SELECT variation, sum(numerator) / sum(denominator) AS resolved",
+        f"FROM {files}",
+        "WHERE metric = 'resolved' GROUP BY variation ORDER BY resolved DESC",
+    ]
+    with closing(open_database()) as connection:
+        figures = connection.sql("\n".join(lines)).fetchall()
+
+    yield Text("5. Analysts get the same figures from Parquet, with DuckDB or any other tool", "bold")
+    yield from (Text(_INDENT + line, "cyan") for line in lines)
+    yield Text(_INDENT + "→ " + ", ".join(f"{variation} {share:.3f}" for variation, share in figures))
+
+
 def _next_commands(readout: BaseReadout, report: DemoReport, home: Path) -> Iterator[Text]:
     commands = [
         'query "SELECT flags, count(*) FROM facts GROUP BY ALL"',
@@ -85,7 +107,7 @@ def _next_commands(readout: BaseReadout, report: DemoReport, home: Path) -> Iter
         "signals",
         f"readout {readout.flag_key}",
     ]
-    yield Text("5. Try next", "bold")
+    yield Text("6. Try next", "bold")
     yield Text(f"{_INDENT}export EVIDENCE_LAKE={shlex.quote(str(home / 'lake'))}", "cyan")
     for command in commands:
         yield Text(f"{_INDENT}{shlex.quote(str(_command_path()))} {command}", "cyan")

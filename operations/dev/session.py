@@ -1,4 +1,4 @@
-"""Runs the embedded broker, a worker, the responder and the pages together, on loopback and in a temporary folder."""
+"""Runs the embedded broker, a worker, the responder, the pages and the export, on loopback and in a temporary folder."""
 
 import os
 import shlex
@@ -79,7 +79,7 @@ class DevSession:
                 self.stop.set()
 
     def _start(self) -> Settings:
-        """Start the broker, a worker, the pages and the responder, print their addresses, and return their settings."""
+        """Start the broker and the commands, print their addresses, and return their settings."""
         home = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="evidence-dev-")))
         flags, book = self._find_flags(home)
         broker_port = self._hold_port("--broker-port", self.options.broker_port)
@@ -110,13 +110,16 @@ class DevSession:
         while not _has_page(port, page):
             if not self._keeps_running():
                 return settings
+        self._start_command(["export", "tables", "--to", str(home / "analytics"), "--every", "5s"], variables)
         self.show(f"Publish to  {broker}")
         self.show(f"Open        {pages_url}{page}")
         self.show(f"Flag files  {flags} (reloaded when edited)")
         self.show(f"Lake        {settings.lake}")
+        self.show(f"Tables      {home / 'analytics'}")
         self.show("In another terminal:")
         folders = f"EVIDENCE_LAKE={shlex.quote(settings.lake)} EVIDENCE_FLAGS={shlex.quote(str(flags.absolute()))}"
-        self.show(f"  export {folders} EVIDENCE_BOOTSTRAP_SERVERS={broker}")
+        tables = f"TABLES={shlex.quote(str(home / 'analytics'))}"
+        self.show(f"  export {folders} {tables} EVIDENCE_BOOTSTRAP_SERVERS={broker}")
         self.show('  evidence query "SELECT unit_id, variation, metrics, final_at FROM live_facts"')
         self.show("All data is temporary: Ctrl-C stops everything, and deletes it.")
         if sample:

@@ -17,6 +17,7 @@ from operations.results.tables import metrics_table
 from operations.table_export.experiments import Experiment
 from operations.table_export.table import UNIT_METRICS, UNITS, TableSpec, write_file
 from pipeline.runtime.settings import Settings
+from readout.decide.assessment import state_of
 from readout.decide.readout import readout
 from readout.observe.candidates import outside_final_analysis
 from readout.observe.comparison import select_uncompared_units
@@ -90,8 +91,9 @@ class ComparisonTask:
             UNIT_METRICS.name: self._write(UNIT_METRICS, digest, _read_values(population, observed, result)),
         }
 
-        [results] = _with_texts([metrics_table(result)], state=result.state, owner=history.contract.owner)
-        return ComparisonFiles(paths, results, digest, days, is_running=result.state not in _ENDED_STATES)
+        state = state_of(history.contract, observed)
+        [results] = _with_texts([metrics_table(result)], state=state, owner=history.contract.owner)
+        return ComparisonFiles(paths, results, digest, days, is_running=state not in _ENDED_STATES)
 
     def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:
         path = self.directory / f"{spec.name}-{self.experiment.file_key}.parquet"

@@ -6,12 +6,15 @@ by themselves. The subjects must be at least as wide as the groups of `views.sql
 test of the export compares the two.
 """
 
+import shutil
+import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Final, NamedTuple
+from uuid import uuid4
 
 import duckdb
 import numpy as np
@@ -22,7 +25,6 @@ from contracts.durations import HOUR
 from contracts.errors import DamagedFile
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
-from operations.table_export.destination import scratch_directory
 from operations.table_export.table import EVENTS
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans, Integers, as_entry_lists
@@ -30,7 +32,7 @@ from sinks.formats.tables import read_table_file
 from sinks.snapshot import LakeSnapshot, missing_error
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage import open_storage
-from sinks.storage.temporary import translate_temporary_file_errors
+from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.files.session import open_database
 from unit_metrics.lake.batches import combine_batches
 from unit_metrics.lake.connection import query_snapshot_tables
@@ -137,8 +139,9 @@ class EventIndex:
         self._lake = lake
         self._storage = open_storage(lake)
         self._files: dict[str, IndexedFile] = {}
-        self._directory = scratch_directory()
+        self._directory = process_directory() / f"hashes-{uuid4().hex}"
         self._count = 0
+        weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
 
     def read(self, snapshot: LakeSnapshot, progress: Progress) -> IndexedLake:
         """Hash the snapshot's new files, and delete the hashes of all other files. Raises FilesReplaced."""
@@ -170,9 +173,9 @@ class EventIndex:
         self._keep_only(set())
 
     def _keep_only(self, names: set[str]) -> None:
-        if not Path(self._directory.name).is_dir():  # some systems clean TMPDIR
-            self._directory = scratch_directory()
-        stored = {*Path(self._directory.name).iterdir()}
+        with translate_temporary_file_errors():
+            self._directory.mkdir(0o700, parents=True, exist_ok=True)  # some systems clean TMPDIR
+            stored = {*self._directory.iterdir()}
         self._files = {name: file for name, file in self._files.items() if name in names and file.path in stored}
         for path in stored - {file.path for file in self._files.values()}:
             path.unlink()
@@ -210,7 +213,7 @@ class EventIndex:
             entries = self._hash(batches)
             entries = entries[np.argsort(entries["subject"])]
             self._count += 1
-            path = Path(self._directory.name, str(self._count))
+            path = self._directory / str(self._count)
             with translate_temporary_file_errors():
                 entries.tofile(path)
 

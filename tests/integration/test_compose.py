@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+import pyarrow.parquet as pq
 import pytest
 import yaml
 
@@ -67,7 +68,7 @@ def composition(checkout: Path, tmp_path: Path) -> Composition:
     services = yaml.safe_load((checkout / "docker-compose.yml").read_text())["services"]
     mounts = dict(reversed(volume.split(":")[:2]) for service in services.values() for volume in service["volumes"])
     directories = {
-        mounted: (checkout / source if source.startswith("./") else tmp_path / source)
+        mounted: (checkout / source if source.startswith(("./examples", "./monitoring")) else tmp_path / source)
         for mounted, source in mounts.items()
     }
     for directory in directories.values():
@@ -114,6 +115,10 @@ def test_the_compose_services_work_together(composition: Composition, broker: Ap
         with running(composition.environment("readouts"), *composition.command("readouts"), log=tmp_path / "pages.log"):
             until(lambda: "Experiments" in page(composition.ports[PAGES]), STARTED_S, "the page of all experiments")
         until(lambda: compared_units(worker) > 0, STARTED_S, "a running test")
+        export = composition.environment("export") | {"EVIDENCE_WEB_PORT": "0"}
+        with running(export, *composition.command("export"), log=tmp_path / "export.log"):
+            units = composition.directories["/analytics"] / "units"
+            until(lambda: any(pq.read_metadata(file).num_rows for file in units.glob("*.parquet")), STARTED_S, "units")
         for child in (publishing, working, responding):
             child.send_signal(signal.SIGTERM)
         assert publishing.wait(STOP_S) == 0, (tmp_path / "traffic.log").read_text()[-2000:]

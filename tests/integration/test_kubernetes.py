@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from operations.demo.broker import free_port
+from operations.table_export.process import PORT as EXPORT_PORT
 from pipeline.runtime.settings import Settings
 from responder.respond.metrics import PORT as RESPONDER_PORT
 from sinks.storage import open_storage
@@ -38,9 +39,11 @@ def kustomization(manifests: Path) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def resources(manifests: Path, kustomization: dict[str, Any]) -> dict[str, Any]:
     """Give the resources of the workers by kind."""
-    files = [file for file in kustomization["resources"] if file not in {"serve.yaml", "respond.yaml"}]
+    files = [file for file in kustomization["resources"] if file not in {"serve.yaml", "respond.yaml", "export.yaml"}]
     found = [each for file in files for each in documents((manifests / file).read_text())]
-    return {each["kind"]: each for each in found if each["metadata"]["name"] != "evidence-respond"}
+    return {
+        each["kind"]: each for each in found if each["metadata"]["name"] not in {"evidence-respond", "evidence-export"}
+    }
 
 
 def documents(text: str) -> Iterator[dict[str, Any]]:
@@ -71,17 +74,19 @@ def test_the_documented_command_makes_a_valid_resource_of_the_alerts(checkout: P
 
 
 @pytest.mark.slow
-def test_the_responder_is_probed_and_scraped_as_its_alerts_expect(manifests: Path) -> None:
-    (deployment,) = documents((manifests / "respond.yaml").read_text())
-    _, monitor = documents((manifests / "monitoring.yaml").read_text())
+@pytest.mark.parametrize(("name", "port"), [("respond", RESPONDER_PORT), ("export", EXPORT_PORT)])
+def test_a_process_is_probed_and_scraped_as_its_alerts_expect(manifests: Path, name: str, port: int) -> None:
+    (deployment,) = documents((manifests / f"{name}.yaml").read_text())
+    monitors = documents((manifests / "monitoring.yaml").read_text())
+    (monitor,) = (each for each in monitors if each["metadata"]["name"] == f"evidence-{name}")
     assert_valid(deployment)
     assert_valid(monitor)
     pod = deployment["spec"]["template"]
     (container,), (endpoint,) = pod["spec"]["containers"], monitor["spec"]["podMetricsEndpoints"]
     assert monitor["spec"]["selector"]["matchLabels"] == pod["metadata"]["labels"]
-    assert container["ports"] == [{"name": endpoint["port"], "containerPort": RESPONDER_PORT}]
+    assert container["ports"] == [{"name": endpoint["port"], "containerPort": port}]
     assert container["livenessProbe"]["httpGet"] == {"path": "/livez", "port": endpoint["port"]}
-    assert endpoint["relabelings"] == [{"targetLabel": "job", "replacement": "evidence-respond"}]
+    assert endpoint["relabelings"] == [{"targetLabel": "job", "replacement": f"evidence-{name}"}]
 
 
 def test_labels_and_names_match_between_the_manifests(resources: dict[str, Any], kustomization: dict[str, Any]) -> None:
@@ -146,6 +151,17 @@ def test_the_commands_in_the_manifests_run(
     log = tmp_path / "respond.log"
     with running(variables(responder), *responder["args"], log=log) as process:
         until(lambda: "Following" in log.read_text(), STARTED_S, "the responder")
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(STARTED_S) == 0, log.read_text()
+
+    (deployment,) = documents((checkout / "deploy" / "kubernetes" / "export.yaml").read_text())
+    (export,) = deployment["spec"]["template"]["spec"]["containers"]
+    assert "TABLES_URL" in variables(export)
+    tables, log = f"{bucket_lake}-tables", tmp_path / "export.log"
+    arguments = [word.replace("$(TABLES_URL)", tables) for word in export["args"]]
+    with running(variables(export), *arguments, log=log) as process:
+        until(lambda: open_storage(tables).exists(f"results/_delta_log/{1:020}.json"), STARTED_S, "the export")
+        assert answers(port, export["livenessProbe"]["httpGet"]["path"])
         process.send_signal(signal.SIGTERM)
         assert process.wait(STARTED_S) == 0, log.read_text()
 

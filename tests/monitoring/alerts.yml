@@ -541,6 +541,36 @@ tests:
         eval_time: 25m
         exp_samples: [{labels: '{}', value: 1}]
 
+  - name: EvidenceTablesBehind fires for an overdue round
+    interval: 1m
+    input_series: [{series: 'evidence_export_delay_seconds{part="events"}', values: 0x5 901x30}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceTablesBehind",alertstate="firing"}', eval_time: 10m}
+      - expr: 'count(ALERTS{alertname="EvidenceTablesBehind",alertstate="firing"})'
+        eval_time: 30m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceTablesBehind fires when its target disappears
+    interval: 1m
+    input_series: [{series: 'up{job="evidence-export"}', values: 1x5}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceTablesBehind",alertstate="firing"}', eval_time: 10m}
+      - expr: 'count(ALERTS{alertname="EvidenceTablesBehind",alertstate="firing"})'
+        eval_time: 30m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: EvidenceTablesBehind keeps quiet for a restart and a long round
+    interval: 1m
+    input_series: [{series: 'up{job="evidence-export"}', values: 1x5 0x3 1x30}, {series: 'evidence_export_delay_seconds{part="events"}', values: 900x40}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceTablesBehind",alertstate="firing"}', eval_time: 30m}
+
+  - name: EvidenceTablesBehind keeps quiet in a deployment without an export
+    interval: 1m
+    input_series: [{series: 'up{job="evidence"}', values: 1x40}]
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="EvidenceTablesBehind",alertstate="firing"}', eval_time: 30m}
+
   - name: EvidenceRollbackFailed fires once the fault has lasted
     interval: 1m
     input_series: [{series: 'evidence_responder_rollback_failure_timestamp_seconds{flag_key="route"}', values: _x20 1200x15}]

@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from operations.relay.metrics import RELAY_METRICS
+from operations.table_export.metrics import EXPORT_METRICS
 from pipeline.telemetry.metrics import METRICS
 from readout.show.web.manual import manual_page
 from responder.respond.metrics import RESPONDER_METRICS
@@ -61,12 +62,13 @@ def test_each_alert_has_a_runbook_with_its_meaning_and_commands() -> None:
 
 def test_runbook_links_of_earlier_releases_still_work() -> None:
     page = docs("operating")
-    assert [alert for alert in RULES if f'<a id="{alert.lower()}"></a>[{alert}](alerts.md#' not in page] == []
+    released = RULES.keys() - {"EvidenceTablesBehind"}  # its runbook has always been on the page of alerts
+    assert [alert for alert in released if f'<a id="{alert.lower()}"></a>[{alert}](alerts.md#' not in page] == []
 
 
 def test_alerts_use_existing_metrics() -> None:
     used = {name for rule in RULES.values() for name in re.findall(r"\bevidence_\w+", rule["expr"])}
-    assert used <= METRICS.keys() | RELAY_METRICS.keys() | RESPONDER_METRICS.keys()
+    assert used <= METRICS.keys() | RELAY_METRICS.keys() | RESPONDER_METRICS.keys() | EXPORT_METRICS.keys()
 
 
 def test_each_alert_about_a_flag_has_its_owner() -> None:

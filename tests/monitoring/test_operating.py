@@ -12,6 +12,7 @@ import pytest
 from cli.console import ExitCode
 from cli.main import COMMANDS, load_command, main
 from contracts.dead_letters import REASONS, DeadLetter
+from operations.table_export.metrics import EXPORT_METRICS
 from pipeline.runtime.settings import describe_settings
 from pipeline.telemetry.metrics import METRICS
 from responder.respond.metrics import RESPONDER_METRICS
@@ -118,7 +119,10 @@ def test_every_setting_is_documented() -> None:
     assert table("| setting |") == cells
 
 
-@pytest.mark.parametrize(("header", "metrics"), [("| metric |", METRICS), ("| responder metric |", RESPONDER_METRICS)])
+@pytest.mark.parametrize(
+    ("header", "metrics"),
+    [("| metric |", METRICS), ("| responder metric |", RESPONDER_METRICS), ("| export metric |", EXPORT_METRICS)],
+)
 def test_every_metric_is_documented(header, metrics) -> None:
     cells = [[f"`{name}`", ", ".join(f"`{each}`" for each in one.labels), one.help] for name, one in metrics.items()]
     assert table(header) == cells

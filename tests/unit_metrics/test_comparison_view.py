@@ -2,26 +2,16 @@
 
 import csv
 import io
-import json
-from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from cli.query.formats import format_result
 from contracts.durations import DAY
-from contracts.flags import load_contract
 from contracts.times import to_microseconds
-from evidence_client import Assignment, Evidence, MemoryPublisher
 from evidence_pipeline import open_lake
-from examples.rollback_loop.model_server import chat
-from operations.live_facts import create_live_facts
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.sql_text import quote_identifier
-from tests.support.pages import blocks, docs, exchanges
-from tests.support.pipeline.lab import Lab
-from tests.support.readout.answer_lake import flag_in_its_test
-from tests.support.readout.lakes import joined
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, at
 from unit_metrics.lake.flag_views import added_columns
 from unit_metrics.views import connect
@@ -129,58 +119,3 @@ def test_a_unit_whose_events_were_deleted_keeps_its_attributes_and_has_unknown_s
     enforcer.expire(recover_partition(play.storage, 0))
     found = play.ask("SELECT plan, segments FROM comparison_route ORDER BY unit_id")
     assert found == [("team", None), ("team", ["vip", "beta"])]
-
-
-def publish_with_client(lab, start):
-    """Publish 40 users with two tasks each. Under v2, French users solve none, and get a fallback for the second."""
-    published = MemoryPublisher()
-    now = start
-    evidence = Evidence(published, clock=lambda: now.timestamp())  # noqa: PLW0108 - `now` changes
-    for number in range(40):
-        variation, model = [("v1", "gpt-4o"), ("v2", "gpt-4.1")][number % 2]
-        locale = ["en", "fr"][number // 2 % 2]
-        suffers = (variation, locale) == ("v2", "fr")
-        user = Assignment("answer", f"user_{number}", variation, "user", attributes={"locale": locale})
-        for task in range(2):
-            now = start + timedelta(days=number // 20, minutes=number + 100 * task)
-            with evidence.run(user) as run:
-                run.answered(chat(model)[0], cost=0.01)
-                if suffers and task:
-                    run.fell_back(model_route="gpt-4o")
-            evidence.outcome(user, "task_done", {"solved": not suffers})
-
-    now = start + timedelta(days=4)  # ends the others' windows
-    with evidence.run(Assignment("answer", "conv_144817", "v1", "conversation")) as run:
-        run.answered(chat("gpt-4o")[0], cost=0.01)
-    for topic, bodies in (("exposures", published.exposures), ("outcomes", published.outcomes)):
-        lab.publish(topic, *(json.dumps(body).encode() for body in bodies))
-
-
-@pytest.mark.slow
-def test_the_five_questions_of_the_manual_work_for_the_flag_of_evidence_init_and_the_client(tmp_path):
-    page = docs("analysing")
-    start = datetime(2026, 6, 1, tzinfo=UTC)
-    [solved_tasks] = blocks("Five questions", "yaml", page)
-    flag = flag_in_its_test(start).text.replace("  factWindow:", f"    {solved_tasks.text}  factWindow:")
-    lab = Lab(contracts=(load_contract(flag, "answer.yaml"),))
-    publish_with_client(lab, start)
-
-    own_names = {
-        "support_answer_model_route": "answer",
-        "* cost) / sum(weight * resolved": "* total_cost) / sum(weight * solved_tasks",
-        "resolved": "solved",
-        "locale": "attributes['locale']",
-        "'control'": "'v1'",
-        "'candidate'": "'v2'",
-    }
-    queries = "".join(command for command, _ in exchanges("Five questions", page))
-    for shown, own in own_names.items():
-        queries = queries.replace(shown, own)
-    with connect(joined(tmp_path, lab), add_views=create_live_facts) as connection:
-        cost, segments, days, fallbacks, why = (connection.sql(sql).fetchall() for sql in queries.split('"')[1::2])
-
-    assert cost == [("v1", 0.01), ("v2", 0.02)]
-    assert segments == [("fr", 20, -1), ("en", 20, 0)]
-    assert [(str(day), *shares) for day, *shares in days] == [("2026-06-01", 1, 0.5), ("2026-06-02", 1, 0.5)]
-    assert fallbacks == [("v1", 0), ("v2", 0.25)]
-    assert why == [("v1", "ab", ["assignment_unit_mismatch"])]

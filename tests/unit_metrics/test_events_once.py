@@ -1,14 +1,11 @@
-"""The view `events_once`, and the manual's query of the Parquet files, have each valid event once."""
-# ruff: noqa: S608 - our own queries
+"""The view `events_once` has each valid event once."""
 
-import duckdb
 import pytest
 
 from contracts.wire.markers import DELETED_MARKER, VERSION_MARKER
-from tests.support.pages import Terminal, blocks, docs, exchanges, rehearse
-from tests.support.readout.releases import MINUTE, Play, at
+from tests.support.pages import blocks, docs
+from tests.support.readout.releases import MINUTE, Play
 
-COLUMNS = 'flag_key, unit_id, variation, kind, event, event_id, epoch_us(event_time), "values"'
 PAYMENTS = """SELECT unit_id, "values"['amount'], fate, reason FROM events_once WHERE event = 'paid' ORDER BY ALL"""
 
 
@@ -40,28 +37,6 @@ def play(request, tmp_path_factory):
     return play
 
 
-def assert_files_have_the_closed_events(play, monkeypatch):
-    monkeypatch.chdir(play.root.parent)
-    [query] = blocks("Each event once", "sql", docs("other-tools"))
-    with duckdb.connect() as connection:
-        in_files = connection.sql(f"SELECT {COLUMNS} FROM ({query.text}) ORDER BY ALL").fetchall()
-    assert in_files == play.ask(f"SELECT {COLUMNS} FROM events_once WHERE fate <> 'open' ORDER BY ALL")
-
-
-@pytest.mark.slow
-def test_the_manual_sums_the_revenue_of_last_week(tmp_path):
-    play = Play(tmp_path / "lake")
-    monday = 14 - at(0).weekday() - at(0).hour / 24
-    repeated = (monday - 7, 20)
-    for day, amount in [(monday - 7 - MINUTE, 100), repeated, repeated, (monday - MINUTE, 29.5), (monday, 200)]:
-        play.send("outcomes", day, "ada", None, event="purchase", eventId=f"order {amount}", amount=amount)
-    play.work()
-
-    terminal = Terminal(tmp_path, replaced={"now()": f"TIMESTAMPTZ '{at(monday + 3)}'"})
-    [query] = exchanges("Adding up events", docs("analysing"))
-    rehearse(terminal, [query])
-
-
 @pytest.mark.slow
 def test_the_manual_counts_an_event_once_across_flags(tmp_path):
     play = Play(tmp_path / "lake")
@@ -72,7 +47,7 @@ def test_the_manual_counts_an_event_once_across_flags(tmp_path):
     play.send("outcomes", 3, "bob", None, event="purchase", eventId="order 1", amount=8)
     play.work()
 
-    [query] = blocks("Adding up events", "sql", docs("analysing"))
+    [query] = blocks("Columns", "sql", docs("exporting"))
     assert play.ask("SELECT count(*) FROM events_once") == [(6,)]
     assert play.ask(query.text) == [(4, 15)]
 
@@ -91,12 +66,7 @@ def test_each_event_has_one_row_whatever_its_fate(play):
     assert play.ask("SELECT unit_id FROM events_once WHERE kind = 'exposure' ORDER BY ALL") == [("ada",), ("bob",)]
 
 
-@pytest.mark.slow
-def test_the_manual_reads_the_same_from_the_files(play, monkeypatch):
-    assert_files_have_the_closed_events(play, monkeypatch)
-
-
-def test_a_retry_or_a_correction_leaves_one_row_with_the_id(tmp_path, monkeypatch):
+def test_a_retry_or_a_correction_leaves_one_row_with_the_id(tmp_path):
     play = Play(tmp_path / "lake")
     play.expose(0, "ada", "control")
     for variation, amount in [("control", 1), (None, 10)]:
@@ -114,4 +84,3 @@ def test_a_retry_or_a_correction_leaves_one_row_with_the_id(tmp_path, monkeypatc
 
     rows = play.ask("""SELECT "values"['amount'], event_id FROM events_once WHERE event = 'paid' ORDER BY ALL""")
     assert rows == [(1, "retried"), (2, "corrected"), (10, "retried"), (20, "corrected")]
-    assert_files_have_the_closed_events(play, monkeypatch)

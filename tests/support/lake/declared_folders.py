@@ -23,6 +23,7 @@ _DECLARED: Final = frozenset({*Folder, LAKE_FILE})
 _PRODUCT: Final = ("cli.", "operations.", "pipeline.", "readout.", "responder.", "signals.", "sinks.", "unit_metrics.")
 _WRITES_ANY_NAME: Final = (
     "operations.results.export",  # its destination is no lake
+    "operations.table_export.",  # the same
     "sinks.formats.",  # their callers choose the names, and may be tests
 )
 

@@ -1,0 +1,209 @@
+"""`evidence export tables` as users run it: its output, its refusals, its process, and what other commands say of it."""
+
+import json
+import shlex
+import signal
+import threading
+import urllib.request
+from contextlib import contextmanager
+
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable
+
+from contracts.durations import DAY, HOUR, SECOND
+from contracts.errors import ReadoutAborted
+from operations.demo.broker import free_port
+from operations.forget.external_data import copies_outside
+from operations.table_export import process as export_process
+from operations.table_export.metrics import EXPORT_METRICS, monitor_of
+from operations.table_export.process import ERASURE_DEADLINE, ExportProcess
+from pipeline.runtime.settings import Settings
+from sinks.exports import MAX_DELAY, TablesExport, read_exports, record_export
+from sinks.maintenance.delta_log import STORAGE_OPTIONS
+from sinks.storage import open_storage
+from tests.support.commands import run_here, running
+from tests.support.exported_tables import Exported, forget
+from tests.support.readout.releases import Play
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def play(tmp_path):
+    play = Play(tmp_path / "lake")
+    play.call(0.1, "ada_77", "control")
+    play.call(1.1, "bob_88", "candidate")
+    play.call(2.1, "cy_99", "control")
+    play.work()
+    return play
+
+
+def export(play, *options, command="tables"):
+    return run_here({"EVIDENCE_LAKE": str(play.root)}, "export", command, *map(str, options))
+
+
+def advice(play):
+    copies = copies_outside(Settings(lake=str(play.root), sources=play.root / "none"), (), {})
+    return [copy.what_to_do for copy in copies if copy.place.startswith(("the tables in", "the results in"))]
+
+
+def test_it_prints_the_rows_of_each_table(play, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert export(play, "--to", "out/").stdout.splitlines()[:2] == ["6 rows  out/events_once", "3 rows  out/units"]
+    assert json.loads(export(play, "--to", "out", "--json").stdout) == {
+        "directory": "out",
+        "format": "parquet",
+        "rows": {"events_once": 6, "units": 3, "unit_metrics": 4, "results": 2},
+        "complete_through": None,
+        "problems": [],
+    }
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "error"),
+    [
+        ("notes.txt", "", "has other files, such as notes.txt; name an empty folder"),
+        ("units/results.parquet", "", "has other files, such as units; name an empty folder"),
+        ("_evidence.json", '{"lake_id": "other", "format": "parquet"}', "has the tables of another lake"),
+        (
+            "_evidence.json",
+            '{"lake_id": "lake", "format": "delta"}',
+            "has tables in the format delta; add --format delta",
+        ),
+    ],
+)
+def test_a_folder_of_others_is_refused_and_stays_as_it_is(play, tmp_path, name, content, error):
+    file = tmp_path / "out" / name
+    file.parent.mkdir(parents=True)
+    file.write_text(content)
+    done = export(play, "--to", tmp_path / "out")
+
+    assert (done.returncode, done.stderr.count("\n")) == (2, 1)
+    assert error in done.stderr
+    assert [path for path in (tmp_path / "out").rglob("*") if path.is_file()] == [file]
+    assert read_exports(play.storage) == []
+
+
+def test_files_beside_the_tables_are_left_alone_but_a_file_among_their_rows_is_refused(play, tmp_path):
+    out = tmp_path / "out"
+    (out / "lost+found").mkdir(parents=True)
+    (out / ".DS_Store").touch()
+    assert export(play, "--to", out).returncode == 0
+    for name in ("notebook.ipynb", "units/_SUCCESS"):
+        (out / name).touch()
+    assert export(play, "--to", out).returncode == 0
+
+    (out / "units/mine.parquet").touch()
+    assert "has a file that no export has written, units/mine.parquet" in export(play, "--to", out).stderr
+    assert all((out / name).exists() for name in ("notebook.ipynb", "units/_SUCCESS", "units/mine.parquet"))
+
+
+@pytest.mark.parametrize("table_format", ["parquet", "delta"])
+def test_a_bucket_gets_the_tables_once(play, bucket_lake, table_format):
+    options = ["--to", bucket_lake, "--format", table_format, "--json"]
+    assert json.loads(export(play, *options).stdout)["rows"]["events_once"] == 6
+    written = open_storage(bucket_lake).versions("events_once")
+    assert json.loads(export(play, *options).stdout)["rows"]["events_once"] == 6
+    assert open_storage(bucket_lake).versions("events_once") == written
+
+    assert "has other files, such as dt=" in export(play, "--to", f"{bucket_lake}/events_once").stderr.replace(
+        "_delta_log", "dt="
+    )
+    if table_format == "delta":
+        assert len(pa.table(DeltaTable(f"{bucket_lake}/units", storage_options=STORAGE_OPTIONS).scan())) == 3
+
+
+def test_forget_repeats_the_options_of_an_export_of_results(play, tmp_path):
+    command = f"evidence export results --to {shlex.quote(str(tmp_path / 'my results'))}"
+    play.storage.replace("exports/old.txt", bytes(tmp_path / "my results"))
+    assert advice(play) == [f"run: {command}, with the same --flag and --calls as before"]
+
+    export(play, "--to", tmp_path / "my results", "--flag", "route", "--calls", "none", command="results")
+    assert advice(play) == [f"run: {command} --flag route --calls none"]
+    export(play, "--to", tmp_path / "my results", command="results")
+    assert advice(play) == [f"run: {command}"]
+
+
+def test_forget_says_whether_an_export_will_follow(play, tmp_path):
+    export(play, "--to", tmp_path / "out", "--format", "delta")
+    assert advice(play) == [f"no export is running; run: evidence export tables --to {tmp_path}/out --format delta"]
+
+    [once] = read_exports(play.storage)
+    for seen_at, answer in ((once.seen_at, "nothing: its export is running"), (once.seen_at - HOUR, "no export is")):
+        record_export(play.storage, TablesExport(once.place, "delta", seen_at, every=DAY))
+        assert advice(play)[0].startswith(answer)
+
+
+def test_the_process_follows_the_lake_serves_its_metrics_and_stops(play, tmp_path):
+    exported = Exported(play, tmp_path / "out")
+    port = free_port()
+    variables = {"EVIDENCE_LAKE": str(play.root), "EVIDENCE_WEB_PORT": str(port)}
+
+    def get(path):
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/{path}", timeout=30) as response:
+            return response.read().decode()
+
+    with running(
+        variables, "export", "tables", "--to", str(exported.folder), "--every", "1s", log=tmp_path / "log"
+    ) as child:
+        until(lambda: exported.folder.is_dir() and len(exported.files_with("cy_99")) == 2, 120)
+        play.call(2.2, "dan_11", "candidate")
+        play.work()
+        until(lambda: len(exported.files_with("dan_11")) == 2, 120)
+        assert json.loads(get("livez"))["live"]
+        assert "evidence_export_problems 0.0" in get("metrics")
+        assert advice(play)[0].startswith("nothing")
+
+        child.send_signal(signal.SIGTERM)
+        assert child.wait(60) == 0
+    assert advice(play)[0].startswith("no export is running")
+    assert "Traceback" not in (tmp_path / "log").read_text()
+
+
+@contextmanager
+def process_of(exported, monkeypatch, compute=lambda _children, task: task()):
+    """Run an export with a round per day in threads. It polls at once, and its clock stands still."""
+    monkeypatch.setattr(export_process, "POLL_INTERVAL", SECOND // 20)
+    monkeypatch.setattr(export_process, "_compute_in_child", compute)
+    process = ExportProcess(exported.settings, exported.export, DAY)
+    stop = threading.Event()
+    thread = threading.Thread(target=process.run, args=(stop,))
+    thread.start()
+    try:
+        until(lambda: any(exported.folder.glob("results/*.parquet")))
+        yield process
+    finally:
+        stop.set()
+        thread.join()
+        assert process.await_lanes(60)
+
+
+def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch):
+    exported = Exported(play, tmp_path / "out")
+    with process_of(exported, monkeypatch):
+        until(lambda: len(exported.files_with("ada_77")) == 3)
+        forget(play, "ada_77")
+        until(lambda: not exported.files_with("ada_77"))
+    assert exported.ask("SELECT count(*) FROM units") == [(2,)]
+
+
+def test_a_failing_comparison_is_reported_and_keeps_no_forgotten_unit_beyond_the_deadline(play, tmp_path, monkeypatch):
+    def fail(_children, _task):
+        raise ReadoutAborted("no memory")
+
+    exported = Exported(play, tmp_path / "out")
+    exported.run()
+    forget(play, "ada_77")
+    with process_of(exported, monkeypatch, fail) as process:
+        until(lambda: process.problems and len(exported.files_with("ada_77")) == 2)
+        exported.clock.ahead += ERASURE_DEADLINE - 1
+        until(lambda: "no memory" in read_exports(play.storage)[0].problem)
+        assert exported.ask("SELECT count(*) FROM units") == [(3,)]
+
+        exported.clock.ahead += DAY
+        until(lambda: not exported.files_with("ada_77"))
+        samples = {(name, *labels): value for name, labels, value in monitor_of(process).samples()}
+    assert {name for name, *_ in samples} < EXPORT_METRICS.keys()
+    assert samples["evidence_export_delay_seconds", "comparisons"] * SECOND > MAX_DELAY

@@ -1,0 +1,108 @@
+"""The manual's ten questions have the right answers, for the flag of `evidence init` and the events of the client."""
+
+import json
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+
+import duckdb
+import pytest
+
+from contracts.flags import load_contract
+from contracts.times import to_microseconds
+from evidence_client import Assignment, Evidence, MemoryPublisher
+from examples.rollback_loop.model_server import chat
+from pipeline.runtime.clock import Clock
+from sinks.committing.contract_store import ContractStore
+from sinks.storage import LocalStorage
+from tests.support.exported_tables import Exported
+from tests.support.pages import blocks, docs
+from tests.support.pipeline.lab import Lab
+from tests.support.readout.answer_lake import flag_in_its_test
+from tests.support.readout.lakes import joined
+
+pytestmark = pytest.mark.slow
+
+START = datetime(2026, 6, 1, tzinfo=UTC)
+NOW = START + timedelta(days=4, minutes=30)
+
+
+def publish_with_client(lab):
+    """Publish 40 users with two tasks each. Under v2, half of them solve none, and get a fallback for the second."""
+    published = MemoryPublisher()
+    now = START
+    evidence = Evidence(published, clock=lambda: now.timestamp())  # noqa: PLW0108 - `now` changes
+    for number in range(40):
+        variation, model = [("v1", "gpt-4o"), ("v2", "gpt-4.1")][number % 2]
+        suffers = number % 4 == 3
+        user = Assignment("answer", f"user_{number}", variation, "user")
+        for task in range(2):
+            now = START + timedelta(days=number // 20, minutes=number + 100 * task)
+            with evidence.run(user) as run:
+                run.answered(chat(model)[0], cost=0.01)
+                if suffers and task:
+                    run.fell_back(model_route="gpt-4o")
+            evidence.outcome(user, "task_done", {"solved": not suffers})
+
+    now = START + timedelta(days=4)  # ends the others' windows
+    with evidence.run(Assignment("answer", "newest", "v1", "user")) as run:
+        run.answered(chat("gpt-4o")[0], cost=0.5)
+    for topic, bodies in (("exposures", published.exposures), ("outcomes", published.outcomes)):
+        lab.publish(topic, *(json.dumps(body).encode() for body in bodies))
+    return published.outcomes[-1]["latencyMs"]
+
+
+class StoppedClock(Clock):
+    def now(self):
+        return to_microseconds(NOW)
+
+
+def test_the_ten_questions(tmp_path, monkeypatch):
+    flag = flag_in_its_test(START)
+    lab = Lab(contracts=(flag,))
+    latency = publish_with_client(lab)
+    lake = joined(tmp_path / "lake", lab)
+    exported = Exported(SimpleNamespace(root=lake), tmp_path / "analytics", clock=StoppedClock())
+    monkeypatch.chdir(tmp_path)
+    tiers = (f"user_{number},{'free' if number % 4 < 2 else 'paid'}\n" for number in range(40))
+    (tmp_path / "customers.csv").write_text("user_id,tier\n" + "".join(tiers))
+
+    def answers():
+        exported.run()
+        views, *queries = (block.text for block in blocks("", "sql", docs("analysing")))
+        with duckdb.connect() as connection:
+            connection.execute(views)
+            for query in queries:
+                at_the_time = query.replace("current_date", f"DATE '{NOW.date()}'").replace(
+                    "now()", f"TIMESTAMPTZ '{NOW}'"
+                )
+                yield (
+                    connection.sql(at_the_time)
+                    .order("ALL")
+                    .to_arrow_table()
+                    .to_pandas()
+                    .round(6)
+                    .astype(str)
+                    .values.tolist()
+                )
+
+    users, conversion, finished, trend, spend, p95, fallbacks, one_user, by_tier, running = answers()
+    assert users == [["v1", "21"], ["v2", "20"]]
+    [(variation, control_value, value, low, high, _)] = conversion
+    assert (variation, control_value, value) == ("v2", "1.0", "0.5")
+    assert float(low) < -0.5 < float(high)
+    assert finished == []
+    assert trend == [[f"2026-06-0{day}", *figure] for day in (1, 2) for figure in (("v1", "1.0"), ("v2", "0.5"))]
+    assert spend[:2] == [["2026-06-01", "gpt-4.1", "0.15"], ["2026-06-01", "gpt-4o", "0.25"]]
+    assert spend[-1] == ["2026-06-05", "gpt-4o", "0.5"]
+    assert p95 == [["v1", "1", str(float(latency))]]
+    assert fallbacks == sorted(["v2", f"user_{number}", "1", "2"] for number in range(3, 40, 4))
+    assert sorted(row[3] for row in one_user) == sorted(["ai_model_call", "ai_model_route_exposure", "task_done"] * 2)
+    assert by_tier == [["free", "v1", "1.0"], ["free", "v2", "1.0"], ["paid", "v1", "1.0"], ["paid", "v2", "0.0"]]
+    assert [row[2:5] for row in running] == [["ab", "v2", "solved"]]
+
+    ended = load_contract(
+        flag.text.replace("}]", f"}}, {{state: decision, from: {NOW:%Y-%m-%dT%H:%M:%SZ}}}]", 1), "answer.yaml"
+    )
+    ContractStore(LocalStorage(lake)).backdate(ended, to_microseconds(NOW), "here")
+    _, _, finished, *_, running = answers()
+    assert ([row[:4] for row in finished], running) == ([["answer_test", "v2", "solved", "-0.5"]], [])

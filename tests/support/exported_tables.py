@@ -1,0 +1,95 @@
+"""A release whose tables are exported, and readers of these tables."""
+
+import itertools
+
+import duckdb
+import pyarrow as pa
+from deltalake import DeltaTable
+
+from contracts.times import to_microseconds
+from operations.forget.request import ErasureRequest
+from operations.table_export.export import TableExport
+from operations.table_export.table import TABLES
+from pipeline.runtime.clock import Clock
+from pipeline.runtime.settings import Settings
+from sinks.committing.commit import recover_partition
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from tests.support.lake.searching import plain
+from tests.support.readout.releases import at
+
+_ids = itertools.count(0xA000)
+
+
+def new_id():
+    return f"{next(_ids):x}"
+
+
+class PlayClock(Clock):
+    """The time of a play's newest event. Both clocks can be moved further."""
+
+    def __init__(self, play):
+        self.play, self.ahead = play, 0
+
+    def now(self):
+        return to_microseconds(at(self.play.now)) + self.ahead
+
+    def mono(self):
+        return self.ahead
+
+
+class Exported:
+    """An export of a play's lake to a folder."""
+
+    def __init__(self, play, folder, table_format="parquet", clock=None):
+        self.play, self.folder, self.format = play, folder, table_format
+        self.clock = clock or PlayClock(play)
+        self.settings = Settings(lake=str(play.root))
+        self.export = TableExport(self.settings, str(folder), table_format, self.clock)
+
+    def anew(self, folder=None):
+        """Return another process, which exports to the same folder or to another."""
+        return Exported(self.play, folder or self.folder, self.format, self.clock)
+
+    def run(self):
+        """Export, and return the files that were written, without what Delta adds to their names."""
+        before = self.versions()
+        self.result = self.export.run()
+        return sorted(
+            name.partition(".")[0] for name, version in self.versions().items() if before.get(name) != version
+        )
+
+    def versions(self):
+        files = (file for file in self.folder.rglob("*.parquet") if file.parent.name != "_delta_log")
+        return {
+            file.relative_to(self.folder).as_posix(): (file.stat().st_ino, file.stat().st_mtime_ns) for file in files
+        }
+
+    def ask(self, sql):
+        with connect_to_tables(self.folder, self.format) as connection:
+            return connection.sql(sql).fetchall()
+
+    def files_with(self, text):
+        files = [file for file in self.folder.rglob("*") if file.is_file()]
+        return [file.name for file in files if text.encode() in plain(file.name, file.read_bytes())]
+
+
+def connect_to_tables(folder, table_format="parquet"):
+    connection = duckdb.connect(config={"threads": 1})
+    connection.execute("SET TimeZone = 'UTC'")
+    for spec in TABLES:
+        if table_format == "delta":
+            connection.register(spec.name, pa.table(DeltaTable(f"{folder}/{spec.name}").scan()))
+        else:
+            connection.sql(f"FROM '{folder}/{spec.name}/**/*.parquet'").create_view(spec.name)
+    return connection
+
+
+def forget(play, *units, **options):
+    ErasureRequest(str(play.root), units, clock=lambda: play.lab.now, new_id=new_id, **options).run(lambda: "")
+
+
+def expire(play, **periods):
+    """Apply retention periods in µs, as of the play's newest event."""
+    policy = RetentionPolicy(**periods)
+    enforcer = RetentionEnforcer(play.storage, policy, clock=lambda: to_microseconds(at(play.now)), new_id=new_id)
+    enforcer.expire(recover_partition(play.storage, 0))
