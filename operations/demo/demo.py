@@ -60,8 +60,8 @@ class _TrafficPart:
 def run_demo(home: Path | None = None, *, events: int = 20_000) -> DemoReport:
     """Run the demo, print its report, and return it.
 
-    `home` must not exist yet; it gets the flag file, the logs, the lake, the tables and the reports. The default is a new
-    directory in ./build, and ./build/demo links to the newest such directory.
+    `home` must not exist yet; it gets the flag file, logs, lake, tables and reports. The default is a new directory
+    in ./build, and ./build/demo links to the newest such directory.
     """
     broker_program()  # raises if the broker is not installed, before anything is created
     now = time.time()

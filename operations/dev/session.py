@@ -1,4 +1,4 @@
-"""Runs the embedded broker, a worker, the responder, the pages and the export, on loopback and in a temporary folder."""
+"""Runs the embedded broker, a worker, the responder, the pages and the export, on loopback and in one folder."""
 
 import os
 import shlex

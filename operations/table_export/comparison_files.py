@@ -1,7 +1,7 @@
 """Computes the rows of one experiment, from the readout's own entries. A child process can run it."""
 
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from contracts.durations import Duration
-from contracts.flags import Metric, RatioMetric
 from contracts.times import to_microseconds
 from operations.readouts.compute import choose_engine
 from operations.results.tables import metrics_table
@@ -27,11 +26,11 @@ from readout.result import BaseReadout, FullReadout
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
-from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
+from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import read_experiment
-from unit_metrics.views.unit_tables import unit_rows, value_rows
+from unit_metrics.views.unit_tables import LeftOut, unit_rows, value_rows
 
 _ENDED_STATES: Final = frozenset({"decision", "cleanup"})
 
@@ -112,7 +111,7 @@ def _read_values(
     final = {(row.variation, row.name) for row in rows if row.is_final}
 
     for candidate, stats in observed.candidates.items():
-        left_out: dict[Metric | RatioMetric, Sequence[TimeSpan]] = {}
+        left_out: LeftOut = {}
         for metric in metrics_by_role(population.history.contract):
             if observed.planned_end and (candidate, metric.name) in final:
                 left_out[metric] = outside_final_analysis(stats.periods, to_microseconds(observed.planned_end))

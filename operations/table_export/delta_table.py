@@ -91,11 +91,12 @@ class DeltaFiles:
         with self._translated_errors():
             for _ in range(_MAX_COMMIT_ATTEMPTS - 1):
                 with suppress(CommitFailedError):
-                    return self._commit(added, {*new, *removed})
+                    self._commit(added, {*new, *removed})
+                    return
             self._commit(added, {*new, *removed})
 
     def delete_unused(self, *, at_once: bool = False) -> None:
-        """See `Table.delete_unused`. A file that no commit has named is never deleted at once: its commit may follow."""
+        """See `Table.delete_unused`. A file that no commit names is never deleted at once: its commit may follow."""
         with self._translated_errors():
             log = self._open_log()
             unused = {*log.vacuum(full=True)}  # only lists them

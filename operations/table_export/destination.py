@@ -23,7 +23,7 @@ from sinks.storage.temporary import process_directory
 MARKER: Final = "_evidence.json"
 
 _ABANDONED_S: Final = 600
-"""A half-written file of this age belongs to an export that was killed."""
+"""No export is still writing a half-written file or an empty folder of this age."""
 
 
 class _Marker(msgspec.Struct, frozen=True):
@@ -56,7 +56,7 @@ class TableDestination:
             self.tables = {spec.name: DeltaFiles(self.storage, spec, place.place, clock, new_id) for spec in TABLES}
 
     def claim(self, lake_id: str) -> None:
-        """Raise SettingsError unless the place has this lake's tables in this format, or is empty. Mark an empty place."""
+        """Mark an empty place. Raises SettingsError if it has anything but this lake's tables in this format."""
         own = _Marker(lake_id, self.format)
         found = self._read_marker()
         if found is None:
@@ -103,13 +103,12 @@ class TableDestination:
         if is_bucket(self.place.place):
             return
         folder = Path(self.place.place, spec.name)
-        for half_written in folder.rglob(".*.parquet.*"):
-            with suppress(OSError):
-                if half_written.suffix != ".crc" and half_written.stat().st_mtime < time.time() - _ABANDONED_S:
-                    half_written.unlink()
-        for day in folder.glob("dt=*"):
-            with suppress(OSError):  # it is not empty
-                day.rmdir()
+        half_written = (path for path in folder.rglob(".*.parquet.*") if path.suffix != ".crc")
+        for path in (*half_written, *folder.glob("dt=*")):
+            with suppress(OSError):  # such as for a folder that is not empty
+                if path.stat().st_mtime < time.time() - _ABANDONED_S:
+                    remove = path.rmdir if path.is_dir() else path.unlink
+                    remove()
 
     def _read_marker(self) -> _Marker | None:
         try:

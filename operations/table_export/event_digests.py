@@ -69,7 +69,7 @@ class EventHours:
 
 
 def _find_links(files: Sequence[IndexedFile]) -> Iterator[npt.NDArray[np.void]]:
-    """Yield the records of all subjects that span several hours or have a version, for a range of subjects at a time."""
+    """Yield the records of all subjects that span several hours or have a version, a range of subjects at a time."""
     total = sum(int(file.range_starts[-1]) for file in files)
     ranges_per_pass = max(RANGE_COUNT * ENTRIES_PER_PASS // max(total, 1), 1)
     for first in range(0, RANGE_COUNT if files else 0, ranges_per_pass):

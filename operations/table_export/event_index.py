@@ -67,14 +67,15 @@ _CONTENT: Final = ", ".join(
 _ENTRIES: Final = f"""
     SELECT
         epoch_us(event_time) // {HOUR} AS hour,
-        list_contains(list_transform("values", lambda entry: entry.key), {literal(VERSION_MARKER)}) IS TRUE AS has_version,
+        list_transform("values", lambda entry: entry.key) AS fields,
+        list_contains(fields, {literal(VERSION_MARKER)}) IS TRUE AS has_version,
         if(contains(event_id, '~'), regexp_replace(event_id, {literal(CONTENT_SUFFIX)}, ''), event_id) AS sent_id,
         (hash({_CONTENT}) >> 33 << 1 | has_version::UBIGINT) AS content,
         hash(flag_key, unit_id, kind, if(event_id IS NULL, event, sent_id), event_id IS NULL) >> 1 << 1
             | (event_id IS NULL AND NOT has_version)::UBIGINT AS subject,
         -- A version of a relayed row may name another unit than the row did before.
-        if(flag_key IS NULL AND event_id IS NOT NULL, hash(kind, event, sent_id) >> 1 << 1 | (NOT has_version)::UBIGINT, 0)
-            AS row_subject
+        flag_key IS NULL AND event_id IS NOT NULL AS may_be_row,
+        if(may_be_row, hash(kind, event, sent_id) >> 1 << 1 | (NOT has_version)::UBIGINT, 0) AS row_subject
     FROM records
 """  # noqa: S608 - our own names
 

@@ -113,7 +113,7 @@ class TableExport:
         ]
 
     def record(self, **state: object) -> None:
-        """Record this export in the lake, with further fields of `TablesExport`. A lake that is read-only is no error."""
+        """Record this export in the lake, with further fields of `TablesExport`. A read-only lake is no error."""
         record = TablesExport(self.destination.place.place, self.destination.format, self.clock.now())
         try:
             record_export(self.lake, msgspec.structs.replace(record, **state))

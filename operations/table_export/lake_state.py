@@ -1,4 +1,4 @@
-"""What an export needs to know of a lake besides its rows. Read it before the rows, so that it errs on the safe side."""
+"""What an export needs to know of a lake besides its rows. Read it before the rows, so that it claims no more."""
 
 from dataclasses import dataclass
 from typing import Self

@@ -38,7 +38,7 @@ def _samples(process: ExportProcess) -> Iterator[PrometheusSample]:
 
 
 def _why_not_live(process: ExportProcess) -> list[str]:
-    """Return why a restart may help. An outage of the storage is no such reason, and child processes have own limits."""
+    """Return why a restart may help. An outage of the storage is no reason, and child processes have own limits."""
     now = process.clock.mono()
     reasons = []
     if now - process.polled_at > _MAX_POLL_PAUSE:

@@ -90,7 +90,7 @@ class ExportProcess:
         """When the present round of events last made progress; None between rounds."""
 
     def run(self, stop: threading.Event) -> None:
-        """Export until `stop` is set. Waits for a lake that is missing. Raises SettingsError for a wrong destination."""
+        """Export until `stop` is set. Waits for a missing lake. Raises SettingsError for a wrong destination."""
         if not self._await_lake(stop):
             return
         self._poll()

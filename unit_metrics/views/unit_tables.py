@@ -3,7 +3,7 @@
 Unlike the view `comparison_…`, their columns do not depend on a flag file.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -29,19 +29,17 @@ VALUE_COLUMNS: Final = (
     {"metric": pa.string()} | _ENTRY | dict.fromkeys(["value", "numerator", "denominator"], pa.float64())
 )
 
+LeftOut = dict[Metric | RatioMetric, Sequence[TimeSpan]]
+"""For each metric, the entry times of the units that its figure leaves out. These units get the weight 0."""
+
 
 def unit_rows(units: UnitSet, listed_attributes: Sequence[str] | None) -> Iterator[pa.Table]:
     """Yield the `UNIT_COLUMNS` of one variation's units, a block at a time. None keeps all attributes."""
     return units.entries.map_blocks(_UnitRows(units.variation, listed_attributes))
 
 
-def value_rows(
-    population: ExperimentPopulation, candidate: str, left_out: Mapping[Metric | RatioMetric, Sequence[TimeSpan]]
-) -> Iterator[pa.Table]:
-    """Yield the `VALUE_COLUMNS` of a candidate and control, for the metrics in `left_out`.
-
-    A metric's figure leaves out the units that entered in its spans, so these units get the weight 0.
-    """
+def value_rows(population: ExperimentPopulation, candidate: str, left_out: LeftOut) -> Iterator[pa.Table]:
+    """Yield the `VALUE_COLUMNS` of a candidate and control, for the metrics in `left_out`."""
     for unit in dict.fromkeys(metric.unit for metric in left_out):
         cohort = population.cohort(candidate, PHASE_SCOPE, unit)
         metrics = [

@@ -1,4 +1,4 @@
-"""`evidence export tables` as users run it: its output, its refusals, its process, and what other commands say of it."""
+"""`evidence export tables`: its output, its refusals, its process, and what other commands say of it."""
 
 import json
 import shlex

@@ -68,7 +68,7 @@ class History:
             self.play.send("outcomes", self.chance.choice([day, self.play.now]), unit, variation, **fields | changes)
 
     def changed_rows(self):
-        """A database row is inserted, moves to another unit, or is deleted."""
+        """Insert database rows, move them to other units, and delete them."""
         for _ in range(3):
             markers = {VERSION_MARKER: round(self.play.now * DAY), SEQUENCE_MARKER: len(self.play.lab.logs["outcomes"])}
             markers |= self.chance.choice([{}, {}, {DELETED_MARKER: True}])

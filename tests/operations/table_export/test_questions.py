@@ -52,6 +52,8 @@ def publish_with_client(lab):
 
 
 class StoppedClock(Clock):
+    """Stands at `NOW`."""
+
     def now(self):
         return to_microseconds(NOW)
 

@@ -316,7 +316,7 @@ def test_expired_days_disappear_and_a_table_without_rows_keeps_its_columns(expor
     expire(exported.play, events=2 * DAY, facts=2 * DAY)
     exported.run()
     assert exported.files_with("ada_77") == []
-    assert not (exported.folder / hour_of(0.1)).parent.exists()
+    assert not any((exported.folder / hour_of(0.1)).parent.iterdir())
 
     exported.play.now += 9
     expire(exported.play, events=2 * DAY, facts=2 * DAY)
