@@ -88,7 +88,7 @@ def _read_lake(flag: str, experiment: str | None, max_age: Duration) -> "Observe
     now = to_datetime(Clock().now())
     stored = None
     if not local.newer:
-        stored = find_comparison(settings.lake, flag, now, "any age", experiment)
+        stored = find_comparison(settings.lake, flag, now, "inspect", experiment)
     age = to_microseconds(now) - to_microseconds(stored.release.as_of) if stored else 0
 
     if stored and max_age and age <= max_age:

@@ -64,7 +64,7 @@ def stored_readout(
     from readout.decide.readout import readout
     from readout.observe.refresh import refresh_present
 
-    comparison = find_comparison(settings.lake, flag_key, now, "shows" if may_be_outdated else "decides", experiment)
+    comparison = find_comparison(settings.lake, flag_key, now, "show" if may_be_outdated else "decide", experiment)
     return readout(refresh_present(settings.lake, comparison, now)) if comparison else None
 
 

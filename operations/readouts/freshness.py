@@ -24,8 +24,40 @@ MAX_CPU_SHARE: Final = 0.1
 MAX_QUICK_COST: Final = 30 * SECOND
 """Slower readouts take turns in a lane of their own, so that no quick readout waits for them."""
 
-Reader = Literal["stores", "decides", "shows", "any age"]
-"""What the caller of `decide` does with a readout. The command `readout --max-age` applies its own limit of age."""
+Purpose = Literal["store", "decide", "show", "inspect"]
+"""What the caller of `choose_refresh` does with a readout. `readout --max-age` inspects, with its own limit of age."""
+
+
+@dataclass(frozen=True, slots=True)
+class ComparedRoutes:
+    """An experiment and its routes. A comparison of other routes is never shown."""
+
+    experiment_key: str | None = None
+    control: str | None = None
+    routes: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class ComparisonBasis:
+    """What gives a comparison its meaning. With another basis it is *outdated*: it is shown, but decides nothing."""
+
+    contract_version: str = ""
+    state: str | None = None
+    is_decision_due: bool = False
+    gap_count: int = 0
+    deleted_at: Instant = 0
+    """When rows were last deleted on purpose."""
+
+
+@dataclass(frozen=True, slots=True)
+class FlagPresent:
+    """What a readout shows besides its comparison. The fields are only compared, to notice a change."""
+
+    signals: frozenset[object] = frozenset()
+    gate_count: int = 0
+    plan: object = None
+    guard_problem: str | None = None
+    is_guarded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,13 +65,10 @@ class ReadoutInputs:
     """What a flag's readout sees at a time. Read it before the readout, so that no change in between is missed."""
 
     at: Instant
-    test: tuple[object, ...] = ()
-    """The experiment and its routes. A comparison of another test is never shown."""
-    basis: tuple[object, ...] = ()
-    """What gives a comparison its meaning. With another basis it is *outdated*: it is shown, but decides nothing."""
-    deleted_at: Instant = 0
-    present: object = None
-    """Changes with the flag's signals, rollbacks, steps or gates, or the pipeline's health."""
+    test: ComparedRoutes = field(default_factory=ComparedRoutes)
+    basis: ComparisonBasis = field(default_factory=ComparisonBasis)
+    present: FlagPresent | None = None
+    """None in the inputs of a stored comparison."""
     records: Mapping[str, int] = field(default_factory=dict)
     """Approximate record counts."""
     fingerprint: object = None
@@ -54,41 +83,42 @@ class ReadoutInputs:
     def of(cls, contract: Contract, manifests: Sequence[Manifest], now: Instant, stored: Self | None) -> Self:
         """Return the test and the basis. Each stage and exclusion of a plan makes a new version of `contract`."""
         routes = {name: route.parts for name, route in contract.variations.items()}
-        test = (contract.experiment_key, contract.control, routes)
+        test = ComparedRoutes(contract.experiment_key, contract.control, routes)
         is_decision_due = contract.decision_time is not None and contract.decision_time <= now
         gap_count = sum(len(manifest.gaps) for manifest in manifests)
-        deleted_at = last_deletion(manifests)
-        basis = (contract.version, contract.state_at(now), is_decision_due, gap_count, deleted_at)
-        return cls(now, test, basis, deleted_at, stored=stored)
+        basis = ComparisonBasis(
+            contract.version, contract.state_at(now), is_decision_due, gap_count, last_deletion(manifests)
+        )
+        return cls(now, test, basis, stored=stored)
 
     @property
-    def state(self) -> object:
+    def state(self) -> tuple[ComparisonBasis, FlagPresent | None]:
         """All that a page must show at once."""
         return self.basis, self.present
 
 
-def decide(
+def choose_refresh(
     seen: ReadoutInputs | None,
     current: ReadoutInputs,
-    reader: Reader = "shows",
+    purpose: Purpose = "show",
     growth: float = MAX_DATA_GROWTH,
 ) -> Literal["use", "refresh", "recompute"]:
     """Return whether to use the readout that has `seen` some inputs, refresh the stored comparison, or recompute.
 
-    The responder, which `stores`, replaces an outdated comparison at once. For new data, it first pauses for ten times
-    the cost. A reader that `decides` takes a comparison until its replacement is an hour overdue: for 2 hours and
-    2 minutes, if it took 2 minutes. A reader that only `shows` also takes an outdated comparison.
+    To `store`, as the responder does, an outdated comparison is replaced at once. For new data, there is first a pause
+    of ten times its cost. To `decide`, a comparison is used until its replacement is an hour overdue: for 2 hours and
+    2 minutes, if it took 2 minutes. To `show`, an outdated comparison is used too.
     """
     is_usable = False
     if stored := current.stored:
         age = current.at - stored.at
         pause = round(stored.cost / MAX_CPU_SHARE)
         is_outdated = stored.basis != current.basis
-        if reader == "stores" and (is_outdated or (age >= pause and _has_new_data(stored, current, MAX_DATA_GROWTH))):
+        if purpose == "store" and (is_outdated or (age >= pause and _has_new_data(stored, current, MAX_DATA_GROWTH))):
             return "recompute"
 
-        is_recent = reader == "any age" or age <= max(MAX_AGE, pause) + stored.duration + MAX_AGE
-        is_usable = is_recent and stored.test == current.test and (reader == "shows" or not is_outdated)
+        is_recent = purpose == "inspect" or age <= max(MAX_AGE, pause) + stored.duration + MAX_AGE
+        is_usable = is_recent and stored.test == current.test and (purpose == "show" or not is_outdated)
 
     if seen and not _has_changed(seen, current, growth):
         return "use"

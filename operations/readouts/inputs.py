@@ -7,7 +7,7 @@ from typing import Final
 
 from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract
-from operations.readouts.freshness import ReadoutInputs
+from operations.readouts.freshness import FlagPresent, ReadoutInputs
 from operations.readouts.stored import read_stored
 from readout.observe.release.checks import check_name
 from readout.observe.release.gate_results import gate_directory
@@ -64,12 +64,12 @@ class ReadoutInputsReader:
             flag = contract.flag_key
             gate_count = sum(name.startswith(gate_directory(flag)) for name in gate_results)
             guard = health.guard_of(flag)
-            present = (
-                frozenset(signals[flag]),
-                gate_count if contract.offline_gate else 0,
-                plans.get(flag),
-                guard.problem and guard.problem.title,
-                guard.is_active,
+            present = FlagPresent(
+                signals=frozenset(signals[flag]),
+                gate_count=gate_count if contract.offline_gate else 0,
+                plan=plans.get(flag),
+                guard_problem=guard.problem.title if guard.problem else None,
+                is_guarded=guard.is_active,
             )
             stored = read_stored(self._storage, flag)
             inputs[flag] = replace(

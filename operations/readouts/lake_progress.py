@@ -23,20 +23,20 @@ class LakeProgress:
         self._topics = topics
         self._storage = storage
         self._marks: dict[int, _Offsets] = {}
-        self._next_look_at = 0
+        self._next_poll_at = 0
         self._failures = Failures()
         self.read_through = 0
         """A time before which all published records are in the lake; 0 if none is known yet."""
 
     def has_reached(self, time: Instant, now: Instant) -> bool:
         """Return whether the lake has all records that were published before a time. Call it until it has."""
-        if self.read_through < time and now >= self._next_look_at:
-            self._next_look_at = now + min((now - time) // 10, MINUTE)  # workers may be down for days
+        if self.read_through < time and now >= self._next_poll_at:
+            self._next_poll_at = now + min((now - time) // 10, MINUTE)  # workers may be down for days
             with self._failures.attempt("read the offsets of the topics and the lake"):
-                self._look(now)
+                self._poll(now)
         return self.read_through >= time
 
-    def _look(self, now: Instant) -> None:
+    def _poll(self, now: Instant) -> None:
         """Note the end offsets of the topics as a mark, and find the newest mark that the lake has passed."""
         spans = {(topic, number): span for topic in self._topics for number, span in self._reader.spans(topic).items()}
         self._marks[now] = {partition: span.end for partition, span in spans.items() if span.first < span.end}

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from contracts.times import to_microseconds
-from operations.readouts.freshness import Reader, ReadoutInputs, decide
+from operations.readouts.freshness import Purpose, ReadoutInputs, choose_refresh
 from operations.readouts.stored import read_stored
 from readout.observe.refresh import ObservedComparison
 from sinks.committing.contract_store import stored_contracts
@@ -16,14 +16,14 @@ from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import list_snapshot
 from sinks.storage import location_of, open_storage
 from unit_metrics.history.selection import count_experiment_rows
-from unit_metrics.tasks.reader import LakePart
+from unit_metrics.tasks.purpose import LakePart
 
 MAX_QUICK_ROWS: Final = 1_500_000
 """A readout of this many rows takes about five seconds."""
 
 
 def find_comparison(
-    lake: str, flag_key: str, now: datetime, reader: Reader = "decides", experiment: str | None = None
+    lake: str, flag_key: str, now: datetime, purpose: Purpose = "decide", experiment: str | None = None
 ) -> ObservedComparison | None:
     """Return the stored comparison of the flag's newest experiment; None if the caller must compute a readout.
 
@@ -41,7 +41,7 @@ def find_comparison(
 
     current = ReadoutInputs.of(contracts[-1], manifests, to_microseconds(now), stored.inputs)
     is_outdated = current.basis != stored.inputs.basis
-    if decide(None, current, reader) == "recompute":
+    if choose_refresh(None, current, purpose) == "recompute":
         return None
     if is_outdated and not running_responders(read_presences(storage), now):
         return None

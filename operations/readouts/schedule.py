@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract
 from operations.readouts.compute import ComputedReadout
-from operations.readouts.freshness import MAX_CPU_SHARE, MAX_DATA_GROWTH, MAX_QUICK_COST, ReadoutInputs, decide
+from operations.readouts.freshness import MAX_CPU_SHARE, MAX_DATA_GROWTH, MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readouts.inputs import ReadoutInputsReader
 from operations.readouts.lake_progress import LakeProgress
 from operations.readouts.stored import MIN_STORED_COST, StoredComparison, stored_name, write_stored
@@ -94,8 +94,8 @@ class _Lane:
     in_round: set[str] = field(default_factory=set)
     next_round_at: Instant = 0
 
-    def next_flag(self, now: Instant, rests_until: Mapping[str, Instant]) -> str | None:
-        ready = [flag_key for flag_key in self.due if rests_until.get(flag_key, 0) <= now]
+    def next_flag(self, now: Instant, cooldown_until: Mapping[str, Instant]) -> str | None:
+        ready = [flag_key for flag_key in self.due if cooldown_until.get(flag_key, 0) <= now]
         if self.in_round.isdisjoint(ready) and now >= self.next_round_at:
             self.in_round = {*ready}
             self.next_round_at = now
@@ -103,7 +103,7 @@ class _Lane:
 
 
 class ReadoutSchedule:
-    """Computes each readout when `decide` says so. An approved stage does not wait for a round.
+    """Computes each readout when `choose_refresh` says so. An approved stage does not wait for a round.
 
     Three lanes work side by side: quick comparisons, slow comparisons, and refreshes of stored comparisons.
     One thread calls `step`, which waits for no readout. Any thread may read `newest` and `failing`.
@@ -136,9 +136,9 @@ class ReadoutSchedule:
         self._refreshing = _Lane(refresh)
         self._estimates: dict[str, Duration] = {}
         self._costs: dict[str, Duration] = {}
-        self._rests_until: dict[str, Instant] = {}
+        self._cooldown_until: dict[str, Instant] = {}
         self._reads = SharedReads()
-        self._next_look_at = 0
+        self._next_poll_at = 0
         self._is_guarded: dict[str, bool] = {}
         self._unguarded_at: dict[str, Instant] = {}
 
@@ -149,8 +149,8 @@ class ReadoutSchedule:
     def step(self, demands: Mapping[str, ReadoutDemand], clock: Callable[[], Instant]) -> None:
         """Start the readout that is needed most in each free lane, and keep the readouts that have ended."""
         self._follow_flags(demands, clock())
-        if clock() >= self._next_look_at:
-            self._next_look_at = clock() + (self._interval or MINUTE)
+        if clock() >= self._next_poll_at:
+            self._next_poll_at = clock() + (self._interval or MINUTE)
             self._reads = SharedReads()
             self._reads.run(partial(self._find_due, demands, clock()))
 
@@ -158,7 +158,7 @@ class ReadoutSchedule:
         for lane in (self._quick, self._slow, self._refreshing):
             if lane.job is None:
                 first_urgent = next((flag_key for flag_key in urgent if self._lane_of(flag_key) is lane), None)
-                flag_key = first_urgent or lane.next_flag(clock(), self._rests_until)
+                flag_key = first_urgent or lane.next_flag(clock(), self._cooldown_until)
                 if flag_key and flag_key in demands:
                     self._begin(lane, demands[flag_key], clock())
             if (job := lane.job) and job.computed.done():
@@ -175,7 +175,7 @@ class ReadoutSchedule:
             self._unguarded_at[flag_key] = now
             self.newest.pop(flag_key, None)
         if unguarded or is_guarded.keys() != self._is_guarded.keys():
-            self._next_look_at = self._quick.next_round_at = now
+            self._next_poll_at = self._quick.next_round_at = now
         self._is_guarded = is_guarded
 
     def _find_due(self, demands: Mapping[str, ReadoutDemand], now: Instant) -> None:
@@ -187,9 +187,9 @@ class ReadoutSchedule:
         refreshable = []
         for flag_key, demand in demands.items():
             seen = self.newest[flag_key].inputs if flag_key in self.newest else None
-            if decide(seen, inputs[flag_key], "stores", demand.growth) == "recompute":
+            if choose_refresh(seen, inputs[flag_key], "store", demand.growth) == "recompute":
                 outdated.append(flag_key)
-            if decide(seen, inputs[flag_key], "shows", demand.growth) == "refresh":
+            if choose_refresh(seen, inputs[flag_key], "show", demand.growth) == "refresh":
                 refreshable.append(flag_key)
         due = self._flags_in_use(outdated, demands, now)
 
@@ -255,13 +255,13 @@ class ReadoutSchedule:
         cost = duration if self._uses_cluster else cpu
         if result is None:
             self._costs[flag_key] = max(cost, self._costs[flag_key])
-            self._rests_until[flag_key] = now + (self._interval or max(MINUTE, pause))
+            self._cooldown_until[flag_key] = now + (self._interval or max(MINUTE, pause))
             self.failing |= {flag_key}
             self.newest.pop(flag_key, None)
             return
 
         self._costs[flag_key] = cost
-        self._rests_until[flag_key] = now + duration // 10  # leaves the lane free for a step that awaits the lake
+        self._cooldown_until[flag_key] = now + duration // 10  # leaves the lane free for a step that awaits the lake
         self.failing -= {flag_key}
         stored = self._store(flag_key, replace(job.inputs, cost=cost, duration=duration), observed)
         lane.next_round_at += 0 if stored else pause  # a stored comparison has its own pause

@@ -56,7 +56,7 @@ def write_stored(storage: Storage, flag_key: str, comparison: StoredComparison) 
     """
 
     def predates_deletion() -> bool:
-        return last_deletion(newest_manifests(storage)) != comparison.inputs.deleted_at
+        return last_deletion(newest_manifests(storage)) != comparison.inputs.basis.deleted_at
 
     existing = read_stored(storage, flag_key)
     if predates_deletion() or (existing and existing.inputs.at > comparison.inputs.at):

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 from contracts.errors import SettingsError
 from contracts.times import to_microseconds
 from operations.readouts.fingerprint import read_fingerprint
-from operations.readouts.freshness import ReadoutInputs, decide
+from operations.readouts.freshness import ReadoutInputs, choose_refresh
 from operations.results.exported_calls import ExportedCalls, update_calls
 from operations.results.tables import metrics_table, segments_table
 from readout.decide.readout import readout
@@ -115,7 +115,7 @@ class FlagExport:
         at = to_microseconds(now)
         inputs = ReadoutInputs(at, fingerprint=read_fingerprint(self.lake, self.flag_key, at))
         existing = self._list_files()
-        is_lake_unchanged = decide(self._seen, inputs) == "use"
+        is_lake_unchanged = choose_refresh(self._seen, inputs) == "use"
         if self._last and is_lake_unchanged and existing == self._last.names:
             return self._describe(self._last, written=[])
 

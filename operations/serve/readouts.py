@@ -12,7 +12,7 @@ from typing import Any, Final
 from contracts.durations import SECOND
 from contracts.errors import ReadoutAborted
 from operations.readouts.fingerprint import read_fingerprint
-from operations.readouts.freshness import MAX_QUICK_COST, ReadoutInputs, decide
+from operations.readouts.freshness import MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.cache import CachedResult
 from operations.serve.content import RenderedReadout, SiteCatalog, render_readout
@@ -65,7 +65,7 @@ class CachedReadout(CachedResult[RenderedReadout]):
         comparison, which only the responder replaces.
         """
         awaits_units = self.value is not None and self.value.awaits_units and not (self.error or self.value.compared_at)
-        return awaits_units and inputs is not None and decide(self._seen, inputs) != "use"
+        return awaits_units and inputs is not None and choose_refresh(self._seen, inputs) != "use"
 
     def is_stale(self, fresh_s: float) -> bool:
         """Return whether the pause since the last refresh has passed. It is longer after a slow one, failed or not."""
@@ -78,14 +78,14 @@ class CachedReadout(CachedResult[RenderedReadout]):
         if self.is_overtaken(inputs):
             return True
         lacks_result = self.error is not None or self.value is None
-        may_have_changed = inputs is None or decide(self._seen, inputs) != "use"
+        may_have_changed = inputs is None or choose_refresh(self._seen, inputs) != "use"
         return (lacks_result or may_have_changed) and self.is_stale(fresh_s)
 
     def is_slow(self, inputs: ReadoutInputs | None) -> bool:
         """Return whether the next computation will be slow: by the last of its kind, or else by an estimate."""
         cost = self.duration_s * SECOND
         has_compared = self.value is not None and self.value.compared_at is None
-        if inputs and not has_compared and decide(None, inputs) == "recompute":
+        if inputs and not has_compared and choose_refresh(None, inputs) == "recompute":
             cost = max(cost, inputs.cost)
         return cost > MAX_QUICK_COST
 
@@ -94,7 +94,7 @@ class CachedReadout(CachedResult[RenderedReadout]):
         now = Clock().now()
         fingerprint = read_fingerprint(self._lake, self.flag_key, now)
         current = replace(self.inputs or ReadoutInputs(now), at=now, fingerprint=fingerprint)
-        if self.value and self._seen and decide(self._seen, current) == "use":
+        if self.value and self._seen and choose_refresh(self._seen, current) == "use":
             self._seen = replace(current, at=self._seen.at)  # it ages from its computation, not from this check
             return self.value
 

@@ -117,7 +117,8 @@ class DeltaFiles:
             for name, key, _ in _listed_files(log)
             if (key or name) in replaced
         ]
-        if actions := [*added, *removals]:
+        actions: list[AddAction | RemoveAction] = [*added, *removals]
+        if actions:
             once = CommitProperties(max_commit_retries=0)
             log.create_write_transaction(actions, "append", self._schema, self._partition_by, commit_properties=once)
 
@@ -133,8 +134,13 @@ class DeltaFiles:
         """Return the newest version of the log. Create the log if there is none."""
         if not DeltaTable.is_deltatable(self._location, STORAGE_OPTIONS):
             with suppress(DeltaError):  # another export was faster
-                options = {"configuration": _PROPERTIES, "storage_options": STORAGE_OPTIONS}
-                return DeltaTable.create(self._location, self._schema, partition_by=self._partition_by, **options)
+                return DeltaTable.create(
+                    self._location,
+                    self._schema,
+                    partition_by=self._partition_by,
+                    configuration=_PROPERTIES,
+                    storage_options=STORAGE_OPTIONS,
+                )
         return DeltaTable(self._location, storage_options=STORAGE_OPTIONS)
 
     def _path(self, name: str) -> str:

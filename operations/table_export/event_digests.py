@@ -107,4 +107,4 @@ def _describe_links(entries: Entries, files: Integers) -> npt.NDArray[np.void]:
     links["has_version"] = np.maximum.reduceat(entries["content"] & HAS_VERSION, starts)[group]
 
     spans_hours = np.minimum.reduceat(entries["hour"], starts) < np.maximum.reduceat(entries["hour"], starts)
-    return links[spans_hours[group] | links["has_version"]]
+    return np.compress(spans_hours[group] | links["has_version"], links)

@@ -159,7 +159,9 @@ class EventIndex:
             except DamagedFile as error:
                 indexed.damaged.append((file, error))
 
-        decided = self._read_decided(snapshot, indexed.files) if snapshot.segments else None
+        if not snapshot.segments:
+            return indexed
+        decided = self._read_decided(snapshot, indexed.files)
         for segment in report_each(
             snapshot.segments, len(snapshot.segments), progress, "Reading the IDs of open events"
         ):

@@ -11,7 +11,7 @@ import msgspec
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract
 from operations.readouts.fingerprint import fingerprint_of, records_fingerprint
-from operations.readouts.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, decide
+from operations.readouts.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readouts.inputs import COST_PER_ROW
 from operations.table_export.digests import digest_of
 from sinks.snapshot import LakeSnapshot
@@ -103,7 +103,10 @@ class Experiment:
         if exported.inputs.cost <= MAX_QUICK_COST or exported.is_removed != self.is_removed:
             return False
         pages_are_newer = self.inputs.stored is not None and self.inputs.stored.at > exported.inputs.at
-        return not pages_are_newer and decide(None, replace(self.inputs, stored=exported.inputs), "stores") == "refresh"
+        return (
+            not pages_are_newer
+            and choose_refresh(None, replace(self.inputs, stored=exported.inputs), "store") == "refresh"
+        )
 
 
 def _experiment_keys(versions: Sequence[Contract]) -> list[str]:

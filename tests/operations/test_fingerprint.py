@@ -6,7 +6,7 @@ from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from contracts.times import to_datetime
 from operations.readouts.fingerprint import read_fingerprint
-from operations.readouts.freshness import ReadoutInputs, decide
+from operations.readouts.freshness import ReadoutInputs, choose_refresh
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
@@ -39,7 +39,7 @@ class Scene:
     def has_changed(self, now=NOON):
         current = ReadoutInputs(now, fingerprint=read_fingerprint(str(self.storage.root), "route", now))
         used, self.used = self.used, current
-        return decide(used, current) != "use"
+        return choose_refresh(used, current) != "use"
 
 
 @pytest.fixture

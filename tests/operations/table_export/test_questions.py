@@ -77,15 +77,15 @@ def test_the_ten_questions(tmp_path, monkeypatch):
                 at_the_time = query.replace("current_date", f"DATE '{NOW.date()}'").replace(
                     "now()", f"TIMESTAMPTZ '{NOW}'"
                 )
-                yield (
-                    connection.sql(at_the_time)
-                    .order("ALL")
-                    .to_arrow_table()
-                    .to_pandas()
-                    .round(6)
-                    .astype(str)
-                    .values.tolist()
+                answer = connection.sql(at_the_time)
+                rounded = (
+                    f'round("{name}", 6)' if kind == "DOUBLE" else f'"{name}"'
+                    for name, kind in zip(answer.columns, answer.types, strict=True)
                 )
+                yield [
+                    [*row]
+                    for row in answer.select(", ".join(f"{column}::TEXT" for column in rounded)).order("ALL").fetchall()
+                ]
 
     users, conversion, finished, trend, spend, p95, fallbacks, one_user, by_tier, running = answers()
     assert users == [["v1", "21"], ["v2", "20"]]

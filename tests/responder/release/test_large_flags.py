@@ -52,8 +52,8 @@ class LargeRehearsal(Rehearsal):
     def stored(self, **options):
         return stored_readout(self.settings, self.flag.key, to_datetime(self.now), **options)
 
-    def has_stored(self, reader="decides"):
-        return bool(find_comparison(self.settings.lake, self.flag.key, to_datetime(self.now), reader))
+    def has_stored(self, purpose="decide"):
+        return bool(find_comparison(self.settings.lake, self.flag.key, to_datetime(self.now), purpose))
 
     def respond(self, rounds=3):
         super().respond(rounds)
@@ -183,7 +183,7 @@ def test_an_outdated_comparison_is_shown_but_decides_nothing(release, change):
     assert "so they decide nothing" in page(shown)
 
     release.now += 30 * MINUTE  # the responder is gone, so nobody would replace the comparison
-    assert not release.has_stored("shows")
+    assert not release.has_stored("show")
     release.respond(1)
     assert release.stored().next_step == "start_test"
 
@@ -260,7 +260,7 @@ def test_it_is_used_until_the_next_comparison_is_an_hour_overdue(release):
     release.now += 2 * HOUR
     assert release.has_stored()
     release.now += 1
-    assert (release.has_stored(), release.has_stored("any age")) == (False, True)
+    assert (release.has_stored(), release.has_stored("inspect")) == (False, True)
 
 
 def test_a_file_that_is_damaged_or_from_other_code_is_ignored_and_replaced(release):
