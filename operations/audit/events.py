@@ -40,3 +40,8 @@ class AuditedEvent:
     settings: str | None = None
     user_request_id: str | None = None
     headers: Headers = ()
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """Equal for duplicates in a window: they have the same ID or, without IDs, equal bytes and times."""
+        return self.topic, self.event_id or (self.value, self.event_time)

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from contracts.durations import Duration, Instant
 from contracts.flags import Contract
+from operations.audit.corrections import counted_outcomes
 from operations.audit.events import AuditedEvent
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.rows import TableRow, fact_row, joined_row, unjoined_row
@@ -307,20 +308,20 @@ class UnitJoin:
     def _add_fact(self, window: AuditedWindow, events: Sequence[AuditedEvent], close: FlagClose) -> None:
         """Add the fact of a closed window, and a row for each of its events.
 
-        Only the first of several duplicates counts. Duplicates have the same ID or, without IDs, equal bytes and times.
+        Only the first of several duplicates joins. But the metrics read a duplicate that has a higher version.
         """
         seen: set[tuple[object, ...]] = set()
         counted = []
         for event in events:
-            identity = (event.topic, event.event_id or (event.value, event.event_time))
-            if identity in seen:
+            if event.identity in seen:
                 self._add_unjoined("duplicate", event)
             else:
-                seen.add(identity)
+                seen.add(event.identity)
                 counted.append(event)
         crosses = any(other is not window for other in self._overlapping_windows(window.start, window.end))
         opener = next(event for event in counted if event.kind == "exposure")
-        fact = fact_row(counted, self._contracts[opener.contract_version], crosses=crosses)
+        measured = counted_outcomes([event for event in events if event.kind == "outcome"])
+        fact = fact_row(counted, measured, self._contracts[opener.contract_version], crosses=crosses)
         self.rows.facts.append(fact | {"partition": self._partition, "checkpoint": close.checkpoint})
         for event in counted:
             self.rows.events.append(joined_row(event, opener, self._partition, self._contracts[event.contract_version]))

@@ -5,7 +5,7 @@ If a stored value is what that version computed, the audit's expected value is c
 
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from itertools import chain
 from typing import Any
@@ -16,7 +16,7 @@ from contracts.metrics.request_fields import CALL_FIELDS
 from contracts.wire.spellings import call_field, canonical_field
 from operations.audit.events import AuditedEvent
 from operations.audit.packed_rows import RowList
-from operations.audit.rows import ROUNDING, TableRow, aggregate, fact_key, fact_metrics, position
+from operations.audit.rows import ROUNDING, TableRow, aggregate, are_equal_metrics, fact_key, fact_metrics, position
 
 
 def allow_drift(
@@ -69,8 +69,30 @@ def allow_metrics(
         stored_values = stored_metrics.get(fact_key(fact))
         if stored_values is None or stored_values == fact["metrics"]:
             continue
+
+        # Releases up to 0.12.0 ignored versions, and measured the joined outcomes.
+        contract = contracts[fact["contract_version"]]
+        legacy = fact | {"metrics": fact_metrics(*_joined_events(fact, events, _as_event), contract)}
         for allow in _allow_exact_names, _allow_order, _allow_steps, _allow_shares:
-            allow(fact, events, stored_values, contracts[fact["contract_version"]])
+            allow(legacy, events, stored_values, contract)
+        if are_equal_metrics(stored_values, legacy["metrics"]):
+            fact["metrics"] = legacy["metrics"]
+
+
+def _joined_events(
+    fact: TableRow, events: RowList, convert: Callable[[TableRow], AuditedEvent]
+) -> tuple[list[AuditedEvent], list[AuditedEvent]]:
+    """Return a fact's exposures, and its outcomes that name its variation."""
+    window = (fact["variation"], fact["window_start"])
+    rows = [row for row in events if (row["fact_variation"], row["window_start"]) == window]
+    exposures = [convert(row) for row in rows if row["kind"] == "exposure"]
+    outcomes = [convert(row) for row in rows if row["kind"] == "outcome" and not row["mismatched"]]
+    return exposures, outcomes
+
+
+def _as_event(row: TableRow) -> AuditedEvent:
+    columns = {field.name: row[field.name] for field in fields(AuditedEvent) if field.name in row}
+    return AuditedEvent(**columns, value=b"")
 
 
 def _allow_order(fact: TableRow, events: RowList, stored_values: Mapping[str, float], contract: Contract) -> None:
@@ -173,15 +195,8 @@ def _allow_exact_names(fact: TableRow, events: RowList, stored_values: Mapping[s
 
     Those releases read another spelling of a call field, such as `latency_ms`, as a custom field.
     """
-    window = (fact["variation"], fact["window_start"])
-    rows = [row for row in events if (row["fact_variation"], row["window_start"]) == window]
-    exposure_rows = [row for row in rows if row["kind"] == "exposure"]
-    matched_outcome_rows = [row for row in rows if row["kind"] == "outcome" and not row["mismatched"]]
-    exposures = [*map(_with_custom_names, exposure_rows)]
-    outcomes = [*map(_with_custom_names, matched_outcome_rows)]
-
     contract = replace(contract, fact_metrics=tuple(map(_reading_custom_names, contract.fact_metrics)))
-    legacy_values = fact_metrics(exposures, outcomes, contract)
+    legacy_values = fact_metrics(*_joined_events(fact, events, _with_custom_names), contract)
     for name in [*fact["metrics"]]:
         stored_value = stored_values.get(name)
         if stored_value is None and name not in legacy_values:
@@ -196,9 +211,7 @@ def _as_custom(name: str) -> str:
 
 
 def _with_custom_names(row: TableRow) -> AuditedEvent:
-    columns = {field.name: row[field.name] for field in fields(AuditedEvent) if field.name in row}
-    values = {_as_custom(name): number for name, number in row["values"].items()}
-    return AuditedEvent(**columns | {"values": values}, value=b"")
+    return _as_event(row | {"values": {_as_custom(name): number for name, number in row["values"].items()}})
 
 
 def _reading_custom_names(metric: Metric) -> Metric:

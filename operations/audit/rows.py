@@ -1,6 +1,7 @@
 """The rows of the lake's tables that events become, in plain Python."""
 
-from collections.abc import Sequence
+import math
+from collections.abc import Mapping, Sequence
 from operator import attrgetter, itemgetter
 from sys import intern
 from typing import Any, Final, assert_never
@@ -26,6 +27,13 @@ fact_key: Final = itemgetter("flag_key", "unit_id", "variation", "window_start")
 def position(row: TableRow) -> tuple[str, int]:
     """Return the topic and offset of an event's row."""
     return intern(row["topic"]), row["offset"]
+
+
+def are_equal_metrics(stored: Mapping[str, float], expected: Mapping[str, float]) -> bool:
+    """Return whether the metrics of two facts differ by no more than rounding errors."""
+    return stored.keys() == expected.keys() and all(
+        math.isclose(stored[name], expected[name], rel_tol=ROUNDING, abs_tol=ROUNDING) for name in stored
+    )
 
 
 _COPIED_COLUMNS: Final = (
@@ -64,11 +72,13 @@ def unjoined_row(event: AuditedEvent, reason: str, partition: int, contract: Con
     }
 
 
-def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bool) -> TableRow:
+def fact_row(
+    counted: Sequence[AuditedEvent], measured: Sequence[AuditedEvent], contract: Contract, *, crosses: bool
+) -> TableRow:
     """Return the row of the table facts for a window, from the events that count in it, in order.
 
     The first exposure opened the window. It supplies the variation, route, attributes and contract version.
-    Partition and checkpoint are left out.
+    `measured` has the outcomes after corrections. Partition and checkpoint are left out.
     """
     exposures = [event for event in counted if event.kind == "exposure"]
     outcomes = [event for event in counted if event.kind == "outcome"]
@@ -105,7 +115,7 @@ def fact_row(counted: Sequence[AuditedEvent], contract: Contract, *, crosses: bo
         "outcomes": len(outcomes),
         "guardrails": len(counted) - len(exposures) - len(outcomes),
         "metrics": fact_metrics(
-            exposures, [event for event in outcomes if event.variation == opener.variation], contract
+            exposures, [event for event in measured if event.variation == opener.variation], contract
         ),
         "flags": [mark for mark, applies in marks.items() if applies],
         "clean": not any(marks.values()),

@@ -1,6 +1,5 @@
 """Compares the rows that the audit's join computes from the topics with the lake's rows, one unit at a time."""
 
-import math
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -28,7 +27,7 @@ from operations.audit.join import (
 )
 from operations.audit.packed_rows import PackedRows, RowList
 from operations.audit.report import AuditReport
-from operations.audit.rows import ROUNDING, TableRow, fact_key, position
+from operations.audit.rows import TableRow, are_equal_metrics, fact_key, position
 from operations.audit.scope import AuditScope
 from operations.audit.scratch import ScratchTables
 from sinks.committing.manifest import Close, Horizon, Manifest
@@ -343,12 +342,7 @@ def _differences(row: TableRow, expected_row: TableRow) -> Iterator[str]:
             continue
         if name == "values" and actual and "traceId" in actual:  # earlier versions read a numeric trace ID as a value
             actual = {field: value for field, value in actual.items() if field != "traceId"}
-        if name == "metrics" and actual.keys() == expected.keys():
-            is_right = all(
-                math.isclose(actual[metric], expected[metric], rel_tol=ROUNDING, abs_tol=ROUNDING) for metric in actual
-            )
-        else:
-            is_right = actual == expected
+        is_right = are_equal_metrics(actual, expected) if name == "metrics" else actual == expected
         if not is_right and not _PSEUDONYM.search(repr(actual)):
             yield f"{name} is {_abbreviate(actual)}, should be {_abbreviate(expected)}"
 

@@ -3,7 +3,8 @@
 1. `selection` finds the events that may be decided, and `parts` divides them by unit.
 2. `fates` reads their events as arrays of numbers, and applies the rules of docs/joining.md to all units at once.
    `windows` finds the fact window of each event.
-3. `facts` computes the counts, marks and metrics of each closed window.
+3. `facts` computes the counts, marks and metrics of each closed window. If a window has an outcome with a version,
+   `corrections` says which outcomes count, and its metrics are computed again.
 
 A close uses no clock and no Kafka, and reads only the files in its `CloseInput`.
 """
@@ -20,9 +21,11 @@ import pyarrow.compute as pc
 
 from contracts.records import strip_registry_framing
 from contracts.wire.columns import EVENT, TIMESTAMP, plain_schema
+from pipeline.join.corrections import find_counted_outcomes, has_version
 from pipeline.join.dead_letters import needs_dead_letter
 from pipeline.join.facts import FACT_EVENT_COLUMNS, OPENER_COLUMNS, FactBuilder, kept_attributes
 from pipeline.join.fates import (
+    DUPLICATE,
     FATES,
     JOINED,
     LATE,
@@ -33,12 +36,14 @@ from pipeline.join.fates import (
     decide_fates,
     read_events,
 )
+from pipeline.join.metrics import OUTCOME_COLUMNS, FactMetrics
 from pipeline.join.open_events import END_OF_TIME, CloseInput, RowIds, count_rows, pieces_at, rows_where
 from pipeline.join.parts import ClosePart, free_memory, split_into_parts
 from pipeline.join.selection import select_events
+from pipeline.join.steps import STEP_COLUMNS
 from pipeline.runtime.allocator import releasing_memory
 from sinks.committing.manifest import Horizon
-from sinks.formats.arrays import Booleans, DictionaryColumn, build_table, to_microseconds
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, build_table, to_microseconds
 from sinks.formats.positions import ORIGIN_COLUMNS, with_positions
 from sinks.formats.tables import EVENTS, UNJOINED
 
@@ -189,11 +194,13 @@ def _write_events_and_facts(
 
     # One pass over the events both writes their rows and accumulates their facts. So the facts are written last.
     joined = np.flatnonzero(fates.fate == JOINED)
+    is_versioned = np.zeros(len(fates.fate), np.bool_)
     for piece, rows in _records_at(inputs, events.row_ids[joined], _JOINED_COLUMNS, piece_bytes):
         event = joined[piece]
         fact = fact_of_window[fates.window[event]]
         is_mismatched = fates.is_mismatched[event]
         facts.add(rows, fact, events.rank[event], is_mismatched)
+        is_versioned[event] = has_version(rows)
 
         values = rows["values"].combine_chunks()
         is_result = DictionaryColumn.encode(rows["kind"]).where("exposure".__ne__)
@@ -207,8 +214,36 @@ def _write_events_and_facts(
         }
         write("events", build_table(rows, computed, EVENTS))
 
+    duplicates = np.flatnonzero(fates.fate == DUPLICATE)
+    for piece, rows in pieces_at(inputs.sources, events.row_ids[duplicates], ["values"], piece_bytes):
+        is_versioned[duplicates[piece]] = has_version(rows)
+    versioned_windows = np.unique(fates.window[is_versioned & events.kind.where("outcome".__eq__)])
+    if len(versioned_windows):
+        corrected = _measure_corrected(inputs, events, fates, versioned_windows, piece_bytes)
+        facts.replace_metrics(fact_of_window[versioned_windows], corrected)
+
     for piece, rows in pieces_at(inputs.sources, events.row_ids[opener], OPENER_COLUMNS, piece_bytes):
         write("facts", facts.rows(piece, rows, inputs.partition, inputs.checkpoint))
+
+
+def _measure_corrected(
+    inputs: CloseInput, events: JoinEvents, fates: EventFates, windows: Integers, piece_bytes: int
+) -> pa.MapArray:
+    """Return the metrics of some closing windows, given in ascending order, after their corrections."""
+    metrics = FactMetrics(events.contract.take(fates.windows.opener[windows]), fates.windows.start[windows])
+    number = np.searchsorted(windows, fates.window)
+
+    is_in_window = (fates.fate == JOINED) & np.isin(fates.window, windows)
+    exposures = np.flatnonzero(is_in_window & events.kind.where("exposure".__eq__))
+    for piece, rows in pieces_at(inputs.sources, events.row_ids[exposures], sorted(STEP_COLUMNS), piece_bytes):
+        metrics.add_exposures(rows, number[exposures[piece]])
+
+    counted = find_counted_outcomes(inputs, events, fates, windows, piece_bytes)
+    columns = [name for name in OUTCOME_COLUMNS if name != "event_time"]
+    for piece, rows in pieces_at(inputs.sources, events.row_ids[counted.event], columns, piece_bytes):
+        outcomes = rows.append_column("event_time", pa.array(counted.time[piece], TIMESTAMP))
+        metrics.add(outcomes, number[counted.event[piece]], counted.rank[piece])
+    return metrics.maps
 
 
 def _write_unjoined(inputs: CloseInput, fate: _FateCodes, write: WriteRows, piece_bytes: int) -> Booleans:

@@ -17,15 +17,14 @@ import pyarrow.compute as pc
 
 from contracts.dead_letters import REPLAYED_HEADER
 from contracts.flags import Contract
-from contracts.wire.markers import VERSION_MARKER
+from pipeline.join.corrections import has_version
 from pipeline.join.fates import LATE, NO_EXPOSURE
-from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask
+from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask
 
 
 def needs_dead_letter(events: pa.Table, fate: npt.NDArray[np.int8], contracts: Mapping[str, Contract]) -> Booleans:
     """Return which of these unjoined events become dead letters. `contracts` are by version."""
-    has_version = to_mask(map_lookup(events["values"], VERSION_MARKER).is_valid())
-    is_late = (fate == LATE) & ~_is_replayed(events) & ~has_version
+    is_late = (fate == LATE) & ~_is_replayed(events) & ~has_version(events)
     is_orphan = (fate == NO_EXPOSURE) & ~_may_count_later(events, contracts)
     return np.asarray(is_late | is_orphan)
 

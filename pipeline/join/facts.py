@@ -107,6 +107,12 @@ class FactBuilder:
     def _count(self, name: CountColumn | Mark, fact: Integers) -> None:
         self._counts[name] += np.bincount(fact, minlength=len(self._start))
 
+    def replace_metrics(self, facts: Integers, metrics: pa.MapArray) -> None:
+        """Give some facts other metrics, after all events were added."""
+        rows = np.arange(len(self._start))
+        rows[facts] = len(rows) + np.arange(len(facts))
+        self._metrics.maps = pa.concat_arrays([self._metrics.maps, metrics]).take(rows)
+
     def rows(self, fact_range: slice, openers: pa.Table, partition: int, checkpoint: int) -> pa.Table:
         """Return some facts, given the exposures that opened their windows."""
         contract = self._contract.take(fact_range)

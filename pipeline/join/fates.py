@@ -30,7 +30,7 @@ from sinks.formats.arrays import (
 from sinks.formats.segments import SegmentReader
 
 FATES: Final = ("undecided", "decided_before", "joined", *UNJOINED_REASONS)
-UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, _DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))
+UNDECIDED, _DECIDED_BEFORE, JOINED, LATE, DUPLICATE, _OUTSIDE_WINDOW, NO_EXPOSURE = range(len(FATES))
 
 ASSIGNMENT_COLUMNS: Final = ["flag_key", "unit_id", "variation"]
 _JOIN_COLUMNS: Final = [*ASSIGNMENT_COLUMNS, "event_time", "kind", "contract_version", "event_id"]
@@ -109,7 +109,7 @@ def decide_fates(inputs: CloseInput, events: JoinEvents, closed: JoinWindows) ->
     # also lie in a window.
     fate = np.full(len(window), UNDECIDED, np.int8)
     fate[joined] = JOINED
-    fate[joined[_is_copy(window[joined], events.copy[joined], events.rank[joined])]] = _DUPLICATE
+    fate[joined[_is_copy(window[joined], events.copy[joined], events.rank[joined])]] = DUPLICATE
     fate[expired] = np.where(follows_window, _OUTSIDE_WINDOW, NO_EXPOSURE)
     fate[is_past] = np.where(is_new[is_past], LATE, _DECIDED_BEFORE)
     closing = np.flatnonzero(closes)

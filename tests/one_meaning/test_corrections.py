@@ -86,14 +86,10 @@ class Cell(NamedTuple):
 
     @property
     def in_fact(self):
-        """The sums that the fact may have. Facts ignore versions."""
+        """The sum of the fact, which is final before the later records arrive."""
         if not self.has_flag:
-            return {0}
-        if self.delay != "in the window":
-            return {1}
-        if self.second != "correction":
-            return {self.paid}
-        return {1, 10} if self.id in {"text", "number"} else {11}
+            return 0
+        return self.paid if self.delay == "in the window" else 1
 
     def _dated(self, day):
         return dated(day) if self.has_timestamp else {}
@@ -132,6 +128,10 @@ STORIES = {  # longer than two records; with the sum of the first day
         [payment(0.1, 1, eventId="a", **dated(-0.2)), payment(0.2, 1, 1, eventId="a", **{MOVED_MARKER: True})],
         1,
     ),
+    "the correction overtakes its original": ([payment(0.2, 10, 1, eventId="a", **dated(0.1)), payment(0.1, 1)], 10),
+    "a number's correction overtakes": ([payment(0.2, 10, 1, event_id=7), payment(0.1, 1, event_id=7)], 10),
+    "two corrections in the window": ([payment(0.1, 1), payment(0.2, 10, 2), payment(0.3, 5, 1)], 10),
+    "a correction removes the amount": ([payment(0.1, 1), payment(0.2, None, 1)], 0),
     "an ID is used again": ([payment(0.1, 1), payment(4, 100)], 1),
     "the relay corrects a time": ([payment(0.1, 1), payment(2, 1, 1, eventId="a", **{MOVED_MARKER: 1})], 0),
 }
@@ -186,9 +186,12 @@ def read_rule_values(play):
     return values.tolist(), dict(play.ask(f"{units} SELECT unit_id, value FROM units WHERE variation = 'candidate'"))
 
 
-def test_facts_ignore_versions(play):
+def test_facts_have_the_corrections_of_their_window(play):
     facts = dict(play.ask("SELECT unit_id, coalesce(metrics['paid'], 0) FROM facts"))
-    assert [cell for cell in CELLS if facts[str(cell)] not in cell.in_fact] == []
+    assert [cell for cell in CELLS if facts[str(cell)] != cell.in_fact] == []
+
+    punctual = [user for user, (has_flag, records, _) in USERS.items() if has_flag and max(dict(records)) < 1]
+    assert {user: facts[user] for user in punctual} == {user: EXPECTED[user] for user in punctual}
 
 
 def test_events_once(play):

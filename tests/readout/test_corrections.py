@@ -3,8 +3,10 @@
 import pytest
 
 from contracts.wire.markers import VERSION_MARKER
-from tests.support.lake.auditing import audited, busy_lab, wrong
-from tests.support.pipeline.lab import outcome
+from operations.live_facts import connect
+from sinks.committing.lineage import open_lake
+from tests.support.lake.auditing import audited, busy_lab, rewrite, wrong
+from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 from tests.support.readout.releases import MINUTE, Play, metric, row, said
 
 pytestmark = pytest.mark.slow
@@ -71,6 +73,37 @@ def test_a_late_correction_is_no_dead_letter_and_the_audit_accepts_that():
     assert [row["reason"] for row in lab.rows("unjoined") if row["event_id"] == "score"] == ["late"]
     assert not [letter for letter in lab.sent[letters:] if b"score" in letter.value]
     assert wrong(audited(lab)) == {}
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["in order", "the correction first"])
+def test_an_open_fact_has_its_correction(tmp_path, order):
+    play = Play(tmp_path, metrics={"solved": metric("cost", "mean", "sum", "decrease")}, guardrailMetrics=[])
+    for unit, identity in {"text": {"eventId": "a"}, "number": {"event_id": 17}, "none": {}}.items():
+        play.expose(0, unit, "control")
+        for fields in [{"cost": 10}, {"cost": 80, VERSION_MARKER: 1}][::order]:
+            play.send("outcomes", MINUTE, unit, "control", event="done", **identity, **fields)
+            play.work(close=False)
+    with connect(tmp_path) as connection:
+        assert connection.sql("SELECT metrics['solved'], is_final FROM live_facts").fetchall() == [(80, False)] * 3
+
+
+@pytest.mark.parametrize(
+    ("cost", "faults"),
+    [(80, {}), (90, {}), (10, {"facts": {"different": 1}})],
+    ids=["corrected", "as up to 0.12.0", "the wrong copy"],
+)
+def test_the_audit_checks_a_corrected_fact(cost, faults):
+    summed = "    cost: {event: done, field: cost, kind: mean, aggregate: sum, window: 24h, goal: decrease}"
+    lab = Lab(contracts=(contract(FLAG + summed),))
+    open_lake(lab.storage, lambda: "lake")
+    lab.publish("exposures", exposure("u1", 0), exposure("u2", 70))
+    lab.publish("outcomes", outcome("u1", 2, event_id=17, cost=10))
+    lab.publish("outcomes", outcome("u1", 2, event_id=17, cost=80, **{VERSION_MARKER: 1}))
+    lab.checkpoint(lab.reader(), close=True)
+    assert [dict(fact["metrics"])["cost"] for fact in lab.rows("facts")] == [80]
+
+    rewrite(lab, "facts", lambda facts: [fact | {"metrics": dict(fact["metrics"]) | {"cost": cost}} for fact in facts])
+    assert wrong(audited(lab)) == faults
 
 
 def test_retries_and_a_few_differing_copies_hold_nothing_back(tmp_path):

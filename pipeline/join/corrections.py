@@ -1,0 +1,71 @@
+"""Finds the outcomes that count in facts with corrections, by the rule of `unit_metrics.kernel.corrections`.
+
+Corrections change a fact's metrics, but no fate: the join may have kept the original, and called its correction a
+duplicate. Only the outcomes of one window correct each other, so a fact does not depend on when windows close.
+"""
+
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.wire.markers import VERSION_MARKER
+from pipeline.join.fates import DUPLICATE, JOINED, EventFates, JoinEvents
+from pipeline.join.open_events import CloseInput, pieces_at
+from sinks.formats.arrays import Booleans, Integers, map_lookup, to_mask
+from unit_metrics.kernel.arrays import NEVER, Floats, hash_rows, hash_texts
+from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects
+from unit_metrics.kernel.duplicates import find_duplicates, rank_versions
+
+
+class CountedOutcomes(NamedTuple):
+    """The outcomes that count in some windows."""
+
+    event: Integers
+    """Ascending indexes of `JoinEvents`."""
+    time: Integers
+    """A correction has its original's time."""
+    rank: Integers
+    """The position by that time."""
+
+
+def has_version(events: pa.Table) -> Booleans:
+    return to_mask(map_lookup(events["values"], VERSION_MARKER).is_valid())
+
+
+def find_counted_outcomes(
+    inputs: CloseInput, events: JoinEvents, fates: EventFates, windows: Integers, piece_bytes: int
+) -> CountedOutcomes:
+    """Apply the corrections in some closing windows, and return one copy of each outcome. There must be an outcome."""
+    is_in_window = np.isin(fates.fate, [JOINED, DUPLICATE]) & np.isin(fates.window, windows)
+    outcomes = np.flatnonzero(is_in_window & events.kind.where("outcome".__eq__))
+    window = fates.window[outcomes]
+
+    subject, version, checksum = (np.empty_like(outcomes) for _ in range(3))
+    columns = ["event", "event_id", "checksum", "values"]
+    for piece, rows in pieces_at(inputs.sources, events.row_ids[outcomes], columns, piece_bytes):
+        subject[piece], version[piece] = _read_versions(rows, window[piece])
+        checksum[piece] = rows["checksum"].fill_null(0).to_numpy()
+
+    copy = np.where(events.copy[outcomes] < 0, -1 - outcomes, events.copy[outcomes])
+    versions = Versions(subject, version, hash_rows(window, copy), events.time[outcomes], np.ones(len(copy), bool))
+    corrected = versions.correct(NEVER)
+
+    # As in readouts, the checksum chooses among equal versions. Without a version, the join's copy counts.
+    kept = np.flatnonzero(corrected.counts)
+    order = np.stack([-version, checksum * (version > 0), events.rank[outcomes]])[:, kept]
+    kept = kept[~find_duplicates(corrected.copy[kept], corrected.time[kept], lambda rows: [*order[:, rows]], NEVER)]
+    kept = kept[~fates.is_mismatched[outcomes[kept]]]
+
+    time = corrected.time[kept]
+    return CountedOutcomes(outcomes[kept], time, rank=np.lexsort([events.rank[outcomes[kept]], time]).argsort())
+
+
+def _read_versions(outcomes: pa.Table, window: Integers) -> tuple[Integers, Integers]:
+    """Return the columns `subject` and `version` of `Versions`."""
+
+    def read_marker(name: str) -> Floats:
+        return np.asarray(map_lookup(outcomes["values"], name).to_numpy(zero_copy_only=False))
+
+    subject = hash_subjects(outcomes["event_id"], hash_rows(window, hash_texts(outcomes["event"])))
+    return subject * ~has_own_time(read_marker), rank_versions(read_marker(VERSION_MARKER))
