@@ -17,8 +17,8 @@ pytestmark = pytest.mark.slow
         pytest.param(500, None, 0.7, True, id="a lake of an earlier version lacks 30 units"),
         pytest.param(500, 14, 0.3, False, id="only earlier records were deleted"),
         pytest.param(500, -1, 7, False, id="a new lake on old topics, and a late deploy"),
-        pytest.param(500, 7.04, 7, False, id="a late deploy, and a worker within a fact window"),
-        pytest.param(500, 7.05, 7, True, id="a worker after a fact window"),
+        pytest.param(500, 6.99, 7, False, id="a late deploy, just after the first worker"),
+        pytest.param(500, 7.04, 7, True, id="the topics kept less than a fact window"),
         pytest.param(0, 14, 7, False, id="a late deploy on whole topics"),
     ],
 )

@@ -35,9 +35,9 @@ def find_time_before_lake(population: ExperimentPopulation, entered: TimeSpan) -
         return None
 
     created_at = read_creation_time(open_storage(lake.location))
-    # Workers demand that topics keep records for over a fact window. So a lake would have had the exposures just before
-    # its first one, if it began within that time: the traffic started late.
-    if created_at is not None and created_at <= entered.since + population.history.contract.window_us:
+    # Only a lake that has waited for the traffic shows a late deploy. Nothing says how long the topics kept records
+    # before the lake: their retention may have been raised for its first worker.
+    if created_at is not None and created_at <= entered.since:
         return None
     return TimeSpan(start, start + max(delays))
 
