@@ -19,7 +19,7 @@ class AddedField(NamedTuple):
 
     @property
     def is_absence_known(self) -> bool:
-        """Whether earlier events count even if none has the field, as for `synthetic: {not: true}`.
+        """Whether earlier events may count even if none has the field, as for `synthetic: {not: true}`.
 
         A field that the metric measures, as in `severe: true`, may be new in the service. Its absence is then not a no.
         """

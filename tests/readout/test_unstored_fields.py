@@ -97,6 +97,33 @@ def test_a_boolean_that_the_service_begins_to_measure_is_not_diluted_by_earlier_
     assert said(result).count("was not stored") == 2
 
 
+@pytest.mark.parametrize("edit_day", [1, 2, 3], ids=["before the deploy", "with the deploy", "after the deploy"])
+def test_events_from_before_a_service_sent_both_answers_are_not_a_no(tmp_path, edit_day):
+    added = {
+        "calm": happened(angry={"not": True}),
+        "flagless": happened("billed", angry={"not": True}),
+        "served": happened(code={"not": 500}),
+        "real": happened(synthetic={"not": True}),
+        "optional": happened(vip={"not": True}),
+    }
+    play = Play(tmp_path)
+    for number in range(800):
+        day, unit, variation = number / 200, f"u{number}", ("control", "candidate")[number % 2]
+        if day == edit_day:
+            play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=[])
+        fields = {"vip": number % 20 < 10} if number % 10 > 7 else {}
+        if day >= 2:
+            is_bad = number % 4 == 1
+            fields |= {"angry": is_bad, "code": 500 if is_bad else 200} | ({"synthetic": True} if is_bad else {})
+        play.call(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, variation, event="closed", **fields)
+        play.send("outcomes", day + MINUTE, unit, None, event="billed", **fields)
+
+    result = play.read()
+    assert [row(result, name).value for name in added] == pytest.approx([0.5, 0.5, 0.5, 0.75, 0.9], abs=0.02)
+    assert said(result).count("begins with the units") == 3
+
+
 def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_path):
     play = Play(tmp_path, attributes=["plan"])
     serve(play, 0, attributes={"reopened": "true"})

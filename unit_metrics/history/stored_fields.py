@@ -8,16 +8,21 @@ day 5. Only the units that enter from then on have a value.
 field was stored if an earlier event has it as an attribute or a number. It was not if other events have a text for a
 boolean or for `null`: an earlier `"error": 429` was stored, but "timeout" was not. These are later events, and
 open or unjoined events, which still have the attributes that `experiment.attributes` does not list.
+
+`escalated: {not: true}` takes an absent field for a no. That is right for a mark that only some events have. But if the
+service has begun to send an *answer*, a value that meets the condition such as `false`, the earlier events are unknown.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from contracts.durations import Instant
 from contracts.flags import Contract, Metric
 from contracts.metrics.added_fields import AddedField, find_added_fields
+from unit_metrics.history.silences import MIN_EXPECTED_HITS
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
-from unit_metrics.lake.conditions import in_entries, number_sql
+from unit_metrics.lake.conditions import conditions_sql, in_entries, number_sql
 from unit_metrics.lake.templates import render
 from unit_metrics.tasks.reader import SnapshotReader
 
@@ -26,6 +31,26 @@ _VERSION_SPANS: Final = """
     FROM source.records
     WHERE flag_key = $flag_key AND kind = 'exposure' AND contract_version IS NOT NULL
     GROUP BY ALL
+"""
+
+_FORMS: Final = """
+    -- A row is a form that a field had before the flag file named it, or 'text' if any event has a text that was not
+    -- always kept.
+    SELECT CASE
+        WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'text', NULL)
+        WHEN is_text AND keeps_attribute THEN 'attribute'
+        WHEN is_number THEN 'number'
+        WHEN is_text THEN 'text'
+        ELSE 'absent'
+    END, min(time) FILTER (is_answer)
+    FROM forms
+    GROUP BY ALL
+"""
+
+_ANSWERS: Final = """
+    SELECT count_if(time < $first), count_if(time >= $first), count_if(is_answer), max(time) FILTER (time < $first)
+    FROM forms
+    HAVING count(*) > 0
 """
 
 
@@ -70,18 +95,40 @@ def _check_field(
     until = max(used[version].until for version in field.unaware)
     next_exposure = min((span.since for span in used.values() if span.until > until), default=ALL_TIME.until)
     keeping = [version for version in field.unaware if version.attributes is None or name in version.attributes]
-    query = render(
+    events = render(
         "history/stored_fields.sql",
         metric=metric,
         field=field,
         number=number_sql(name, in_entries),
+        meets_condition=conditions_sql(replace(metric, where=(condition,)), in_entries),
         keeping=keeping,
         edited_by=max(until, next_exposure),
     )
 
-    forms = {form for (form,) in reader.query(query)}
+    rows = reader.query(events + _FORMS)
+    forms = {form for form, _ in rows}
+    if "absent" not in forms:
+        return None
+
     may_be_number = len(condition.quoted_numbers) == len(condition.texts)
     is_number = field.is_absence_known or ("number" in forms and may_be_number)
     needs_texts = "text" in forms and (condition.has_null or "number" not in forms)
     is_stored = "attribute" in forms or (is_number and not needs_texts)
-    return UnstoredField(until, name) if "absent" in forms and not is_stored else None
+
+    first_answer = min((time for _, time in rows if time is not None), default=None)
+    if field.is_absence_known and first_answer and (unsent_until := _find_unsent_until(reader, events, first_answer)):
+        return UnstoredField(max(until, unsent_until), name)
+    return None if is_stored else UnstoredField(until, name)
+
+
+def _find_unsent_until(reader: SnapshotReader, events: str, first_answer: Instant) -> Instant | None:
+    """Return the end of the events before a field's first answer; None if they may lack an answer by chance.
+
+    For example, half of the events since then have `escalated: false`. So 100 earlier events should have had 50.
+    """
+    *counts, last_times = zip(*reader.query(events + _ANSWERS, {"first": first_answer}), strict=True)
+    earlier, later, answers = map(sum, counts)
+    if earlier * answers / later < MIN_EXPECTED_HITS:
+        return None
+    last_time: Instant = max(filter(None, last_times))
+    return last_time + 1

@@ -1,27 +1,20 @@
--- A row is a form that a field had before the flag file named it, or 'text' if any event has a text that was not always kept.
+-- A row of `forms` is an event of a metric, with what it has in a field.
 WITH all_events AS (
-    SELECT kind, event, guardrail, "values", attributes,
+    SELECT kind, event, guardrail, event_time, "values", attributes,
         contract_version IN {{ field.unaware | map(attribute="version") | list | texts }} AS is_earlier,
         contract_version IN {{ keeping | map(attribute="version") | list | texts }} AS keeps_attribute
     FROM source.records
     WHERE flag_key = {{ field.unaware[0].flag_key | literal }}
     UNION ALL
     -- A text of an event without a flag proves nothing: another flag may have named it, or the event came after the edit.
-    SELECT kind, event, guardrail, map_entries("values"), map_entries(attributes), epoch_us(event_time) < {{ edited_by }}, false
+    SELECT kind, event, guardrail, event_time, map_entries("values"), map_entries(attributes), epoch_us(event_time) < {{ edited_by }}, false
     FROM source.current_unit_events
 ),
 forms AS (
-    SELECT is_earlier, keeps_attribute, {{ number }} IS NOT NULL AS is_number,
+    SELECT is_earlier, keeps_attribute, epoch_us(event_time) AS time, {{ number }} IS NOT NULL AS is_number,
+        is_number AND {{ meets_condition }} AS is_answer,
         source.value_of(attributes, {{ field.condition.field | literal }}) IS NOT NULL AS is_text
     FROM all_events
     WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) = {{ metric.event | literal }}
         AND (is_earlier OR {{ field.condition.has_null or field.is_absence_known }})
 )
-SELECT DISTINCT CASE
-    WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'text', NULL)
-    WHEN is_text AND keeps_attribute THEN 'attribute'
-    WHEN is_number THEN 'number'
-    WHEN is_text THEN 'text'
-    ELSE 'absent'
-END
-FROM forms
