@@ -253,7 +253,7 @@ class DoubtedIds:
 
     field: IdField
     count: int
-    """The number of events that were dropped as duplicates, or of doubted requests."""
+    """The number of events that were dropped as duplicates, of doubted requests, or of possible updates."""
     example: str
     unit_id: str
     """The unit that has the example."""

@@ -154,6 +154,12 @@ class Cause(Enum):
         "If they correct an outcome, publish the corrections again with its timestamp and a higher evidence.version. "
         "Otherwise give each event its own eventId, such as a UUID, and {restart}.",
     )
+    POSSIBLE_UPDATES = CauseWording(
+        "ids",
+        "{finding}. Counting them at their own time, as evidence.moved does, gives another result: {changes}.",
+        "Publish them again with a higher evidence.version. If they are updates, such as a ticket's new status, add "
+        '"evidence.moved": true. If they correct an outcome, give them its timestamp.',
+    )
     SHARED_REQUEST_ID = CauseWording(
         "ids",
         "{finding}. Splitting them at their pauses gives another result: {changes}.",

@@ -2,12 +2,12 @@
 
 import pytest
 
-from contracts.wire.markers import VERSION_MARKER
+from contracts.wire.markers import MOVED_MARKER, VERSION_MARKER
 from operations.live_facts import connect
 from sinks.committing.lineage import open_lake
 from tests.support.lake.auditing import audited, busy_lab, rewrite, wrong
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
-from tests.support.readout.releases import MINUTE, Play, metric, row, said
+from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row, said
 
 pytestmark = pytest.mark.slow
 
@@ -132,3 +132,70 @@ def test_a_follow_up_without_the_field_contradicts_nothing(tmp_path):
     for day, unit, variation in play.tasks:
         play.send("outcomes", day + 5 * MINUTE, unit, variation, event="done", eventId="score", archived=True)
     assert play.read().next_step == "expand"
+
+
+class HelpdeskPlay(Play):
+    """A better candidate. Every second user has opened a ticket before the exposure, and the others after it."""
+
+    def __init__(self, root, *, has_flag=True, **options):
+        escalated = metric("escalated", "proportion", "last", "decrease", event="ticket", missing=0, margin=0.15)
+        super().__init__(
+            root, metrics={"solved": SOLVED, "escalated": escalated | options}, guardrailMetrics=["escalated"]
+        )
+        self.has_flag = has_flag
+        self.users = [*self.units(0, 2, 1_200)]
+        for day, unit, variation in self.users:
+            self.call(day, unit, variation, 0.8 if variation == "candidate" else 0.6)
+        self.change(0, candidate=0, control=0, minutes=None)
+
+    def change(self, version, candidate, *, control=0.3, minutes=10, **more):
+        """Publish each ticket, `minutes` after its exposure or with the time of its opening."""
+        for number, (day, unit, variation) in enumerate(self.users):
+            is_earlier = number % 2
+            share = candidate if is_earlier and variation == "candidate" else control
+            time = day + MINUTE * (minutes or (-2 if is_earlier else 2))
+            fields = {"eventId": "t", "escalated": number // 2 % 10 < 10 * share, VERSION_MARKER: version, **more}
+            self.send("outcomes", time, unit, variation if self.has_flag else None, event="ticket", **fields)
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+def test_updates_of_earlier_tickets_hold_a_win_until_they_are_marked(tmp_path, has_flag):
+    play = HelpdeskPlay(tmp_path, has_flag=has_flag)
+    play.change(1, 1)
+    play.change(2, 1, minutes=90)  # closed after the window
+    result = play.read()
+    escalated = row(result, "escalated")
+    assert escalated.value == pytest.approx(0.15, abs=0.04)
+    assert (result.next_step, escalated.cause) == ("pause", "doubted_ids")
+    assert MOVED_MARKER in said(result)
+
+    play.change(3, 1, **{MOVED_MARKER: True})
+    result = play.read()
+    assert (row(result, "escalated").verdict, row(result, "escalated").cause) == ("worse", "interval")
+    assert "original's time" not in str(result.proofs)
+
+
+def test_an_update_is_recounted_in_the_window_of_each_metric(tmp_path):
+    play = HelpdeskPlay(tmp_path, after="5m")
+    play.change(1, 0, control=0)
+    for day, unit, variation in play.users[::2]:  # opened after the exposure, but before the window
+        fields = {"eventId": "t", "escalated": variation == "candidate", VERSION_MARKER: 2}
+        play.send("outcomes", day + 10 * MINUTE, unit, variation, event="ticket", **fields)
+    for day, unit, variation in play.users[::10]:
+        play.send("outcomes", day + 20 * MINUTE, unit, variation, event="ticket", escalated=False)
+    assert row(play.read(), "escalated").cause == "doubted_ids"
+
+
+def test_corrections_of_earlier_outcomes_hold_nothing_once_they_have_their_time(tmp_path):
+    play = HelpdeskPlay(tmp_path)
+    play.change(1, 1)
+    play.change(2, 1, minutes=None)
+    assert play.read().next_step == "expand"
+
+
+@pytest.mark.parametrize(("candidate", "minutes"), [(0.3, 10), (1, 90)], ids=["no harm", "after the window"])
+def test_versions_that_change_no_verdict_hold_nothing(tmp_path, candidate, minutes):
+    play = HelpdeskPlay(tmp_path)
+    play.change(1, candidate, minutes=minutes)
+    result = play.read()
+    assert (result.next_step, row(result, "escalated").verdict) == ("expand", "as_good")

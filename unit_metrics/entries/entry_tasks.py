@@ -17,6 +17,7 @@ import pyarrow as pa
 from contracts.durations import Duration
 from contracts.errors import StorageUnavailable
 from contracts.metrics.windows import MetricWindow
+from sinks.formats.arrays import Integers
 from unit_metrics.entries.call_counts import CallRoles, describe_calls
 from unit_metrics.entries.call_rows import CallConverter
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK, as_dropped, estimate_bytes
@@ -31,9 +32,11 @@ from unit_metrics.entries.recount import (
     count_doubted_ids,
     mark_doubted_units,
     recount_rows,
+    with_updates,
 )
 from unit_metrics.entries.routes import CallClassifier
 from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.entries.updates import select_updates
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.calls import CallMark
 from unit_metrics.kernel.first_exposures import FirstExposures, count_members
@@ -95,13 +98,19 @@ class EntryTask:
         """Return the entries of some units, given all their rows."""
         calls = CheckedEvents.of_calls(all_calls, self._longest_window)
         corrected = self.readings.correct(all_readings, self._longest_window)
-        readings = CheckedEvents.of_readings(corrected, self._longest_window)
+        readings = CheckedEvents.of_readings(corrected.rows, self._longest_window)
+        updates = corrected.rows[:0]
+        if corrected.redated:
+            metrics = self.readings.sources[0].columns
+            updates = select_updates(corrected.redated, calls.count_once(), metrics, self.layout.query.grows_until)
+
         if not self.layout.query.is_recount:
-            return pa.table(self._describe_entries(calls.count_once(), readings.count_once(), checks=[calls, readings]))
+            doubted_units = [calls.doubted_units, readings.doubted_units, updates["unit"].to_numpy().view(np.int64)]
+            return pa.table(self._describe_entries(calls.count_once(), readings.count_once(), doubted_units))
 
         entries = []
         for scopes, counted_calls, counted_readings in recount_rows(calls, readings):
-            columns = self._describe_entries(counted_calls, counted_readings)
+            columns = self._describe_entries(counted_calls, with_updates(counted_readings, updates))
             entries.append(pa.table(columns | {"scopes": columns["scopes"] & scopes}))
         return pa.concat_tables(entries)
 
@@ -110,7 +119,7 @@ class EntryTask:
         return max(window.maximum for window in self.windows)
 
     def _describe_entries(
-        self, counted_calls: pa.Table, counted_readings: pa.Table, checks: Sequence[CheckedEvents] = ()
+        self, counted_calls: pa.Table, counted_readings: pa.Table, doubted_units: Sequence[Integers] = ()
     ) -> dict[str, Any]:
         """Return the columns of some units' entries, given their rows without duplicates."""
         query = self.layout.query
@@ -131,7 +140,7 @@ class EntryTask:
             window = MetricWindow(max(window.minimum for window in self.windows), longest_window)
             columns |= count_doubted_ids(entering, requests, readings, window, query.grows_until)
         else:
-            columns |= mark_doubted_units(entering, *checks, requests)
+            columns |= mark_doubted_units(entering, np.concatenate([*doubted_units, requests.doubted_units]))
 
         sources = self.readings.sources
         if roles.steps is not None:

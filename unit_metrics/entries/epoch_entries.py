@@ -71,7 +71,7 @@ class EpochTask:
 
     def _count_once(self, readings: pa.Table, converter: ReadingConverter) -> pa.Table:
         corrected = converter.correct(readings, self.longest_window)
-        return CheckedEvents.of_readings(corrected, self.longest_window).count_once()
+        return CheckedEvents.of_readings(corrected.rows, self.longest_window).count_once()
 
     def _read_rows(self, records: LakeRecords, units: UnitSlice) -> Iterator[pa.RecordBatch]:
         def in_slice(calls: pa.RecordBatch) -> pa.RecordBatch:

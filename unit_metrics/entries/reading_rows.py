@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -16,9 +16,10 @@ from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
 from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
+from unit_metrics.entries.updates import find_redated
 from unit_metrics.kernel.arrays import NEVER, hash_rows, hash_texts, is_set
 from unit_metrics.kernel.call_outcomes import outcome_preferences, read_outcome_columns
-from unit_metrics.kernel.corrections import Versions, has_own_time, hash_subjects
+from unit_metrics.kernel.corrections import Corrected, Versions, has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import OFFSET_BITS, rank_versions
 from unit_metrics.kernel.event_readings import NAME_COLUMNS, NamedEvents
 from unit_metrics.kernel.spans import TimeSpan, is_during
@@ -39,6 +40,14 @@ _RECOUNT_COLUMNS: Final = {
     "name": pa.int64(),  # a hash of the event's name; 0 without a flag, since `copy` includes the name then
     "position": pa.int64(),  # the order of publication
 }
+
+
+class CorrectedReadings(NamedTuple):
+    """Readings after their corrections."""
+
+    rows: pa.Table
+    redated: pa.Table | None = None
+    """The result of `find_redated`, if there are versions."""
 
 
 @dataclass(frozen=True)
@@ -134,10 +143,17 @@ class ReadingConverter:
                 columns[f"{column.name}_unreadable"] = events.is_read_by(column.metric) & has_mark
         return self._convert(columns, units)
 
-    def correct(self, readings: pa.Table, within: Duration) -> pa.Table:
+    def correct(self, readings: pa.Table, within: Duration) -> CorrectedReadings:
         """Apply the corrections among all readings of some units, and then leave out the state `offline`."""
-        if readings["version"].to_numpy().any():
-            readings = _apply_corrections(readings, within)
+        if not readings["version"].to_numpy().any():
+            return CorrectedReadings(self._without_offline(readings))
+
+        columns = {name: readings[name].to_numpy().view(np.int64) for name in ("subject", "version", "copy", "time")}
+        corrected = Versions(**columns, has_flag=readings["named"].to_numpy() != UNNAMED).correct(within)
+        redated = find_redated(readings, corrected, self.offline)
+        return CorrectedReadings(*map(self._without_offline, (_apply_corrections(readings, corrected), redated)))
+
+    def _without_offline(self, readings: pa.Table) -> pa.Table:
         is_offline = is_during(self.offline, readings["time"].to_numpy())
         return readings.filter(pa.array(~is_offline)) if is_offline.any() else readings
 
@@ -166,10 +182,8 @@ class ReadingConverter:
         return filter_batch(readings, units.contains(hashes))
 
 
-def _apply_corrections(readings: pa.Table, within: Duration) -> pa.Table:
+def _apply_corrections(readings: pa.Table, corrected: Corrected) -> pa.Table:
     """Drop the replaced readings. An unmatched correction becomes a dropped copy, which a recount can restore."""
-    columns = {name: readings[name].to_numpy().view(np.int64) for name in ("subject", "version", "copy", "time")}
-    corrected = Versions(**columns, has_flag=readings["named"].to_numpy() != UNNAMED).correct(within)
     changed = {
         "copy": corrected.copy.view(np.uint64),
         "time": corrected.time,

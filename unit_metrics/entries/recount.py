@@ -6,7 +6,7 @@ split. A recount decides nothing by itself. It shows whether a verdict rests on 
 
 Differing copies may also be corrections without a version. So a recount has two further scopes, `COPY_SCOPES`, in which
 each outcome counts once: as it was first published, and as it was last published. A correction whose original is
-uncertain is recounted as a copy of the nearest original.
+uncertain is recounted as a copy of the nearest original. All scopes add the versions that may be `updates`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -33,7 +33,7 @@ from unit_metrics.kernel.grouping import find_shared_keys
 from unit_metrics.kernel.ranges import EntryWindows, UnitEvents, first_rows
 from unit_metrics.kernel.request_ids import IdForms, RequestDoubts
 
-IdField = Literal["eventId", "userRequestId", "traceId", "version"]
+IdField = Literal["eventId", "userRequestId", "traceId", "version", "moved"]
 ID_FIELDS: Final[Sequence[IdField]] = get_args(IdField)
 
 COPY_SCOPES: Final = ("first copies", "last copies")
@@ -181,9 +181,14 @@ def recount_rows(calls: CheckedEvents, readings: CheckedEvents) -> Iterator[tupl
     yield 0b100, counted_calls, last_copies
 
 
-def mark_doubted_units(entering: FirstExposures, *checks: CheckedEvents | CheckedRequests) -> dict[str, Booleans]:
-    """Return the entries' column `needs_recount`."""
-    doubted_units = np.concatenate([check.doubted_units for check in checks])
+def with_updates(readings: pa.Table, updates: pa.Table) -> pa.Table:
+    """Add the result of `select_updates` to the readings of a recount, and the column `is_update`."""
+    rows = pa.concat_tables([readings, updates.append_column("is_restored", pa.repeat(False, len(updates)))])  # noqa: FBT003 - a value
+    return rows.append_column("is_update", pa.array(np.arange(len(rows)) >= len(readings)))
+
+
+def mark_doubted_units(entering: FirstExposures, doubted_units: Integers) -> dict[str, Booleans]:
+    """Return the entries' column `needs_recount`, given the hashes of the units with a doubt."""
     units = entering.calls.table["unit"].take(entering.calls.rows[entering.positions])
     return {"needs_recount": np.isin(_as_integers(units), doubted_units)}
 
@@ -213,6 +218,7 @@ def count_doubted_ids(
         "userRequestId": count(calls, requests.is_doubted & has_request_id, "request_id"),
         "traceId": count(calls, requests.is_doubted & ~has_request_id, "request_id"),
         "version": count(readings, is_unmatched, "event_id"),
+        "moved": count(readings, readings["is_update"], "event_id"),
     }
 
     columns: dict[str, Any] = {}

@@ -34,6 +34,7 @@ class Corrected(NamedTuple):
     copy: Integers
     time: Integers
     """A correction has both from its original; an unmatched correction from the nearest original."""
+    is_correction: Booleans
     is_replaced: Booleans
     is_unmatched: Booleans
 
@@ -60,7 +61,7 @@ class Versions(NamedTuple):
         versioned_subjects = pa.array(self.subject[takes_part & (self.version > 0)])
         rows = np.flatnonzero(is_set(pc.is_in(self.subject, versioned_subjects)))
 
-        result = Corrected(self.copy.copy(), self.time.copy(), np.zeros_like(takes_part), np.zeros_like(takes_part))
+        result = Corrected(self.copy.copy(), self.time.copy(), *np.zeros((3, len(takes_part)), bool))
         if len(rows):
             changes = _correct(Versions._make(column[rows] for column in self), within)
             for column, changed in zip(result, changes, strict=True):
@@ -116,6 +117,7 @@ def _correct(rows: Versions, within: Duration) -> Corrected:
     return Corrected(
         copy=rows.copy[event],
         time=np.where(is_moved, rows.time[event], rows.time),
+        is_correction=is_correction,
         is_replaced=(rows.version < highest) & ~is_unmatched,
         is_unmatched=is_unmatched,
     )

@@ -26,6 +26,7 @@ _CAUSES: Final = {
     "userRequestId": Cause.SHARED_REQUEST_ID,
     "traceId": Cause.SHARED_TRACE,
     "version": Cause.SHARED_EVENT_ID,
+    "moved": Cause.POSSIBLE_UPDATES,
 }
 
 
@@ -101,6 +102,8 @@ def _describe(doubted: DoubtedIds) -> str:
         return f"Different events have the same {where}"
     if doubted.field == "version":
         return f"Corrections without a unique eventId are left out, such as one of {unit_id!r}"
+    if doubted.field == "moved":
+        return f"Versions such as {example!r} of {unit_id!r} count at their original's time, outside a metric's window"
     return f"{count_of(doubted.count, 'request')} may be several requests with the same {where}"
 
 
