@@ -102,7 +102,7 @@ def _find_different(events: Sequence[SampledEvent], text_fields: Sequence[str]) 
 
 
 def _newest_versions(copies: Sequence[SampledEvent]) -> list[SampledEvent]:
-    """Return the copies that no version replaces. The join ignores versions, so this marks their duplicates anew."""
+    """Return the copies that no version replaces. Fates ignore versions, so this marks their duplicates anew."""
     versioned = (event for event in copies if VERSION_MARKER in event.values)
     newest = {_copy_key(event): event for event in sorted(versioned, key=lambda event: event.values[VERSION_MARKER])}
 

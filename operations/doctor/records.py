@@ -278,11 +278,18 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
 
 
 def _find_versions_without_id(topic: SampledTopic) -> Iterator[FindingDetail]:
-    """Report corrections that replace nothing, and so count in addition to the wrong outcome."""
+    """Report corrections that cannot find their original, since they have neither its ID nor its time."""
     versioned = [event for event in topic.accepted if VERSION_MARKER in event.values]
-    without_id = [event for event in versioned if event.event_id is None]
+    # Without `timestamp`, an event gets its record's time. A producer may also give its records their events' times.
+    undated = [event for event in versioned if event.event_id is None and event.time == event.record_time]
+    moments = Counter((event.unit, event.name, event.time) for event in topic.accepted)
+    without_id = [
+        event for event in undated if event.values[VERSION_MARKER] and moments[event.unit, event.name, event.time] == 1
+    ]
     if (share := SampleShare(len(without_id), len(versioned))).is_substantial:
-        text = f"{share.of('correction', 'lack')} an eventId, so {VERSION_MARKER} replaces no outcome"
+        text = (
+            f"{share.of('correction', 'lack')} both an eventId and the original's timestamp, so no outcome is corrected"
+        )
         yield FindingDetail(f"{topic.name}: {text}", without_id[0].position)
 
 

@@ -96,6 +96,17 @@ def test_a_second_correction_needs_a_higher_version(version, details):
     assert len(details_of("reused_event_id", sent)) == details
 
 
+@pytest.mark.parametrize(("delay", "details"), [(0, 0), (SECOND, 1)], ids=["the original's time", "its own time"])
+def test_a_correction_without_an_id_needs_its_originals_time(delay, details):
+    sent = []
+    for number in range(100):
+        names = "route", f"u{number}", "control"
+        at = BEGIN + number * SECOND
+        sent += [event("exposure", *names, at), event("outcome", *names, at, latencyMs=1)]
+        sent.append(event("outcome", *names, at + delay, latencyMs=2, **{VERSION_MARKER: 1}))
+    assert ["no outcome is corrected" in text for text in details_of("ignored_fields", sent)] == [True] * details
+
+
 def test_the_readout_names_the_same_fix_for_differing_copies():
     advice = tomllib.loads((ROOT / "operations/doctor/findings.toml").read_text())["reused_event_id"]
     assert advice["fix"].startswith(Cause.SHARED_EVENT_ID.value.remedy.removesuffix("{restart}."))
