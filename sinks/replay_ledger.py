@@ -5,7 +5,8 @@ Each batch is recorded before it is sent (`replays/<n>.begun.json`) and once the
 starting at the end offsets that the batch recorded. Each replayed record names its dead letter in a header.
 """
 
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
@@ -13,6 +14,7 @@ import msgspec
 from contracts.durations import Instant
 from contracts.errors import DamagedFile, EvidenceError
 from contracts.wire.positions import PositionBlock, PositionSet, parse_position
+from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -55,6 +57,16 @@ class LedgerEntry(NamedTuple):
     changed: Mapping[str, Any]
 
 
+class SentBatch(NamedTuple):
+    """Dead letters that were replayed together."""
+
+    letters: PositionSet
+    ends: EndOffsets
+    """The topics' end offsets when the command began."""
+    sent_since: int
+    """The number of records that the command has sent, up to this batch."""
+
+
 class ReplayLedger:
     """Records which letters were sent or dismissed, by their record's position. Allows one replay at a time."""
 
@@ -64,6 +76,8 @@ class ReplayLedger:
         """The letters that nobody will fix. Filled by `read_sent`."""
         self.entries: list[LedgerEntry] = []
         """The commands, oldest first. Filled by `read_sent`."""
+        self.batches: list[SentBatch] = []
+        """The replayed batches. Filled by `read_sent`."""
         self._storage = storage
         self._replay_id = replay
         self._batch_number = 0
@@ -73,9 +87,9 @@ class ReplayLedger:
     ) -> PositionSet:
         """Load the ledger, and return the positions of all letters that were ever sent.
 
-        Also fills `entries` and `dismissed`. For an unfinished batch, `find` searches the topics from the given offsets
-        for replayed records. With `settle`, the result is written to the ledger. Raises DamagedFile if a ledger file
-        was changed.
+        Also fills `entries`, `batches` and `dismissed`. For an unfinished batch, `find` searches the topics from the
+        given offsets for replayed records. With `settle`, the result is written to the ledger. Raises DamagedFile if a
+        ledger file was changed.
         """
         names = {*self._storage.list(Folder.REPLAYS)}
         batches = sorted(name.removesuffix(_BEGUN) for name in names if name.endswith(_BEGUN))
@@ -87,6 +101,7 @@ class ReplayLedger:
             "restore": self.dismissed.remove_blocks,
         }
         entries: dict[tuple[str, LedgerAction], LedgerEntry] = {}
+        self.batches = []
         for batch in batches:
             self._batch_number = int(batch.rpartition("/")[2])
             begun = self._read(batch + _BEGUN)
@@ -102,6 +117,8 @@ class ReplayLedger:
             command = begun.replay, begun.action
             entry = entries.get(command, LedgerEntry(begun.at, begun.action, 0, begun.changed))
             entries[command] = entry._replace(letters=entry.letters + len(letters))
+            if begun.action == "replay":
+                self.batches.append(SentBatch(letters, begun.ends or {}, entries[command].letters))
 
         self.entries = [*entries.values()]
         return sent
@@ -157,3 +174,26 @@ def replayed_or_dismissed(storage: Storage) -> PositionSet:
     settled = ledger.read_sent()
     settled.add_blocks(ledger.dismissed.blocks())
     return settled
+
+
+def replayed_into(storage: Storage, manifests: Iterable[Manifest]) -> PositionSet:
+    """Return the positions of the replayed dead letters, except those whose records workers cannot have read yet.
+
+    The ledger lacks the new offsets. So a replay of 800 records counts once 800 records after its start were read.
+    """
+    next_offsets = Counter[tuple[str, int]]()
+    for log in (log for manifest in manifests for log in manifest.logs()):
+        next_offsets[log.topic, log.partition] = max(next_offsets[log.topic, log.partition], log.next_offset)
+
+    ledger = ReplayLedger(storage)
+    ledger.read_sent()
+    replayed = PositionSet()
+    for batch in ledger.batches:
+        read_since = sum(
+            max(next_offsets[topic, partition] - end, 0)
+            for topic, ends in batch.ends.items()
+            for partition, end in ends.items()
+        )
+        if read_since >= batch.sent_since or not batch.ends:  # another tool has sent a batch without offsets
+            replayed.add_blocks(batch.letters.blocks())
+    return replayed

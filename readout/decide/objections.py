@@ -22,6 +22,10 @@ class CauseWording(NamedTuple):
 
 
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
+_REPLAY_FIX: Final = (
+    "They are missing until evidence dlq replay sends them, even if they are dismissed. If your service has published "
+    "them again, replay them only if both copies have the same eventId; otherwise {restart}."
+)
 _OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
 
 
@@ -130,10 +134,10 @@ class Cause(Enum):
         "accounted", "Some records are unaccounted for, so the figures may be wrong: run evidence verify."
     )
     UNEQUAL_REFUSALS = CauseWording(
-        "refused", "The variations differ in rejected records, {counts}: see evidence dlq ls."
+        "refused", "The variations differ in rejected records, {counts}: see evidence dlq ls.", _REPLAY_FIX
     )
     MANY_REFUSALS = CauseWording(
-        "refused", "Many records were rejected, {counts}: see evidence dlq ls, and replay them."
+        "refused", "Many records were rejected, {counts}: see evidence dlq ls, and replay them.", _REPLAY_FIX
     )
     UNEQUAL_SKIPS = CauseWording(
         "refused", "The variations differ in rows that were skipped, {counts}.", "Correct them, and import again."

@@ -20,7 +20,7 @@ from readout.decide.missing_data import MissingData, MissingKind
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
 from readout.decide.optional_values import is_optional, response_rates
-from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
+from readout.decide.proofs.doubted_ids import describe_doubted_ids, describe_restart, id_objections
 from readout.decide.proofs.proof import Proof
 from readout.decide.rows import effect_row
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
@@ -217,11 +217,14 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
     counts = join_names(refused)
     units = sum(observed.units[name] for name in assessment.names)
     is_import = observed.imported is not None  # workers refuse records; an import skips rows
+    restart = describe_restart(assessment)
     if assessment.has_unequal_refusals:
         cause = Cause.UNEQUAL_SKIPS if is_import else Cause.UNEQUAL_REFUSALS
-        yield assessment.objection(cause, counts=counts, stops_rollout=True)
+        yield assessment.objection(cause, counts=counts, restart=restart, stops_rollout=True)
     elif sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
-        yield assessment.objection(Cause.MANY_SKIPS if is_import else Cause.MANY_REFUSALS, counts=counts)
+        yield assessment.objection(
+            Cause.MANY_SKIPS if is_import else Cause.MANY_REFUSALS, counts=counts, restart=restart
+        )
 
     if losses.expired > MAX_LOST_SHARE:
         yield assessment.objection(Cause.GAP, share=losses.expired)

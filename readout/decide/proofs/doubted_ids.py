@@ -51,7 +51,7 @@ def id_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]
             finding=_describe(doubted),
             events=count_of(doubted.count, "event"),
             changes=shortlist([_describe_change(assessment, result) for result in results]),
-            restart=_describe_restart(assessment),
+            restart=describe_restart(assessment),
             stops_rollout=any(result.stops_rollout for result in results),
         )
 
@@ -59,6 +59,16 @@ def id_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]
 def describe_doubted_ids(assessment: CandidateAssessment) -> str:
     """Return a sentence for each doubted field, for a proof without an objection to it."""
     return " ".join(f"{_describe(doubted)}." for doubted in assessment.stats.doubted_ids)
+
+
+def describe_restart(assessment: CandidateAssessment) -> str:
+    """Say how to get a result without the events from before a fix."""
+    observed = assessment.observed
+    if observed.imported:
+        return "import again"
+    if observed.plan:
+        return "start over with evidence release stop and evidence release advance"
+    return "add the state offline for the time before the fix"
 
 
 def _find_changed_metrics(assessment: CandidateAssessment) -> Iterator[_ChangedResult]:
@@ -105,16 +115,6 @@ def _describe(doubted: DoubtedIds) -> str:
     if doubted.field == "moved":
         return f"Versions such as {example!r} of {unit_id!r} count at their original's time, outside a metric's window"
     return f"{count_of(doubted.count, 'request')} may be several requests with the same {where}"
-
-
-def _describe_restart(assessment: CandidateAssessment) -> str:
-    """Say how to get a result without the events that have doubted IDs."""
-    observed = assessment.observed
-    if observed.imported:
-        return "import again"
-    if observed.plan:
-        return "start over with evidence release stop and evidence release advance"
-    return "add the state offline for the time before the fix"
 
 
 def _describe_change(assessment: CandidateAssessment, result: _ChangedResult) -> str:

@@ -3,59 +3,20 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from contracts.durations import DAY, Instant
 from contracts.text.formatting import count_of
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
 from readout.observe.data_quality.late_lake import find_time_before_lake
+from readout.observe.data_quality.refused import RefusedCounts, read_refused
 from readout.observed import RecordLosses
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.calendar import look_back
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
-from unit_metrics.lake.records import LakeRecords
-from unit_metrics.tasks.reader import SnapshotReader
 from unit_metrics.views import count_unaccounted
-
-_REFUSED: Final = """
-    WITH lost AS MATERIALIZED (
-        -- A row is a record that was refused, has no exposure, or came late in a format that cannot count late records.
-        SELECT DISTINCT ON (reason, kind, coalesce(unit_id, refused.partition || '/' || "offset"), event_time)
-            reason, variation, unit_id, kind, coalesce(event_time, record_time) AS time, event_time
-        FROM refused
-        LEFT JOIN source.logs USING (generation, topic, partition)
-        WHERE flag_key = $flag_key AND reason <> 'rerouted'
-        UNION ALL
-        SELECT reason, variation, unit_id, 'exposure', event_time, NULL
-        FROM unjoined
-        WHERE flag_key = $flag_key AND (reason = 'no_exposure' OR (reason = 'late' AND kind IS NULL))
-    ),
-    arrived AS (
-        -- A row is a valid event of one of these units. It may be a replay, or a late exposure.
-        SELECT unit_id, kind, event_time, window_start IS NULL AS is_late
-        FROM source.records
-        WHERE flag_key = $flag_key AND unit_id IN (SELECT unit_id FROM lost)
-    )
-    SELECT epoch_us(time), variation, reason, unit_id
-    FROM lost
-    WHERE NOT EXISTS (
-        FROM arrived
-        WHERE (arrived.unit_id, arrived.kind) = (lost.unit_id, lost.kind)
-            AND CASE
-                WHEN reason = 'no_exposure' THEN arrived.event_time <= lost.time + INTERVAL 10 SECOND
-                WHEN reason = 'late' THEN is_late AND arrived.event_time = lost.time
-                ELSE arrived.event_time = lost.time OR lost.event_time IS NULL
-            END
-    )
-"""
-
-_ANY_REFUSED: Final = """
-    SELECT EXISTS (FROM refused WHERE flag_key = $flag_key AND reason <> 'rerouted')
-        OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
-"""
 
 _GAPS: Final = """
     SELECT kind, epoch_us(coalesce(since, until, recorded_at)), epoch_us(coalesce(until, recorded_at)), records,
@@ -63,32 +24,6 @@ _GAPS: Final = """
     FROM gaps
     ORDER BY ALL
 """
-
-
-class RefusedCounts(NamedTuple):
-    """The number of dead letters, and the number of units that they belong to."""
-
-    records: int
-    units: int
-
-
-def read_refused(
-    reader: SnapshotReader, flag_key: str, spans: Sequence[TimeSpan]
-) -> dict[tuple[str | None, str], RefusedCounts]:
-    """Count the dead letters in these spans that no valid event has replaced, by variation and reason."""
-    parameters = {"flag_key": flag_key}
-    if not spans or not any(reader.map(partial(_has_dead_letters, flag_key))):
-        return {}
-    is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
-    query = f"""
-        SELECT variation, reason, count(*), count(DISTINCT unit_id)
-        FROM ({_REFUSED}) AS lost(time)
-        WHERE {is_within}
-        GROUP BY ALL
-        ORDER BY ALL
-    """  # noqa: S608 - our own query
-    rows = reader.undivided.query(query, parameters)  # a dead letter may be in another partition than its unit
-    return {(variation, reason): RefusedCounts(*counts) for variation, reason, *counts in rows}
 
 
 def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> tuple[RecordLosses, list[str]]:
@@ -232,10 +167,3 @@ def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
     records = sum(count for _, count in gaps)
     lost = f"{count_of(records, 'record')} of all flags" if records else "Records"  # 0 means that the number is unknown
     yield f"Gap: {lost} lost between {moment(since)} and {moment(until)} UTC. See the SQL view gaps."
-
-
-def _has_dead_letters(flag_key: str, records: LakeRecords) -> bool:
-    if not (records.has_files("refused") or records.has_files("unjoined")):
-        return False
-    [(has_any,)] = records.tables.execute(_ANY_REFUSED, {"flag_key": flag_key}).fetchall()
-    return bool(has_any)

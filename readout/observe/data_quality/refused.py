@@ -1,0 +1,116 @@
+"""Counts the dead letters of a flag whose events have not arrived since.
+
+A rejected record has arrived if the lake has read its replay. A dismissal brings no record back.
+
+It has also arrived if its service has published a valid event with the same unit, kind and time *again*: after the next
+rejected record of its partition. An event that comes sooner is another event of the same moment, such as the next task.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from contracts.wire.positions import BLOCK_SIZE, PositionSet
+from readout.observe.data_quality.dead_letters import register_positions
+from sinks.replay_ledger import replayed_into
+from sinks.storage import open_storage
+from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.records import LakeRecords
+from unit_metrics.tasks.reader import SnapshotReader
+
+_MISSING: Final = f"""
+    WITH rejected AS (
+        -- A row is a rejected record. Those of one unit and time are a moment, which begins at its first offset.
+        SELECT *, "offset" // {BLOCK_SIZE} AS block,
+            min("offset") OVER (PARTITION BY generation, topic, partition, unit_id, event_time) AS moment
+        FROM refused
+        WHERE flag_key = $flag_key AND reason <> 'rerouted'
+    ),
+    with_next AS (
+        SELECT *, min(moment) OVER (
+            PARTITION BY generation, topic, partition ORDER BY moment RANGE BETWEEN 1 FOLLOWING AND UNBOUNDED FOLLOWING
+        ) AS next_moment
+        FROM rejected
+    ),
+    lost AS MATERIALIZED (
+        -- A row is a record that was rejected and not replayed, has no exposure, or came late in a format that cannot
+        -- count late records.
+        SELECT reason, variation, unit_id, kind, coalesce(event_time, record_time) AS time, event_time,
+            generation, partition, coalesce(next_moment, moment) AS again_after
+        FROM with_next
+        LEFT JOIN source.logs USING (generation, topic, partition)
+        LEFT JOIN replayed USING (generation, topic, partition, block)
+        WHERE (coalesce(bits, 0) >> ("offset" % {BLOCK_SIZE})::UBIGINT) & 1 = 0
+        UNION ALL BY NAME
+        SELECT reason, variation, unit_id, 'exposure' AS kind, event_time AS time
+        FROM unjoined
+        WHERE flag_key = $flag_key AND (reason = 'no_exposure' OR (reason = 'late' AND kind IS NULL))
+    ),
+    arrived AS (
+        -- A row is a valid event of one of these units.
+        SELECT unit_id, kind, event_time, window_start IS NULL AS is_late,
+            generation, coalesce(record_partition, partition) AS partition, "offset"
+        FROM source.records
+        WHERE flag_key = $flag_key AND unit_id IN (SELECT unit_id FROM lost)
+    )
+    SELECT epoch_us(time) AS time, variation, reason, unit_id
+    FROM lost
+    WHERE NOT EXISTS (
+        FROM arrived
+        WHERE (arrived.unit_id, arrived.kind) = (lost.unit_id, lost.kind)
+            AND CASE
+                WHEN reason = 'no_exposure' THEN arrived.event_time <= lost.time + INTERVAL 10 SECOND
+                WHEN reason = 'late' THEN is_late AND arrived.event_time = lost.time
+                ELSE arrived.event_time = lost.event_time AND (
+                    arrived."offset" > again_after
+                    OR (arrived.generation, arrived.partition) <> (lost.generation, lost.partition)
+                )
+            END
+    )
+"""  # noqa: S608 - our own SQL
+
+_ANY_REFUSED: Final = """
+    SELECT EXISTS (FROM refused WHERE flag_key = $flag_key AND reason <> 'rerouted')
+        OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
+"""
+
+
+class RefusedCounts(NamedTuple):
+    """The number of dead letters, and the number of units that they belong to."""
+
+    records: int
+    units: int
+
+
+def read_refused(
+    reader: SnapshotReader, flag_key: str, spans: Sequence[TimeSpan]
+) -> dict[tuple[str | None, str], RefusedCounts]:
+    """Count the dead letters in these spans that are still missing, by variation and reason."""
+    if not spans or not any(reader.map(partial(_has_dead_letters, flag_key))):
+        return {}
+    replayed = replayed_into(open_storage(reader.whole.location), reader.whole.snapshot.manifests)
+    # A dead letter may be in another partition than its unit.
+    [rows] = reader.undivided.map(partial(_count_missing, flag_key, spans, replayed))
+    return {(variation, reason): RefusedCounts(*counts) for variation, reason, *counts in rows}
+
+
+def _count_missing(
+    flag_key: str, spans: Sequence[TimeSpan], replayed: PositionSet, records: LakeRecords
+) -> list[tuple[Any, ...]]:
+    is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
+    query = f"""
+        SELECT variation, reason, count(*), count(DISTINCT unit_id)
+        FROM ({_MISSING})
+        WHERE {is_within}
+        GROUP BY ALL
+        ORDER BY ALL
+    """  # noqa: S608 - our own query
+    register_positions(records.connection, "replayed", replayed)
+    return records.connection.execute(query, {"flag_key": flag_key}).fetchall()
+
+
+def _has_dead_letters(flag_key: str, records: LakeRecords) -> bool:
+    if not (records.has_files("refused") or records.has_files("unjoined")):
+        return False
+    [(has_any,)] = records.tables.execute(_ANY_REFUSED, {"flag_key": flag_key}).fetchall()
+    return bool(has_any)
