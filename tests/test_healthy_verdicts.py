@@ -68,6 +68,7 @@ def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary, goal)
         ((95, 80), {"aggregate": "any"}, False),
         ((95, 87), {"aggregate": "any"}, False),
         ((95, 87), {"aggregate": "all", "margin": "15%"}, True),
+        ((95, 87), {"aggregate": "all", "margin": 5}, False),
         ((80, 95), {"aggregate": "all"}, True),
     ],
 )

@@ -87,8 +87,7 @@ def compare(pair: SamplePair, metric: Metric | RatioMetric, criteria: Comparison
 
     Without a margin in the flag file, any significant harm counts as worse.
     """
-    if margin_problem(metric):  # a margin that any candidate would pass is ignored
-        metric = replace(metric, margin=None)
+    metric = replace(metric, margin=declared_margin(metric))
     pair = among_respondents(pair, metric)
     missing_data = find_missing_data(pair, metric, criteria.level.alpha, criteria.exposed)
     margin = metric.margin or DEFAULT_MARGIN
@@ -145,6 +144,11 @@ def falls_behind(subgroup: MetricComparison, metric: Metric | RatioMetric, overa
     scale = control_value if margin.is_relative else 1
     best_case = _improvement(subgroup.effect, metric, margin, scale).high
     return best_case < _improvement(overall.effect, metric, margin).estimate
+
+
+def declared_margin(metric: Metric | RatioMetric) -> Margin | None:
+    """Return the flag file's margin; None if it has none, or a margin that any candidate would pass."""
+    return None if margin_problem(metric) else metric.margin
 
 
 def has_margin(metric: Metric | RatioMetric) -> bool:

@@ -16,7 +16,7 @@ from contracts.metrics.intervals import ControlAndCandidate
 from contracts.metrics.margins import DEFAULT_MARGIN
 from contracts.metrics.traits import counts_single_yes, is_declared_optional, omissible_field
 from contracts.wire.spellings import call_field
-from readout.decide.comparison import MetricComparison
+from readout.decide.comparison import MetricComparison, declared_margin
 from readout.decide.optional_values import response_rates
 from readout.observed import FieldUse, MetricStats, SamplePair
 from readout.statistics import proportions_differ
@@ -111,9 +111,10 @@ def _is_worse_per_unit(metric: Metric | RatioMetric, pair: SamplePair) -> bool:
     with_event = [sample.units_with_rows for sample in pair]
     control, candidate = (sample.units_with_rows / sample.units for sample in pair)
     loss = control - candidate if metric.goal == "increase" else candidate - control
-    if metric.margin is None and proportions_differ(with_event, [sample.units for sample in pair]):
+    margin = declared_margin(metric)
+    if margin is None and proportions_differ(with_event, [sample.units for sample in pair]):
         return loss > 0
-    return loss > (metric.margin or DEFAULT_MARGIN).in_unit_of(control)
+    return loss > (margin or DEFAULT_MARGIN).in_unit_of(control)
 
 
 def _shows_no(reader: Metric | RatioMetric, pair: SamplePair, metric: Metric) -> bool:
