@@ -66,7 +66,10 @@ def test_an_outage_of_both_variations_is_no_fault_of_the_candidate(tmp_path):
     play = Play(tmp_path)
     play.traffic(0, 4, 1_200, gain=0.2)
     play.traffic(4, 5.1, 300, ran=FAILED)
-    assert "last day of traffic" not in said(play.read())
+    result = play.read()
+    assert (result.next_step, row(result).verdict, status(result, "execution")) == ("continue", "better", "not_shown")
+    assert "20.6% failed or were cancelled, against 19.4% in control" in said(result)
+    assert "last day of traffic" not in said(result)
 
 
 @pytest.mark.slow
