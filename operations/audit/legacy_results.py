@@ -61,22 +61,37 @@ def allow_missing_marks(facts: Sequence[TableRow], stored: Sequence[TableRow]) -
 
 
 def allow_metrics(
-    facts: Sequence[TableRow], events: RowList, stored: Sequence[TableRow], contracts: Mapping[str, Contract]
+    facts: Sequence[TableRow],
+    events: RowList,
+    stored: Sequence[TableRow],
+    contracts: Mapping[str, Contract],
+    releases: Mapping[int, str],
 ) -> None:
-    """Change the expected metrics of each fact to the stored values, if an earlier release computed those."""
+    """Change the expected metrics of each fact to the stored values, if an earlier release computed those.
+
+    `releases` has the release that wrote a checkpoint, if that is known.
+    """
     stored_metrics = {fact_key(row): row["metrics"] for row in stored}
     for fact in facts:
         stored_values = stored_metrics.get(fact_key(fact))
         if stored_values is None or stored_values == fact["metrics"]:
             continue
 
-        # Releases up to 0.12.0 ignored versions, and measured the joined outcomes.
         contract = contracts[fact["contract_version"]]
         legacy = fact | {"metrics": fact_metrics(*_joined_events(fact, events, _as_event), contract)}
+        is_corrected = not are_equal_metrics(fact["metrics"], legacy["metrics"])
+        if is_corrected and not _may_ignore_versions(releases.get(fact["checkpoint"], "")):
+            continue
+
         for allow in _allow_exact_names, _allow_order, _allow_steps, _allow_shares:
             allow(legacy, events, stored_values, contract)
         if are_equal_metrics(stored_values, legacy["metrics"]):
             fact["metrics"] = legacy["metrics"]
+
+
+def _may_ignore_versions(release: str) -> bool:
+    """Return whether a release is unknown or before 0.13.0. Those measured the joined outcomes, without corrections."""
+    return [*map(int, re.findall(r"\d+", release))] < [0, 13]
 
 
 def _joined_events(

@@ -66,8 +66,15 @@ class PastCloses:
     """The closes of a partition, oldest first, and the offsets at which each contract version was in use."""
 
     def __init__(
-        self, manifest: Manifest, closes: Sequence[Close], contracts: Mapping[str, Contract], scope: AuditScope
+        self,
+        manifest: Manifest,
+        closes: Sequence[Close],
+        contracts: Mapping[str, Contract],
+        scope: AuditScope,
+        releases: Mapping[int, str],
     ) -> None:
+        """`releases` has the release that wrote a checkpoint, if that is known."""
+        self.releases = releases
         self.contracts = contracts
         self.partition = manifest.partition
         self.scope = scope
@@ -173,7 +180,7 @@ def compare_units(
                 partition,
                 trusted,
             )
-            _allow_known_differences(joined, unit_rows, history.contracts, have_windows_grown=have_windows_grown)
+            _allow_known_differences(joined, unit_rows, history, have_windows_grown=have_windows_grown)
 
             for table in _KEYS:
                 expected = history.retained_rows(flag_key, table, getattr(joined, table))
@@ -238,9 +245,10 @@ def _stored_versions(unit_rows: Mapping[str, Any]) -> dict[tuple[str, int], str]
 
 
 def _allow_known_differences(
-    joined: DecidedRows, unit_rows: dict[str, Any], contracts: Mapping[str, Contract], *, have_windows_grown: bool
+    joined: DecidedRows, unit_rows: dict[str, Any], history: PastCloses, *, have_windows_grown: bool
 ) -> None:
     """Change a unit's expected and stored rows in place, so that differences that are no faults disappear."""
+    contracts = history.contracts
     # The fact windows were made longer. By then the worker may have discarded its record of a closed window,
     # and so have given an unjoined event another reason than the audit does.
     if have_windows_grown:
@@ -249,7 +257,7 @@ def _allow_known_differences(
     legacy_results.allow_drift(joined.facts, joined.events, unit_rows["facts"], contracts)
     legacy_results.allow_wrong_state(joined.facts, unit_rows["facts"], contracts)
     legacy_results.allow_missing_marks(joined.facts, unit_rows["facts"])
-    legacy_results.allow_metrics(joined.facts, joined.events, unit_rows["facts"], contracts)
+    legacy_results.allow_metrics(joined.facts, joined.events, unit_rows["facts"], contracts, history.releases)
 
 
 def _as_outside_window(unjoined: RowList) -> PackedRows:

@@ -106,7 +106,7 @@ def _count_missing(
         ORDER BY ALL
     """  # noqa: S608 - our own query
     register_positions(records.connection, "replayed", replayed)
-    return records.connection.execute(query, {"flag_key": flag_key}).fetchall()
+    return [*records.connection.execute(query, {"flag_key": flag_key}).fetchall()]
 
 
 def _has_dead_letters(flag_key: str, records: LakeRecords) -> bool:
