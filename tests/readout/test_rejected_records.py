@@ -6,6 +6,7 @@ from contracts.wire.positions import PositionSet
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from sinks.replay_ledger import ReplayLedger
+from tests.support.importing_user import User, tickets
 from tests.support.readout.releases import MINUTE, Play, at, metric, row, said
 
 pytestmark = pytest.mark.slow
@@ -89,3 +90,13 @@ def test_a_few_rejected_records_hold_no_healthy_test(tmp_path):
     result = play.read()
     assert result.next_step == "expand"
     assert "3 records were rejected or lost" in str(result.proofs)
+
+
+def test_a_later_file_replaces_the_rows_that_an_import_has_skipped(tmp_path):
+    user = User(tmp_path)
+    rows = tickets(40)
+    for name in ("x.csv", "again.csv"):
+        user.imports(name, *rows[:-3], *(row | {"time": "timeout"} for row in rows[-3:]), flag="x")
+        assert "3 rows were skipped" in str(user.readout("x").proofs)
+    user.imports("corrected.csv", *rows, flag="x")
+    assert "no row was skipped" in str(user.readout("x").proofs)

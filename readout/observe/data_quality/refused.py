@@ -4,14 +4,18 @@ A rejected record has arrived if the lake has read its replay. A dismissal bring
 
 It has also arrived if its service has published a valid event with the same unit, kind and time *again*: after the next
 rejected record of its partition. An event that comes sooner is another event of the same moment, such as the next task.
+
+An import has no replays, and rejects a bad row each time that a file repeats it. So only the last rejection of a unit
+and time counts. If that has no time, any later event of the unit replaces it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.observe.data_quality.dead_letters import register_positions
+from sinks.imports import import_findings
 from sinks.replay_ledger import replayed_into
 from sinks.storage import open_storage
 from unit_metrics.kernel.spans import TimeSpan
@@ -21,10 +25,11 @@ from unit_metrics.tasks.reader import SnapshotReader
 _MISSING: Final = f"""
     WITH rejected AS (
         -- A row is a rejected record. Those of one unit and time are a moment, which begins at its first offset.
-        SELECT *, "offset" // {BLOCK_SIZE} AS block,
-            min("offset") OVER (PARTITION BY generation, topic, partition, unit_id, event_time) AS moment
+        SELECT *, "offset" // {BLOCK_SIZE} AS block, min("offset") OVER same_moment AS moment
         FROM refused
         WHERE flag_key = $flag_key AND reason <> 'rerouted'
+        WINDOW same_moment AS (PARTITION BY generation, topic, partition, unit_id, event_time)
+        QUALIFY NOT $is_import OR "offset" = max("offset") OVER same_moment
     ),
     with_next AS (
         SELECT *, min(moment) OVER (
@@ -36,7 +41,7 @@ _MISSING: Final = f"""
         -- A row is a record that was rejected and not replayed, has no exposure, or came late in a format that cannot
         -- count late records.
         SELECT reason, variation, unit_id, kind, coalesce(event_time, record_time) AS time, event_time,
-            generation, partition, coalesce(next_moment, moment) AS again_after
+            generation, partition, if($is_import, "offset", coalesce(next_moment, moment)) AS again_after
         FROM with_next
         LEFT JOIN source.logs USING (generation, topic, partition)
         LEFT JOIN replayed USING (generation, topic, partition, block)
@@ -61,7 +66,7 @@ _MISSING: Final = f"""
             AND CASE
                 WHEN reason = 'no_exposure' THEN arrived.event_time <= lost.time + INTERVAL 10 SECOND
                 WHEN reason = 'late' THEN is_late AND arrived.event_time = lost.time
-                ELSE arrived.event_time = lost.event_time AND (
+                ELSE coalesce(arrived.event_time = lost.event_time, $is_import) AND (
                     arrived."offset" > again_after
                     OR (arrived.generation, arrived.partition) <> (lost.generation, lost.partition)
                 )
@@ -88,14 +93,16 @@ def read_refused(
     """Count the dead letters in these spans that are still missing, by variation and reason."""
     if not spans or not any(reader.map(partial(_has_dead_letters, flag_key))):
         return {}
-    replayed = replayed_into(open_storage(reader.whole.location), reader.whole.snapshot.manifests)
+    storage = open_storage(reader.whole.location)
+    replayed = replayed_into(storage, reader.whole.snapshot.manifests)
+    parameters = {"flag_key": flag_key, "is_import": import_findings(storage, flag_key) is not None}
     # A dead letter may be in another partition than its unit.
-    [rows] = reader.undivided.map(partial(_count_missing, flag_key, spans, replayed))
+    [rows] = reader.undivided.map(partial(_count_missing, parameters, spans, replayed))
     return {(variation, reason): RefusedCounts(*counts) for variation, reason, *counts in rows}
 
 
 def _count_missing(
-    flag_key: str, spans: Sequence[TimeSpan], replayed: PositionSet, records: LakeRecords
+    parameters: Mapping[str, object], spans: Sequence[TimeSpan], replayed: PositionSet, records: LakeRecords
 ) -> list[tuple[Any, ...]]:
     is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
     query = f"""
@@ -106,7 +113,7 @@ def _count_missing(
         ORDER BY ALL
     """  # noqa: S608 - our own query
     register_positions(records.connection, "replayed", replayed)
-    return [*records.connection.execute(query, {"flag_key": flag_key}).fetchall()]
+    return [*records.connection.execute(query, parameters).fetchall()]
 
 
 def _has_dead_letters(flag_key: str, records: LakeRecords) -> bool:
