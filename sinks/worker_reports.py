@@ -35,6 +35,9 @@ class RelayReport(msgspec.Struct, frozen=True):
     """The time up to which the topic is relayed."""
     trouble: str = ""
     """Why the relay has paused, with the fix."""
+    invalid_files: Sequence[str] = ()
+    """The source files that a relay cannot use, so that their records wait. They do not affect `through`."""
+    invalid_since: Instant = 0
 
 
 class RulesReport(msgspec.Struct, frozen=True):
