@@ -370,13 +370,9 @@ def _client(url: str, _environment: object) -> "ObjectStore":
 def _profile_credentials(name: str) -> "S3CredentialProvider":
     """Return a provider for the credentials of an AWS profile."""
     try:
-        from botocore.exceptions import BotoCoreError  # noqa: PLC0415 - only profiles need it
-        from obstore.auth.boto3 import Boto3CredentialProvider  # noqa: PLC0415
+        from sinks.storage.aws_profile import ProfileCredentials  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
         raise SettingsError(
             f"AWS_PROFILE={name}: support for profiles is not installed; {install_hint('aws')}"
         ) from None
-    try:
-        return Boto3CredentialProvider()
-    except (BotoCoreError, ValueError) as error:
-        raise SettingsError(f"AWS_PROFILE={name}: {error}; see ~/.aws/config") from None
+    return ProfileCredentials(name)
