@@ -19,7 +19,9 @@ GENERAL: Final = ""
 """The audience of the channels without an owner."""
 
 _OWNER_PREFIX: Final = re.compile(r"((?:(?!://).)+)=")  # an equals sign before the URL's scheme
-_SECOND_OWNER: Final = re.compile(r"://.*,[^,&?=]+=\w+://")
+_NAMED_URL: Final = re.compile(r",[^,&?=]+=(?=\w+://)")
+_BUTTONS: Final = re.compile(r"[?&]actions=[^&]*")  # of ntfy, such as view,Open,https://example.com
+_BEFORE_BUTTON_LINK: Final = re.compile(r",\s*(?=https?://|url=)")
 _PAUSES_S: Final = (0, 5, 30, 120, 600)
 _MAX_LINE_LENGTH: Final = 1200
 _SPECIAL: Final = re.compile(
@@ -141,15 +143,22 @@ class _Channel:
         except ModuleNotFoundError:
             raise SettingsError(f"support for notifications is not installed; {install_hint('notify')}") from None
 
-        if _SECOND_OWNER.search(url):
-            raise SettingsError(f"--notify number {number} has a comma before OWNER=URL; separate channels by spaces")
-
+        logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
         self.audience = GENERAL
         if prefix := _OWNER_PREFIX.match(url):
             self.audience = unquote(prefix[1]).strip()
             url = url[prefix.end() :]
 
-        logging.getLogger("apprise").setLevel(logging.CRITICAL)  # its messages may quote a secret URL
+        # Apprise would take a link after a comma for a further channel.
+        url = _BUTTONS.sub(lambda buttons: _BEFORE_BUTTON_LINK.sub("%2C", buttons[0]), url)
+        for name in _NAMED_URL.finditer(url):
+            before, after = url[: name.start()], url[name.end() :]
+            is_link_in_parameter = "?" in before and after.startswith("http") and not Apprise.instantiate(after)
+            if not is_link_in_parameter:
+                raise SettingsError(
+                    f"--notify number {number} has a comma before OWNER=URL; separate channels by spaces"
+                )
+
         self._apprise = Apprise()
         if not self._apprise.add(url):
             raise SettingsError(f"notification URL {number} is invalid; write an Apprise URL such as slack://A/B/C")

@@ -80,6 +80,60 @@ def test_channels_of_owners_cannot_be_separated_by_commas():
     assert not Notifier(["json://127.0.0.1:1,json://127.0.0.1:2?a=1,2&b=http://c"]).owners
 
 
+@pytest.mark.parametrize(
+    "url",
+    [
+        "slack://A/B/C,search=pagerduty://KEY@API_KEY",
+        "json://127.0.0.1:1?verify=no,search=json://127.0.0.1:2",
+        "json://127.0.0.1:1?verify=no,search=https://hooks.slack.com/services/T1JJ3T3L2/A1BRTD4JD/TIiajkdnlazkcOXrIdevi7",
+        "ntfy://127.0.0.1:1/alerts?actions=action=view,label=Open,url=https://example.com,search=json://127.0.0.1:2",
+    ],
+)
+def test_a_second_owner_is_refused_after_parameters_too(url):
+    with pytest.raises(SettingsError, match="separate channels by spaces"):
+        Notifier([url])
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "mailto://user:secret@example.com?to=a@example.com,b@example.com",
+        "ntfy://127.0.0.1:1/alerts?mode=private&tags=warning,skull&click=https://example.com/a,b",
+        "ntfy://127.0.0.1:1/alerts?mode=private&actions=action=view,label=Chat,url=slack://open",
+        "ntfy://127.0.0.1:1/alerts?mode=private&actions=http,Ack,https://ntfy.sh/acks,body=https://example.com",
+        "json://127.0.0.1:1?:links=runbook=https://example.com/a,pages=https://example.com/b",
+        "opsgenie://KEY/@team?tags=a,b&+region=eu,us",
+    ],
+)
+def test_commas_in_parameters_are_accepted(url):
+    assert Notifier([url, f"search={url}"]).owners == {"search"}
+
+
+@pytest.mark.parametrize(
+    "button", ["action=view,label=Open,url=https://example.com", "view,Open,https://example.com,clear=true"]
+)
+def test_ntfy_gets_the_whole_button(button):
+    from apprise import Apprise  # noqa: PLC0415 - slow
+
+    url = f"ntfy://127.0.0.1:1/alerts?mode=private&actions={button}"
+    [channel] = Notifier([url])._channels  # noqa: SLF001
+    assert [service.url() for service in channel._apprise] == [Apprise.instantiate(url).url()]  # noqa: SLF001
+
+
+def test_the_flag_of_an_owner_without_channels_rings_no_other_teams_pager():
+    urls = ["json://127.0.0.1:1", "search=pagerduty://KEY@API_KEY"]
+    notifier = Notifier(urls)
+    notifier.owner_of = lambda _: "billing"
+    reached = []
+    for channel in notifier._channels:  # noqa: SLF001
+        channel.send = lambda _, audience=channel.audience: reached.append(audience) or True
+
+    outbox = Outbox(MemoryStorage(), notifier)
+    outbox.send("responses/page", PAGE, NOON)
+    until(lambda: outbox.flush(NOON) or not outbox.is_pending("responses/page"))
+    assert reached == [GENERAL]
+
+
 def test_an_incident_ends_for_its_former_owner_too(scene):
     scene.inbox.owners = {"ai_platform", "search"}
     burst(scene, **NO_HEALTHIER)
