@@ -37,6 +37,7 @@ PREFIX: Final = "EVIDENCE_"
 _TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,245}", re.ASCII)  # Kafka's 249 less ".dlq"
 _HOST_AND_PORT: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})", re.ASCII)
 _MAX_PORT: Final = 65_535
+_METADATA_MS: Final = 30_000  # librdkafka's defaults are five minutes
 
 MAX_SESSION: Final[Duration] = 90_000_000
 """The longest session timeout.
@@ -306,6 +307,9 @@ class Settings(BaseModel):
         options: dict[str, Any] = {
             "bootstrap.servers": self.bootstrap_servers,
             "allow.auto.create.topics": "false",  # an auto-created topic would have only one partition
+            # Find new partitions and leaders in time. If no known broker answers, ask the bootstrap servers again.
+            "topic.metadata.refresh.interval.ms": _METADATA_MS,
+            "metadata.recovery.rebootstrap.trigger.ms": _METADATA_MS,
             "security.protocol": self.kafka_security_protocol,
             "sasl.mechanisms": self.kafka_sasl_mechanism,
             "sasl.username": self.kafka_sasl_username,

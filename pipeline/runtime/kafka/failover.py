@@ -1,20 +1,24 @@
 """Makes aiokafka fail over when a broker hangs with its connections open, for example after its machine is lost.
 
 aiokafka has one timeout for all requests, and it must outlast a rebalance. Here, only requests that can be slow get
-that timeout, and even these fail as soon as their broker has left the cluster.
+that timeout, and even these fail as soon as their broker has left the cluster or moved. If no known broker answers, a
+consumer asks the bootstrap servers again, as librdkafka does.
 
 This module uses private members of aiokafka. tests/pipeline/runtime/kafka/test_failover.py fails when one moves:
 
 - `AIOKafkaConnection`: `_request_timeout`, `_requests`, `_writer`
-- `AIOKafkaConsumer._client`, and its `_conns`
+- `AIOKafkaConsumer._client`, and its `_conns` and `_metadata_update`
 """
 
 import asyncio
+from collections.abc import Collection
+from contextlib import suppress
 from typing import Any, Final
 
-from aiokafka import AIOKafkaConsumer
+from aiokafka import AIOKafkaClient, AIOKafkaConsumer
 from aiokafka.cluster import ClusterMetadata
 from aiokafka.conn import AIOKafkaConnection
+from aiokafka.errors import KafkaError
 from aiokafka.protocol.fetch import FetchRequest
 from aiokafka.protocol.group import JoinGroupRequest, SyncGroupRequest
 
@@ -24,6 +28,7 @@ QUICK_REQUEST_S: Final = 6.0
 METADATA_MS: Final = 5_000
 """How often a consumer asks for the brokers and the leaders of its partitions."""
 
+_CONNECTION_OPTIONS: Final = ("bootstrap_", "security_", "ssl_", "sasl_")
 _REBALANCE_APIS: Final = {JoinGroupRequest.API_KEY, SyncGroupRequest.API_KEY}
 _SLOW_APIS: Final = {FetchRequest.API_KEY, *_REBALANCE_APIS}
 
@@ -70,14 +75,36 @@ class _StoppableConsumer(AIOKafkaConsumer):  # type: ignore[misc]
 
 
 def failover_consumer(**options: object) -> AIOKafkaConsumer:
-    """Return a consumer that disconnects from brokers that have left the cluster."""
+    """Return a consumer that disconnects from brokers that have left the cluster, and finds brokers that have moved."""
     consumer = _StoppableConsumer(**options, metadata_max_age_ms=METADATA_MS)
     client = consumer._client  # noqa: SLF001
+    ask_known_brokers = client._metadata_update  # noqa: SLF001
+    connection_options = {name: value for name, value in options.items() if name.startswith(_CONNECTION_OPTIONS)}
+
+    async def update_metadata(cluster: ClusterMetadata, topics: Collection[str]) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * QUICK_REQUEST_S):  # each address that hangs takes its own timeout
+                if await ask_known_brokers(cluster, topics):
+                    return True
+        return await _ask_bootstrap_servers(AIOKafkaClient(**connection_options), cluster, topics)
 
     def disconnect_lost_brokers(cluster: ClusterMetadata) -> None:
-        for (broker, _), connection in client._conns.items():  # noqa: SLF001
-            if cluster.broker_metadata(broker) is None:
+        for (node, _), connection in client._conns.items():  # noqa: SLF001
+            broker = cluster.broker_metadata(node)
+            if broker is None or (broker.host, broker.port) != (connection.host, connection.port):
                 connection.abort()
 
+    client._metadata_update = update_metadata  # noqa: SLF001
     client.cluster.add_listener(disconnect_lost_brokers)
     return consumer
+
+
+async def _ask_bootstrap_servers(new_client: AIOKafkaClient, cluster: ClusterMetadata, topics: Collection[str]) -> bool:
+    """Update `cluster`, and return whether that has worked. The consumer's own client would forget its topics."""
+    try:
+        await new_client.bootstrap()
+        return bool(await new_client._metadata_update(cluster, topics))  # noqa: SLF001
+    except KafkaError:
+        return False
+    finally:
+        await new_client.close()

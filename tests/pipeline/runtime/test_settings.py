@@ -199,6 +199,7 @@ def test_password_is_never_shown(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_settings_are_passed_to_librdkafka_under_its_names(monkeypatch: pytest.MonkeyPatch) -> None:
     """Settings without a value are left out."""
     usual = {"bootstrap.servers": "localhost:9092", "allow.auto.create.topics": "false"}
+    usual |= {"topic.metadata.refresh.interval.ms": 30_000, "metadata.recovery.rebootstrap.trigger.ms": 30_000}
     assert load().librdkafka() == {**usual, "security.protocol": "PLAINTEXT"}
     set_all(monkeypatch, SASL | {"EVIDENCE_KAFKA_SSL_CA": "/ca.pem"})
     assert load().librdkafka() == {
