@@ -122,14 +122,19 @@ def unreported_workers(since: Instant) -> PipelineProblem:
     return PipelineProblem("missing", to_datetime(since), "No worker has reported", _START_WORKER)
 
 
-def relay_link(relay: RelayReport, worker_delay: Duration) -> Link:
-    """Return the link of the relay. `worker_delay` is the workers' limit."""
+def relay_links(relay: RelayReport, worker_delay: Duration) -> Iterator[Link]:
+    """Yield the links of the relay: its progress, and invalid source files. `worker_delay` is the workers' limit."""
     fix = "Start evidence relay, or read its log if it runs. To stop relaying for good, run evidence relay --retire."
     if relay.trouble:
         fix = f"It is paused: {safe_text(relay.trouble)}."
     title = f"The relay is behind in {safe_text(relay.topic)}"
     problem = PipelineProblem("behind", to_datetime(relay.through), title, fix, "relay")
-    return Link(worker_delay + _RELAY_ALLOWANCE, problem)
+    yield Link(worker_delay + _RELAY_ALLOWANCE, problem)
+
+    if relay.invalid_files:  # late at once, since waiting repairs no file
+        title = f"The relay cannot use {safe_text(', '.join(relay.invalid_files))}"
+        fix = "Correct or remove each invalid source file: evidence contracts check and the relay's log name the error."
+        yield Link(0, PipelineProblem("stuck", to_datetime(relay.invalid_since), title, fix, "relay"))
 
 
 def rules_link(rules: RulesReport, worker_delay: Duration) -> Link:
@@ -192,7 +197,7 @@ def _shared_links(records: ChainRecords, status: HealthStatus, partitions: Seque
     if partitions:
         yield Link(records.max_delay, _explain_workers(status, partitions))
     if records.relay:
-        yield relay_link(records.relay, records.max_delay)
+        yield from relay_links(records.relay, records.max_delay)
     if presence := leading_presence(records.presences):
         command = "evidence respond --apply" if presence.mode == "rolls_back" else "evidence respond"
         fix = (

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Final
 
+from contracts.durations import SECOND
 from operations.relay.relay import Relay
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.monitor import ProcessMonitor, PrometheusMetric, PrometheusSample
@@ -12,6 +13,9 @@ from pipeline.runtime.settings import Settings
 
 PORT: Final = 6065
 """The default for `EVIDENCE_WEB_PORT`. It differs from the worker's port, so that both can run on one host."""
+
+_CURRENT_FOR: Final = 10 * SECOND
+"""How long a partition has no lag after the relay has reached its end. Leaders confirm the end every few seconds."""
 
 RELAY_METRICS: Final[Mapping[str, PrometheusMetric]] = {
     "evidence_relay_records_total": PrometheusMetric("counter", ("topic",), "Records read from a source topic."),
@@ -28,7 +32,9 @@ RELAY_METRICS: Final[Mapping[str, PrometheusMetric]] = {
         "Fields left out of events: `no_value`, `not_in_map` or `wrong_type`.",
     ),
     "evidence_relay_lag_seconds": PrometheusMetric(
-        "gauge", ("topic", "partition"), "Age of the newest relayed event while records wait; otherwise 0."
+        "gauge",
+        ("topic", "partition"),
+        "Age of the newest relayed event while records wait or no leader answers; else 0.",
     ),
     "evidence_relay_invalid_source_files": PrometheusMetric("gauge", ("file",), "1 for a source file with an error."),
     "evidence_relay_paused_partitions": PrometheusMetric("gauge", (), "Partitions that wait for the schema registry."),
@@ -62,10 +68,12 @@ class RelayMetrics:
         for labels, count in absent.items():
             yield "evidence_relay_absent_values_total", [*labels], count
 
+        now = self._clock.now()
         partitions = [*self._relay.partitions.items()]
         for (topic, number), partition in partitions:
             relayed_through = partition.relayed_through or self._started_at  # 0 means that it is not known yet
-            lag = 0 if partition.is_at_end else self._clock.now() - relayed_through
+            is_current = now - partition.confirmed_through <= _CURRENT_FOR
+            lag = 0 if is_current else now - relayed_through
             yield "evidence_relay_lag_seconds", [topic, str(number)], max(lag, 0) / 1_000_000
         yield "evidence_relay_paused_partitions", [], sum(bool(partition.pause_reason) for _, partition in partitions)
 

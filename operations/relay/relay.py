@@ -10,8 +10,9 @@ import threading
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -26,11 +27,13 @@ from contracts.times import to_microseconds
 from contracts.wire.markers import DELETED_MARKER
 from operations.relay.formats import SourceDecoders
 from operations.relay.publisher import ReadRecord, RelayPublisher, TopicTally
+from operations.relay.source_ends import SourceEnds, TopicEnds
 from operations.relay.sources import load_sources, no_sources_error, source_texts
 from pipeline.runtime.clock import Clock
-from pipeline.runtime.kafka.group_offsets import committed_offsets
+from pipeline.runtime.end_marks import EndMarks
+from pipeline.runtime.kafka.group_offsets import CommittedOffset, committed_offsets
 from pipeline.runtime.kafka.ranges import BATCH, END_OF_PARTITION, WAIT_S, PartitionKey, new_consumer
-from pipeline.runtime.kafka.relay_progress import RelayMark, read_mark, relay_group
+from pipeline.runtime.kafka.relay_progress import RelayMark, oldest_mark, read_mark, relay_group
 from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, topic_offsets
 from pipeline.runtime.settings import Settings
 from sinks.relay_losses import RelayLetter
@@ -43,6 +46,7 @@ COMMIT_INTERVAL_S: Final = 2.0
 REGISTRY_TIMEOUT_S: Final = 60.0
 """How long `--stop-at-end` waits for the registry."""
 
+_MAX_NAMED_FILES: Final = 5  # brokers accept 4 KB of metadata per offset
 _OUT_OF_RANGE: Final = Code._AUTO_OFFSET_RESET  # noqa: SLF001 - its public name
 
 
@@ -56,8 +60,10 @@ class SourcePartition:
     stop_offset: int
     """The offset at which to stop."""
     tally: TopicTally
-    is_at_end: bool = False
-    """Whether the relay has read all records that the partition currently has."""
+    ends: EndMarks = field(default_factory=EndMarks)
+    """Where the partition has ended at different times, according to its leader."""
+    confirmed_through: Instant = 0
+    """The time of the last of these ends that the relay has reached."""
     pause_reason: str = ""
     """Why the partition is paused; empty if it is not paused."""
     failed_offset: int = -1
@@ -71,6 +77,20 @@ class SourcePartition:
         self.relayed_through = max(
             self.relayed_through, min(to_microseconds(event_time), message.timestamp()[1] * 1000)
         )
+
+    def confirm(self, partition_key: PartitionKey, answer: TopicEnds | None, now: Instant) -> None:
+        """Note a new answer of the leader, if any, and advance the progress to the last end that has been reached.
+
+        Records in or behind an open transaction count as unread.
+        """
+        topic, number = partition_key
+        if answer and number in answer.offsets.end:
+            end = answer.offsets.end[number] + answer.offsets.held(number)
+            if self.next_offset >= end:  # earlier ends may be higher, if the topic was recreated
+                self.ends = EndMarks()
+            self.ends.add(answer.asked_at, {topic: end})
+        self.confirmed_through = self.ends.reach({topic: self.next_offset})
+        self.relayed_through = min(max(self.relayed_through, self.confirmed_through), now)
 
 
 class Relay:
@@ -101,6 +121,8 @@ class Relay:
 
         self.publisher = RelayPublisher(settings, admin, self._should_give_up)
         self.partitions: dict[PartitionKey, SourcePartition] = {}
+        self._ends = SourceEnds(settings, self._clock.now)
+        self._invalid_since = 0
         self._is_assigned = False
         self._stopped_at_s: float | None = None
         self._outage_since_s: float | None = None
@@ -114,7 +136,8 @@ class Relay:
 
         With `stop_at_end`, `progress` gets the number of offsets read, and their total.
         """
-        with closing(self._consumer), closing(self.publisher):
+        ends = self._ends.following(lambda: {topic for topic, _ in [*self.partitions]}, COMMIT_INTERVAL_S)
+        with closing(self._consumer), closing(self.publisher), ends:
             try:
                 self._subscribe()
                 due_s = time.monotonic() + COMMIT_INTERVAL_S
@@ -152,7 +175,6 @@ class Relay:
                 partition.next_offset = max(partition.next_offset, partition.stop_offset)
                 continue
 
-            partition.is_at_end = False
             try:
                 mapped = source.read(message)
             except RegistryUnavailable as error:
@@ -175,7 +197,6 @@ class Relay:
         if error.code() == END_OF_PARTITION:
             if partition is not None and not partition.pause_reason:  # the last offset may be a transaction marker
                 partition.next_offset = min(message.offset(), partition.stop_offset)
-                partition.is_at_end = message.offset() <= partition.stop_offset
         elif error.code() == _OUT_OF_RANGE and partition is not None:
             self._skip_expired((message.topic(), message.partition()), partition)
         elif error.fatal() or (self._stop_at_end and "AUTHORIZATION" in error.name()):
@@ -242,26 +263,29 @@ class Relay:
     def _commit(self) -> None:
         """Wait until brokers have acknowledged all events, then commit the offsets.
 
-        Each offset's metadata tells workers up to which event time the partition has been relayed.
+        Each offset's metadata tells workers up to which event time the partition has been relayed, and which source
+        files are not in use.
         """
-        now = self._clock.now()
         self.publisher.flush()
+        answers = self._ends.take()
+        now = self._clock.now()
+        invalid_files = self._unusable_files()
+        self._invalid_since = (self._invalid_since or now) if invalid_files else 0
+
         offsets = []
-        # A partition that was read to its end has been relayed up to now, or with `stop_at_end` up to the start.
         for partition_key, partition in self.partitions.items():
-            topic, number = partition_key
-            if partition.is_at_end and not self._is_held(partition_key, partition):
-                partition.relayed_through = now
-            elif partition.next_offset >= partition.stop_offset and not self._offsets_at_start[topic].held(number):
-                partition.relayed_through = max(partition.relayed_through, self._started_at)
-            mark = msgspec.json.encode(RelayMark(partition.relayed_through, partition.pause_reason[:500])).decode()
-            offsets.append(TopicPartition(*partition_key, partition.next_offset, mark))
+            topic, _ = partition_key
+            partition.confirm(partition_key, answers.get(topic), now)
+            mark = RelayMark(
+                partition.relayed_through, partition.pause_reason[:500], invalid_files, self._invalid_since
+            )
+            offsets.append(TopicPartition(*partition_key, partition.next_offset, msgspec.json.encode(mark).decode()))
         self._send_offsets(offsets)
 
-    def _is_held(self, partition_key: PartitionKey, partition: SourcePartition) -> bool:
-        """Return whether a partition only seems to be at its end, because an open transaction hides later records."""
-        _, written = self._consumer.get_watermark_offsets(TopicPartition(*partition_key), cached=True)
-        return bool(written > partition.next_offset)
+    def _unusable_files(self) -> list[str]:
+        """Return the names of the invalid source files of which this relay has no valid version."""
+        files = self.files.invalid_files - {source.file for source in self.sources.values()}
+        return sorted(Path(file).name for file in files)[:_MAX_NAMED_FILES]
 
     def _send_offsets(self, offsets: list[TopicPartition]) -> None:
         """Commit offsets to the consumer group. A failure is only logged, since repeated events count once."""
@@ -283,15 +307,19 @@ class Relay:
         for assignment in assigned:
             topic = assignment.topic
             number = assignment.partition
-            commit = commits.get((topic, number), assignment)  # without a commit, its offset is negative
+            commit = commits.get((topic, number)) or CommittedOffset(topic, number, -1, "")
             first = topics[topic].first.get(number, 0) if topic in topics else 0
             have_unread_records_expired = 0 <= commit.offset < first
             if have_unread_records_expired:
                 self._report_expired((topic, number), range(commit.offset, first))
             end = self._offsets_at_start[topic].end.get(number, 0) if self._stop_at_end else sys.maxsize
-            through = read_mark(commit.metadata).through
-            tally = self.publisher.tally(topic)
-            self.partitions[topic, number] = SourcePartition(max(commit.offset, first), through, end, tally)
+            at_start = self._offsets_at_start.get(topic)
+            is_added = commit.offset < 0 and at_start is not None and number >= at_start.partitions
+            mark = oldest_mark(commits.values(), topic) if is_added else read_mark(commit.metadata)
+            partition = SourcePartition(max(commit.offset, first), mark.through, end, self.publisher.tally(topic))
+            if at_start:
+                partition.confirm((topic, number), TopicEnds(self._started_at, at_start), self._clock.now())
+            self.partitions[topic, number] = partition
 
         consumer.assign(
             [
@@ -304,7 +332,7 @@ class Relay:
         self._commit()
 
         # If a topic's source file is gone or invalid, clear the metadata of its offsets, so that workers stop waiting
-        # for the topic. Otherwise it would delay all flags.
+        # for the topic. Otherwise it would delay all flags. The other topics' marks name an invalid file.
         removed = [commit for commit in commits.values() if commit.metadata and commit.topic not in self.sources]
         self._send_offsets([TopicPartition(commit.topic, commit.partition, commit.offset) for commit in removed])
         log.info("relaying %d partitions of %s", len(assigned), ", ".join(sorted(self.sources)))
@@ -322,7 +350,7 @@ class Relay:
 
     def _fetch_offsets(
         self, topics: Collection[str]
-    ) -> tuple[dict[PartitionKey, TopicPartition], dict[str, TopicOffsets]]:
+    ) -> tuple[dict[PartitionKey, CommittedOffset], dict[str, TopicOffsets]]:
         """Return the group's offsets and the state of topics, once the brokers answer."""
         while True:
             try:
@@ -372,8 +400,8 @@ class Relay:
             progress(done, done + remaining)
             return
         for source in self.sources.values():  # missing values are often the first sign of a renamed field
-            for field, absence in source.mapping.absent:
-                self._warn_once(f"{source.file}: {field.describe(absence)} in some records; they are counted")
+            for mapped_field, absence in source.mapping.absent:
+                self._warn_once(f"{source.file}: {mapped_field.describe(absence)} in some records; they are counted")
 
     def _is_done(self) -> bool:
         """Return whether `stop_at_end` is set, and all assigned partitions have reached their end offsets."""

@@ -14,7 +14,7 @@ from pipeline.partitions.owned import VERSION, OwnedPartition
 from pipeline.runtime.end_marks import EndMarks
 from pipeline.telemetry.health import WorkerState, why_not_ready
 from signals.rule_progress import RuleProgress
-from sinks.guard_chain import relay_link, rules_link
+from sinks.guard_chain import relay_links, rules_link
 from sinks.storage import Storage
 from sinks.worker_reports import (
     OwnedPartitionReport,
@@ -102,7 +102,7 @@ class WorkerReporter:
             return []
         links = [rules_link(rules, report.max_delay) for rules in self._rules]
         if report.relay:
-            links.append(relay_link(report.relay, report.max_delay))
+            links += relay_links(report.relay, report.max_delay)
         late = [link.problem for link in links if link.is_late(now)]
         return [*dict.fromkeys((problem.link, problem.flag_key or "") for problem in late)]
 

@@ -108,9 +108,11 @@ def test_an_open_transaction_in_a_source_holds_the_relays_progress(relayed):
     relayed.publish(topic, [call(2)])
 
     relayed.relay_to_end()
+    relayed.source("quiet", CALLS, partitions=1)  # shows when the leaders have answered
+    began = time.time_ns() // 1000
     with relayed.relaying() as relay:
-        until(lambda: any(partition.is_at_end for partition in [*relay.partitions.values()]))
-    [source] = relayed.progress().sources
+        until(lambda: any(partition.confirmed_through > began + 10**6 for partition in [*relay.partitions.values()]))
+    source, _ = relayed.progress().sources
     assert (source.waiting, source.is_behind(time.time_ns() // 1000)) == (2, True)
     stuck.abort_transaction()
 

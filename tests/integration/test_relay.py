@@ -3,21 +3,24 @@
 import json
 import threading
 import urllib.request
+from contextlib import closing
 
 import pytest
 import yaml
 from confluent_kafka import Producer
-from confluent_kafka.admin import NewTopic
+from confluent_kafka.admin import NewPartitions, NewTopic
 
 from contracts.errors import RegistryUnavailable
 from contracts.times import format_time, parse_time, to_datetime
 from contracts.wire.partitioners import murmur2_partition
+from operations.relay import metrics as metrics_module
 from operations.relay import relay as relay_module
-from operations.relay.metrics import PORT, RELAY_METRICS, serving_metrics
+from operations.relay.metrics import PORT, RELAY_METRICS, RelayMetrics, serving_metrics
 from operations.relay.relay import Relay
 from operations.relay.retry import RelayRetry, retire_relay
 from operations.source_files.fields import read_source_file
 from operations.status import read_status
+from pipeline.runtime import settings as settings_module
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic
@@ -25,6 +28,7 @@ from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from tests.support.commands import environment, running
 from tests.support.deployment.kubernetes import assert_valid
 from tests.support.kafka.brokers import reserved_port
+from tests.support.kafka.movable_broker import FETCH, MovableBroker
 from tests.support.pages import ROOT, Terminal, blocks, docs, exchanges, rehearse
 from tests.support.relay.deployment import CALLS, call
 from tests.support.relay.records import PROMPT, avro, ticket, ticket_schema
@@ -159,12 +163,81 @@ def test_an_invalid_source_file_fails_alone_and_its_records_wait(relayed):
     with relayed.relaying() as relay:
         until(lambda: relayed.units() == {"u1"})
         assert relay.files.invalid_files == {str(relayed.settings.sources / "billing.yaml")}
+        assert relayed.progress().report.invalid_files == ["billing.yaml"]
 
         relayed.source("support", misspelt)  # its last valid version stays in use
         relayed.source("billing", CALLS)
         until(lambda: "u0" in relayed.units())
         relayed.publish(support, [call(2)])
         until(lambda: "u2" in relayed.units())
+        until(lambda: not relayed.progress().report.invalid_files)
+
+
+def test_the_status_names_an_invalid_source_file_until_it_is_removed(relayed):
+    def problems():
+        status = read_status(relayed.settings, Clock().now())
+        return [problem.title for problem in status.health.problems if problem.link == "relay"]
+
+    relayed.source("tickets", CALLS)
+    safety = relayed.source("safety", CALLS)
+    relayed.relay_to_end()
+    relayed.deployment.read_to_end()
+    relayed.source("safety", "events: [")
+    relayed.publish(safety, [call(0)])
+    with relayed.relaying():
+        until(lambda: problems() == ["The relay cannot use safety.yaml"])
+        began = Clock().now()
+        until(lambda: relayed.progress().through >= began, what="the file holds no watermark")
+
+        (relayed.settings.sources / "safety.yaml").unlink()
+        until(lambda: not problems())
+
+
+def test_a_relay_that_cannot_fetch_is_behind_but_not_in_a_quiet_source(apache, relayed, monkeypatch):
+    monkeypatch.setattr(metrics_module, "_CURRENT_FOR", 2_000_000)
+    calls, quiet = relayed.source("calls", CALLS, partitions=1), relayed.source("quiet", CALLS, partitions=1)
+    relayed.publish(calls, [call(0)])
+    with closing(MovableBroker(apache)) as broker, relayed.relaying(bootstrap_servers=broker.bootstrap) as relay:
+
+        def lagging():
+            samples = RelayMetrics(relay).samples()
+            return [labels[0] for name, labels, lag in samples if name == "evidence_relay_lag_seconds" and lag]
+
+        until(lambda: relayed.units() and not lagging())
+        broker.dropped_requests.add(FETCH)
+        broker.move()  # ends the fetch that is under way
+        relayed.publish(calls, [call(1, days_ago=0)])
+        published_at = Clock().now()
+        until(lambda: relay.partitions[quiet, 0].confirmed_through > published_at + 2_000_000)
+        until(lambda: lagging() == [calls])
+        assert 0 < relayed.progress().through <= published_at
+
+        broker.dropped_requests.clear()
+        until(lambda: len(relayed.units()) == 2 and not lagging())
+
+
+def test_the_records_of_an_added_partition_count_as_waiting_and_are_relayed(relayed, monkeypatch):
+    def add_partition(number):
+        relayed.admin.create_partitions([NewPartitions(topic, number + 1)])[topic].result()
+        until(lambda: offsets_of(relayed.admin, [topic])[topic].partitions > number)
+        producer = relayed.deployment.producer()
+        producer.produce(topic, json.dumps(call(number)), partition=number)
+        assert producer.flush(30) == 0
+
+    monkeypatch.setattr(settings_module, "_METADATA_MS", 1_000)
+    topic = relayed.source("calls", CALLS, partitions=1)
+    began = Clock().now()
+    with relayed.relaying() as relay:
+        until(lambda: relay.partitions)
+        add_partition(1)
+        until(lambda: relayed.units() == {"u1"})
+        assert relay.partitions[topic, 1].relayed_through >= began  # it is not behind since 1970
+
+    stopped_at = Clock().now()
+    add_partition(2)
+    [source] = relayed.progress().sources
+    assert source.waiting == 1
+    assert began <= source.through <= stopped_at
 
 
 def expose_now(deployment):

@@ -6,7 +6,7 @@ topic, events after its mark may still come, so no window closes beyond it. That
 
 import logging
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
@@ -18,7 +18,7 @@ from contracts.durations import MINUTE, Duration, Instant
 from contracts.errors import KafkaError, NotPermitted
 from contracts.records import TopicOffsets
 from pipeline.runtime.end_marks import EndMarks
-from pipeline.runtime.kafka.group_offsets import committed_offsets, subscribed_topics
+from pipeline.runtime.kafka.group_offsets import CommittedOffset, committed_offsets, subscribed_topics
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of, topic_exists
 from pipeline.runtime.settings import Settings
 from sinks.worker_reports import RelayReport
@@ -38,6 +38,9 @@ class RelayMark(msgspec.Struct, frozen=True):
     """The event time up to which the partition is relayed; 0 if that is not known yet."""
     trouble: str = ""
     """Why the partition cannot be read; empty if it can."""
+    invalid_files: Sequence[str] = ()
+    """The source files that its relay cannot use. They have no marks of their own, since their topics are unknown."""
+    invalid_since: Instant = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +68,9 @@ class RelayProgress:
 
     They are read after the relays' progress, so every event that counts as relayed is before these end offsets.
     """
+    invalid_files: Sequence[str] = ()
+    """The source files that a relay cannot use. They hold no watermark, so that one team's mistake stops no other."""
+    invalid_since: Instant = 0
 
     @property
     def through(self) -> Instant:
@@ -72,9 +78,9 @@ class RelayProgress:
 
     @property
     def report(self) -> RelayReport:
-        """The source topic that is furthest behind."""
+        """The source topic that is furthest behind, and the invalid source files."""
         source = min(self.sources, key=lambda source: source.through)
-        return RelayReport(source.topic, source.through, source.trouble)
+        return RelayReport(source.topic, source.through, source.trouble, self.invalid_files, self.invalid_since)
 
     def backlog(self, now: Instant) -> int:
         """Return the number of unrelayed records in the source topics where the relay is lagging."""
@@ -185,20 +191,30 @@ def read_relay_progress(client: AdminClient, settings: Settings, now: Instant) -
     commits = [commit for commit in committed_offsets(settings, relay_group(settings)) if commit.metadata]
     topics = offsets_of(client, {commit.topic for commit in commits}) if commits else {}
 
-    sources = []
-    for name, topic in sorted(topics.items()):
-        waiting = 0
-        marks = [RelayMark(now)]
-        for commit in commits:
-            if commit.topic == name and commit.partition in topic.end:
-                written = topic.end[commit.partition] + topic.held(commit.partition)
-                unread = written - max(commit.offset, topic.first[commit.partition])
-                if unread > 0:
-                    waiting += unread
-                    marks.append(read_mark(commit.metadata))
-        trouble = max(mark.trouble for mark in marks)
-        sources.append(SourceProgress(name, waiting, min(mark.through for mark in marks), trouble))
-    return RelayProgress(tuple(sources), offsets_of(client, settings.topics)) if sources else None
+    if not topics:
+        return None
+
+    sources = tuple(_source_progress(name, topic, commits, now) for name, topic in sorted(topics.items()))
+    marks = [read_mark(commit.metadata) for commit in commits if commit.topic in topics]
+    invalid_files = sorted({file for mark in marks for file in mark.invalid_files})
+    invalid_since = min((mark.invalid_since for mark in marks if mark.invalid_files), default=0)
+    return RelayProgress(sources, offsets_of(client, settings.topics), invalid_files, invalid_since)
+
+
+def _source_progress(
+    name: str, topic: TopicOffsets, commits: Sequence[CommittedOffset], now: Instant
+) -> SourceProgress:
+    """Return the progress in a topic. Only partitions in which records wait can be behind."""
+    by_partition = {commit.partition: commit for commit in commits if commit.topic == name}
+    waiting = 0
+    marks = [RelayMark(now)]
+    for number, end in topic.end.items():
+        commit = by_partition.get(number)
+        unread = end + topic.held(number) - max(commit.offset if commit else 0, topic.first[number])
+        if unread > 0:
+            waiting += unread
+            marks.append(read_mark(commit.metadata) if commit else oldest_mark(commits, name))
+    return SourceProgress(name, waiting, min(mark.through for mark in marks), max(mark.trouble for mark in marks))
 
 
 def check_sources_visible(client: AdminClient, settings: Settings, progress: RelayProgress | None) -> None:
@@ -233,3 +249,9 @@ def read_mark(metadata: str | None) -> RelayMark:
         return msgspec.json.decode(metadata or "", type=RelayMark)
     except ValueError:
         return RelayMark()
+
+
+def oldest_mark(commits: Iterable[CommittedOffset], topic: str) -> RelayMark:
+    """Return the oldest mark of a topic. It stands in for a partition that was added, and has no mark yet."""
+    marks = (read_mark(commit.metadata) for commit in commits if commit.topic == topic)
+    return min(marks, key=lambda mark: mark.through, default=RelayMark())
