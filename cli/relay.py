@@ -21,6 +21,7 @@ from operations.relay.relay import Relay
 from operations.relay.retry import RelayRetry, dismiss_relay_letters, retire_relay
 from operations.relay.sources import RelaySource
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.credential_watch import CredentialWatch
 from pipeline.runtime.logs import configure
 from pipeline.runtime.settings import Settings, load
 
@@ -87,10 +88,15 @@ def relay(  # noqa: PLR0913 - the options of the command
 
 def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
     stop = threading.Event()
+    credentials = CredentialWatch(settings)
     instance = Relay(settings, stop, stop_at_end=stop_at_end)
     stop_on_signals(stop)
     threading.Thread(target=_enforce_stop_timeout, args=(stop,), daemon=True).start()
-    with serving_metrics(settings, instance), progress_bar("records") as progress:
+    with (
+        credentials.watching(lambda _: stop.set()),
+        serving_metrics(settings, instance),
+        progress_bar("records") as progress,
+    ):
         instance.run(progress)
     if not stop.is_set():
         try:

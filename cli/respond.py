@@ -10,11 +10,12 @@ from typing import Annotated
 import typer
 
 from cli.console import JsonOption, parse_duration_option, print_live, print_result, stop_on_signals
-from contracts.errors import SettingsError
+from contracts.errors import LoginRefused, SettingsError, TlsFailure
 from contracts.text.one_line import safe_text
 from operations.readouts.compute import compute_in_child, refresh_in_child
 from operations.readouts.isolation.processes import ReadoutProcesses
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.credential_watch import CredentialWatch
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.logs import configure
 from pipeline.runtime.monitor import ProcessMonitor
@@ -22,9 +23,11 @@ from pipeline.runtime.settings import load
 from responder.flag_services import SERVICE_NAMES, ServiceName, flag_service
 from responder.flag_services.rollback import FlagService
 from responder.notifications.notifier import Notifier
+from responder.notifications.outbox import Outbox
 from responder.notifications.updates import STATUS_TITLES, ReleaseUpdate, StepChange, Update
 from responder.policy import ResponsePolicy
 from responder.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
+from responder.respond.pipeline_watch import tell_of_refusal
 from responder.respond.process import ResponderConnections, ResponderProcess
 from responder.rollbacks.signal_feed import publish_copy
 from sinks.committing.lineage import read_lake_id
@@ -140,11 +143,16 @@ def respond(  # noqa: PLR0913 - the options of the command
         show=show,
         clock=Clock().now,
     )
-    process = ResponderProcess(settings, policy, world, readout_interval=interval, announces_readouts=readouts)
-    health = ResponderHealth(process, started_at=world.clock())
     try:
-        with ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live).serving(settings, PORT):
+        process = ResponderProcess(settings, policy, world, readout_interval=interval, announces_readouts=readouts)
+        health = ResponderHealth(process, started_at=world.clock())
+        monitor = ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live)
+        credentials = CredentialWatch(settings, keeps_clients=False)
+        with credentials.watching(lambda _: stop.set()), monitor.serving(settings, PORT):
             process.run(stop)
+    except (LoginRefused, TlsFailure) as error:
+        tell_of_refusal(error, Outbox(world.storage, notifier), pages_url, world.clock())
+        raise
     finally:
         for children in (quick, slow, refreshing):
             children.stop()

@@ -117,6 +117,10 @@ class TlsFailure(KafkaUnavailable):
         )
 
 
+class LoginRefused(KafkaUnavailable):
+    """A broker or the provider of its tokens answers, but refuses the credentials."""
+
+
 class NotPermitted(KafkaError):
     """The cluster's authorizer refuses a request."""
 

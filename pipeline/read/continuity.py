@@ -112,7 +112,7 @@ def check_group(settings: Settings, lake_id: str, partitions: int) -> None:
     if other_lakes:
         raise WrongLake(
             f"the group {settings.group} belongs to lake {min(other_lakes)}, but {settings.lake} is lake {lake_id}; "
-            "set EVIDENCE_LAKE to the lake of this group, or EVIDENCE_GROUP to a new group for this lake"
+            "mount its volume, set EVIDENCE_LAKE to the lake of this group, or set EVIDENCE_GROUP to a new group"
         )
 
 

@@ -15,13 +15,14 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
+from http import HTTPStatus
 from http.client import HTTPException
 from typing import Final
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode
 from urllib.request import Request, urlopen
 
-from contracts.errors import KafkaUnavailable, SettingsError
+from contracts.errors import KafkaUnavailable, LoginRefused, SettingsError
 from sinks.extras import install_hint
 
 log = logging.getLogger(__name__)
@@ -158,15 +159,18 @@ def _from_provider(source: TokenSource) -> AccessToken:
     grant = {"grant_type": "client_credentials"} | ({"scope": source.scope} if source.scope else {})
     client = f"{quote(source.client_id, safe='')}:{quote(source.client_secret, safe='')}"
     login = {"Authorization": f"Basic {base64.b64encode(client.encode()).decode()}"}
+    kind = KafkaUnavailable
     try:
         request = Request(url, urlencode(grant).encode(), login)  # noqa: S310 - the settings check it
         with urlopen(request, timeout=TOKEN_TIMEOUT_S) as answer:  # noqa: S310
             return _parse_token(answer.read().decode())
     except HTTPError as error:
         cause = f"it answers {error.code}: {_refusal_reason(error.read())}"
+        if error.code in {HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED}:  # OAuth's answers to a wrong secret
+            kind = LoginRefused
     except (OSError, HTTPException, ValueError) as error:
         cause = _last_line(str(error.reason if isinstance(error, URLError) else error))
-    raise KafkaUnavailable(
+    raise kind(
         f"no token from {url} ({cause}); "
         "correct EVIDENCE_KAFKA_TOKEN_URL, _TOKEN_SCOPE, _SASL_USERNAME or _SASL_PASSWORD"
     )

@@ -68,6 +68,8 @@ class WorkerState:
     """The topics' settings that lose events or may do so."""
     lost_fields: Sequence[tuple[tuple[str, str, str], str]] = ()
     """The flag key, event and name of each field that has lost its values, and its new form."""
+    connection_problem: str = ""
+    """Why new connections to Kafka fail, with the fix; empty if that is not known."""
 
 
 class DiskSpace:
@@ -119,7 +121,8 @@ def why_not_ready(worker: WorkerState, overdue: int | None = None) -> Iterator[N
         message = f"still taking over partitions after {seconds} s; check that the lake's disk or bucket answers"
         yield NotReady("unassigned", None, message)
     elif not worker.assigned:
-        yield NotReady("unassigned", None, "Kafka has assigned no partitions yet; check that the brokers are up")
+        fix = worker.connection_problem or "check that the brokers are up"
+        yield NotReady("unassigned", None, f"Kafka has assigned no partitions yet; {fix}")
     for owned in worker.partitions:
         number = owned.partition.number
         waiting = owned.waiting_for(worker.mono)
@@ -132,9 +135,9 @@ def why_not_ready(worker: WorkerState, overdue: int | None = None) -> Iterator[N
         for topic, fetches in owned.fetches.items():
             silence = worker.mono - fetches.fetched_at
             if silence > MAX_FETCH_SILENCE and not worker.full:
+                fix = worker.connection_problem or "check that the partition's leader is up"
                 message = (
-                    f"partition {number}: Kafka has sent no answer for {topic} for {silence // 1_000_000} s; check "
-                    "that the partition's leader is up"
+                    f"partition {number}: Kafka has sent no answer for {topic} for {silence // 1_000_000} s; {fix}"
                 )
                 yield NotReady("unheard", number, message)
             elif fetches.held and (held_for := worker.mono - fetches.held_since) > MAX_FETCH_SILENCE:

@@ -1,14 +1,16 @@
 """Tells people when flags are not guarded, whichever link of the chain has failed."""
 
 import logging
+import time
 from collections.abc import Sequence
 from typing import Final
 
 from contracts.durations import MINUTE, SECOND, Duration, Instant
+from contracts.errors import KafkaError
 from contracts.text.formatting import count_of
 from readout.format import join_names
 from responder.notifications.notifier import Notification, Notifier
-from responder.notifications.outbox import Outbox
+from responder.notifications.outbox import CLAIM_TIME, Outbox
 from sinks.committing.step_store import log_id
 from sinks.folders import Folder
 from sinks.guard_chain import unreported_workers
@@ -21,6 +23,9 @@ log = logging.getLogger(__name__)
 _DIRECTORY: Final = f"{Folder.RESPONSES}/pipeline"
 _MAIN_OUTAGE: Final = f"{_DIRECTORY}/outage"
 """Workers are behind after an outage of the lake, so both share one notification."""
+
+_REFUSAL: Final = f"{_DIRECTORY}/refusal"
+_DELIVERY_S: Final = 10.0  # covers two attempts per channel
 
 _WARNINGS: Final = f"{Folder.RESPONSES}/silences"
 
@@ -117,6 +122,29 @@ class PipelineWatch:
         self._told |= dict.fromkeys(map(_outage_name, problems), subject)
 
 
+def tell_of_refusal(error: KafkaError, outbox: Outbox, pages_url: str, now: Instant) -> None:
+    """Tell people that the responder ends because of its credentials, and wait for the delivery.
+
+    They hear of it once, however often it restarts. The `PipelineWatch` of the next working responder resolves it.
+    """
+    lines = [
+        "No signal causes a rollback or a notification until a responder works again.",
+        f"It has ended: {error}.",
+        "If its secret is up to date, a restart resolves this within minutes.",
+    ]
+    link = f"{pages_url.rstrip('/')}/pipeline/"
+    notification = Notification(
+        "The responder cannot log in to Kafka", lines, link, needs_action=True, subject=_REFUSAL
+    )
+    outbox.send(_REFUSAL, notification, now)
+
+    deadline = time.monotonic() + _DELIVERY_S
+    while outbox.is_pending(_REFUSAL) and time.monotonic() < deadline:
+        time.sleep(0.1)
+        now += CLAIM_TIME  # there is no time to wait for the claim of an earlier responder, whose delivery has failed
+        outbox.flush(now)
+
+
 def _flag_at_fault(problem: PipelineProblem) -> str | None:
     """Return the flag whose owner can fix a problem. All links but the flag's service belong to the pipeline."""
     return problem.flag_key if problem.link == "service" else None
@@ -127,6 +155,8 @@ def _outage_name(problem: PipelineProblem) -> str:
     match problem.link:
         case "worker" | "lake":
             return _MAIN_OUTAGE
+        case "relay" if problem.status == "stuck":  # an invalid file must not hide that the relay stops later
+            return f"{_DIRECTORY}/source-files"
         case "relay" | "responder":
             return f"{_DIRECTORY}/{problem.link}"
         case "service" | "rules":

@@ -59,6 +59,7 @@ def test_a_consumer_group_cannot_be_used_with_a_second_lake(read: Deployment) ->
     assert f"the group {read.settings.group} belongs to lake " in ended.stderr
     assert "EVIDENCE_GROUP to a new group" in ended.stderr
     assert other.rows("events") == []
+    assert not (read.home / "other" / "lake.json").exists()  # it may be an empty mount point
 
 
 def test_a_worker_exits_if_unread_records_were_deleted_while_it_hung(

@@ -4,6 +4,7 @@ Each request to the brokers is answered within `TIMEOUT_S`, or raises KafkaUnava
 """
 
 import math
+import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
@@ -25,7 +26,15 @@ from confluent_kafka.admin import (
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import Instant
-from contracts.errors import KafkaError, KafkaUnavailable, NotPermitted, SettingsError, TlsFailure, TopicsUnfit
+from contracts.errors import (
+    KafkaError,
+    KafkaUnavailable,
+    LoginRefused,
+    NotPermitted,
+    SettingsError,
+    TlsFailure,
+    TopicsUnfit,
+)
 from contracts.flags import Contract
 from contracts.records import TopicOffsets
 from pipeline.runtime.kafka.topic_checks import (
@@ -57,7 +66,8 @@ _TEMPORARY: Final = {  # right after a topic was created, or while a broker leav
     Code._NOENT,  # noqa: SLF001  # the client's code for partitions without leaders
 }
 _NO_ANSWER: Final = {Code._TIMED_OUT, Code._TRANSPORT, Code._ALL_BROKERS_DOWN, Code._DESTROY_BROKER}  # noqa: SLF001
-_PERMANENT: Final = {Code._AUTHENTICATION, Code._SSL}  # noqa: SLF001  # trying again does not help
+_CERTIFICATE_ALERT: Final = re.compile(r"alert (\w+ )?(certificate|unknown ca)")
+"""TLS 1.3 refuses a client's certificate only after the handshake, so librdkafka reports a lost connection."""
 
 _T = TypeVar("_T")
 
@@ -185,17 +195,31 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
             cluster = client.list_topics(timeout=min(1.0, timeout_s))
         except KafkaException as error:
             client.poll(0)
-            if time.monotonic() < deadline and not any(failure.code() in _PERMANENT for failure in errors):
-                continue
             for failure in errors:
-                if failure.code() == Code._SSL:  # noqa: SLF001
-                    raise TlsFailure(str(config["bootstrap.servers"]), failure.str()) from None
+                _raise_if_refused(str(config["bootstrap.servers"]), failure)
+            if time.monotonic() < deadline:
+                continue
             reasons = [failure for failure in errors if failure.code() != Code._ALL_BROKERS_DOWN]  # noqa: SLF001
+            # A proxy may end the connection without saying that it refuses the certificate.
+            expiry = (
+                " check that EVIDENCE_KAFKA_SSL_CERT has not expired," if "ssl.certificate.location" in config else ""
+            )
             raise KafkaUnavailable(
                 f"no Kafka broker answers at {config['bootstrap.servers']} ({(reasons or error.args)[0].str()}); "
-                "start it, or correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*",
+                f"start it,{expiry} or correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*",
             ) from None
         return _EmbeddedBrokerClient(config) if cluster.cluster_id == EMBEDDED_CLUSTER_ID else client
+
+
+def _raise_if_refused(brokers: str, failure: Code) -> None:
+    """Raise the error for a broker that answers, but with which trying again does not help."""
+    if failure.code() == Code._SSL or _CERTIFICATE_ALERT.search(failure.str()):  # noqa: SLF001
+        raise TlsFailure(brokers, failure.str()) from None
+    if failure.code() == Code._AUTHENTICATION:  # noqa: SLF001
+        raise LoginRefused(
+            f"Kafka refuses the login at {brokers} ({failure.str()}); "
+            "correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*, such as the user and the password"
+        ) from None
 
 
 def live_brokers(client: AdminClient) -> list[str]:

@@ -65,6 +65,13 @@ def test_a_worker_that_gets_no_answer_for_a_topic_is_not_ready() -> None:
     assert reason.message.startswith("partition 1: Kafka has sent no answer for outcomes for 60 s; ")
 
 
+def test_a_known_cause_replaces_the_guess_that_a_leader_is_down() -> None:
+    silent = partition(1)
+    silent.fetches["outcomes"].fetched_at = MONO - MAX_FETCH_SILENCE - 1
+    [reason] = why_not_ready(worker(silent, connection_problem="the TLS handshake failed"))
+    assert reason.message.endswith("for 60 s; the TLS handshake failed")
+
+
 def test_a_transaction_that_holds_records_back_for_over_a_minute_is_a_reason() -> None:
     held = partition(1)
     outcomes = held.fetches["outcomes"]

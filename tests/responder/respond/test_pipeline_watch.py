@@ -5,9 +5,11 @@ import threading
 import pytest
 
 from contracts.durations import HOUR, MINUTE, SECOND
-from responder.respond.pipeline_watch import PipelineWatch
+from contracts.errors import LoginRefused
+from responder.notifications.outbox import Outbox
+from responder.respond.pipeline_watch import PipelineWatch, tell_of_refusal
 from sinks.health_reader import HealthReader
-from sinks.worker_reports import RulesReport, write_report
+from sinks.worker_reports import RelayReport, RulesReport, write_report
 from tests.support.flag_services.splits import FlagdFlag
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import NOON
@@ -30,6 +32,44 @@ def test_each_outage_is_announced_once_even_if_the_responder_restarts():
     titles = [notification.title for notification in inbox]
     assert titles == ["No worker is running", "Resolved: No worker is running", "The workers are behind"]
     assert inbox[0].link == "http://pages/pipeline/"
+
+
+def follow(storage, inbox, relays):
+    """Run a new responder for one minute per report of the relay, beside a healthy worker."""
+    health = HealthReader(storage)
+    watch = PipelineWatch(storage, health, inbox, "http://pages", NOON)
+    for minute, relay in enumerate(relays, 1):
+        now = NOON + minute * MINUTE
+        write_report(storage, worker_report(now, relay=relay(now)))
+        health.refresh(now)
+        watch.step(now)
+
+
+def test_an_invalid_source_file_is_announced_and_hides_no_later_outage_of_the_relay():
+    inbox = Inbox()
+    invalid = {"invalid_files": ["safety.yaml"], "invalid_since": NOON}
+    relays = [
+        lambda now: RelayReport("tickets", now, **invalid),
+        lambda now: RelayReport("tickets", now - HOUR, **invalid),
+        lambda now: RelayReport("tickets", now),
+    ]
+    follow(MemoryStorage(), inbox, relays)
+    assert inbox[0].title == "The relay cannot use safety.yaml"
+    assert inbox[1].title == "The relay is behind in tickets"
+    assert not inbox.alerts
+
+
+def test_a_refused_login_is_announced_once_despite_a_failed_delivery_and_resolved_by_the_next_responder():
+    storage, failing, inbox = MemoryStorage(), Inbox(), Inbox()
+    error = LoginRefused("Kafka refuses the login")
+    tell_of_refusal(error, Outbox(storage, failing), "http://pages", NOON)
+    storage.delete("responses/pipeline/refusal")  # only its claim is left, as after a failed delivery
+    for _ in range(2):
+        tell_of_refusal(error, Outbox(storage, inbox), "http://pages", NOON)
+    assert [*inbox.alerts.values()] == [sent.title for sent in inbox] == ["The responder cannot log in to Kafka"]
+
+    follow(storage, inbox, [lambda _: None])
+    assert not inbox.alerts
 
 
 def test_a_person_is_told_if_the_first_worker_never_starts():

@@ -18,7 +18,7 @@ from aiokafka.errors import KafkaConnectionError
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
-from contracts.errors import KafkaUnavailable, SettingsError
+from contracts.errors import KafkaUnavailable, LoginRefused, SettingsError
 from evidence_client import KafkaPublisher, Message
 from evidence_client.msk import iam_tokens
 from pipeline.runtime.kafka.connection import TokenProvider, aiokafka_options
@@ -264,9 +264,7 @@ def test_an_openid_provider_gives_a_token(provider: tuple[str, list[Any]]) -> No
 
 
 def test_a_token_error_includes_the_reason_from_the_provider(provider: tuple[str, list[Any]]) -> None:
-    with pytest.raises(
-        KafkaUnavailable, match=r"no token from http.*\(it answers 401: unknown client\); correct"
-    ) as error:
+    with pytest.raises(LoginRefused, match=r"no token from http.*\(it answers 401: unknown client\); correct") as error:
         by_provider(provider[0], "wrong")
     assert "wrong" not in str(error.value)
 

@@ -1,0 +1,142 @@
+"""Certificates, passwords and addresses change while processes run. Each goes on, or ends and names the cause."""
+
+import shutil
+import sys
+import threading
+from contextlib import ExitStack, closing
+
+import pytest
+from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
+
+from contracts.errors import KafkaUnavailable
+from pipeline.runtime.kafka import credential_watch
+from pipeline.runtime.kafka.credential_watch import CredentialWatch
+from pipeline.runtime.kafka.topics import await_brokers
+from tests.support import commands
+from tests.support.commands import environment, running
+from tests.support.flag_services.apis import webhook
+from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
+from tests.support.kafka.movable_broker import MovableBroker
+from tests.support.kafka.security import secure_settings
+from tests.support.relay.deployment import CALLS, call
+from tests.support.waiting import until
+
+
+def test_the_worker_and_the_relay_find_a_brokers_new_address(apache, relayed):
+    deployment, topic = relayed.deployment, relayed.source("calls", CALLS)
+    with (
+        closing(MovableBroker(apache)) as broker,
+        deployment.with_settings(bootstrap_servers=broker.bootstrap).worker() as worker,
+        relayed.relaying(bootstrap_servers=broker.bootstrap),
+    ):
+        relayed.publish(topic, [call(1)])
+        worker.until(lambda: deployment.passed() == 2, "the first records")
+        broker.move()
+        relayed.publish(topic, [call(2)])
+        worker.until(lambda: deployment.passed() == 4, "the records after the move")
+
+
+def set_password(apache, user, password):
+    credential = UserScramCredentialUpsertion(user, ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), password)
+    admin = await_brokers({"bootstrap.servers": apache.bootstrap})
+    admin.alter_user_scram_credentials([credential])[user].result()
+
+
+def test_a_changed_password_ends_each_process_and_the_responder_tells_people_once(apache, relayed, monkeypatch):
+    quick_checks = f"import {credential_watch.__name__} as watch; watch.CHECK_INTERVAL_S = 1"
+    monkeypatch.setattr(commands, "EVIDENCE", (sys.executable, "-c", f"{quick_checks}; {commands.EVIDENCE[-1]}"))
+    user = relayed.settings.group
+    login = secure_settings(apache, "SCRAM-SHA-256") | {"kafka_sasl_username": user, "kafka_sasl_password": "old"}
+    deployment = relayed.deployment.with_settings(bootstrap_servers=apache.secure, **login)
+    set_password(apache, user, b"old")
+    topic = relayed.source("calls", CALLS)
+    relayed.publish(topic, [call(1)])
+
+    chat = webhook()
+    with ExitStack() as stack:
+        channel = stack.enter_context(chat.serving()).replace("http", "json")
+        respond = ["respond", "--no-readouts", "--notify", channel]
+        processes = {}
+        for arguments in (["worker"], ["relay"], respond):
+            log = deployment.home / f"{arguments[0]}.log"
+            processes[log] = stack.enter_context(running(environment(deployment.settings), *arguments, log=log))
+        until(lambda: deployment.passed() == 2 and (deployment.home / "lake" / "responders").exists(), 120)
+        assert [process.poll() for process in processes.values()] == [None] * 3
+
+        set_password(apache, user, b"new")  # open connections keep working
+        for log, process in processes.items():
+            assert process.wait(120) == 3
+            assert "Kafka refuses the login" in log.read_text().splitlines()[-1]
+            assert "Traceback" not in log.read_text()
+        restarted = deployment.evidence(*respond)
+    assert restarted.returncode == 3
+    assert str(chat.changes).count("The responder cannot log in to Kafka") == 1
+
+
+@pytest.fixture
+def mutual(apache, on_apache, tmp_path):
+    """Give settings for TLS files that the test may replace, and a function that replaces some of them."""
+    folder = tmp_path / "tls"
+    folder.mkdir()
+
+    def install(certificates, *names):
+        for name in names:
+            shutil.copy(getattr(certificates, name), folder / name)
+
+    install(apache.certificates, "ca", "client", "client_key")
+    files = {"kafka_ssl_ca": folder / "ca", "kafka_ssl_cert": folder / "client", "kafka_ssl_key": folder / "client_key"}
+    deployment = on_apache.with_settings(
+        bootstrap_servers=apache.mutual, kafka_security_protocol="SSL", kafka_ssl_key_password=KEY_PASSWORD, **files
+    )
+    return deployment.settings, install
+
+
+@pytest.mark.parametrize("names", [["ca"], ["client", "client_key"]], ids=["authority", "certificate"])
+def test_refused_tls_files_end_a_process_only_once_they_are_renewed(apache, mutual, tmp_path, names):
+    settings, install = mutual
+    install(make_certificates(tmp_path), *names)
+    watch, responders_watch = CredentialWatch(settings), CredentialWatch(settings, keeps_clients=False)
+    assert [watch.check(), watch.check()] == [None, None]
+    assert "the TLS handshake with" in watch.problem
+
+    install(apache.certificates, *names)
+    assert watch.check() is None
+    assert "only with the renewed files" in str(watch.check())
+    assert [responders_watch.check(), responders_watch.check()] == [None, None]
+
+
+def test_a_renewal_ends_no_process_while_its_files_still_work(mutual, tmp_path):
+    settings, _ = mutual
+    watch = CredentialWatch(settings)
+    settings.kafka_ssl_ca.write_text(make_certificates(tmp_path).ca.read_text() + settings.kafka_ssl_ca.read_text())
+    assert [watch.check(), watch.check(), watch.problem] == [None, None, ""]
+
+
+def test_neither_an_outage_nor_a_missing_file_ends_a_process(apache, mutual, tmp_path, monkeypatch):
+    settings, install = mutual
+    monkeypatch.setattr(credential_watch, "await_brokers", lambda config: await_brokers(config, 0.2))
+    watch = CredentialWatch(settings.model_copy(update={"bootstrap_servers": "127.0.0.1:1"}))
+    install(make_certificates(tmp_path), "ca")
+    assert [watch.check(), watch.check()] == [None, None]
+    assert "no Kafka broker answers" in watch.problem
+
+    install(apache.certificates, "ca")
+    watch = CredentialWatch(settings)
+    settings.kafka_ssl_key.unlink()
+    assert [watch.check(), watch.check()] == [None, None]
+    assert "correct EVIDENCE_KAFKA_*" in watch.problem
+
+
+def test_the_cause_replaces_the_errors_of_a_process_that_ends(apache, on_apache, monkeypatch):
+    monkeypatch.setattr(credential_watch, "CHECK_INTERVAL_S", 0.01)
+    login = secure_settings(apache, "PLAIN") | {"kafka_sasl_password": "former"}
+    watch = CredentialWatch(on_apache.with_settings(bootstrap_servers=apache.secure, **login).settings)
+    stop = threading.Event()
+
+    def work():
+        with watch.watching(lambda _: stop.set()):
+            stop.wait(60)
+            raise KafkaUnavailable("no broker has accepted the last events")
+
+    with pytest.raises(KafkaUnavailable, match="refuses the login"):
+        work()
