@@ -2,11 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 from typing import Any
+from uuid import uuid4
 
 import msgspec
 
 from contracts.durations import Instant
 from contracts.errors import DamagedFile
+from sinks.committing.lineage import open_lake
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -53,6 +55,7 @@ def read_imports(storage: Storage) -> list[ImportRecord]:
 
 
 def write_import(storage: Storage, record: ImportRecord) -> None:
+    open_lake(storage, lambda: uuid4().hex)  # the record precedes the first events, so it may begin the lake
     number = len(storage.list(Folder.IMPORTS))
     while not storage.create_once(f"{Folder.IMPORTS}/{number:06d}.json", msgspec.json.encode(record)):
         number += 1

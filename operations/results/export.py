@@ -21,7 +21,7 @@ from operations.results.exported_calls import ExportedCalls, update_calls
 from operations.results.tables import metrics_table, segments_table
 from readout.decide.readout import readout
 from readout.observe.lake import observe_snapshot
-from sinks.storage import Storage, is_bucket, location_of, open_storage
+from sinks.storage import Storage, is_bucket, location_of, open_location
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.tasks.engine import LocalEngine, OpenEngine
@@ -67,7 +67,7 @@ class ExportDestination:
         if not is_bucket(place) and Path(self.place).is_file():
             raise SettingsError(f"--to {place} is a file; name a directory")
         try:
-            self.storage: Storage = open_storage(self.place)
+            self.storage: Storage = open_location(self.place)
         except SettingsError as error:
             # The storage's errors name the lake's setting, but this location comes from `--to`.
             raise SettingsError(str(error).replace("EVIDENCE_LAKE=", "--to ")) from None

@@ -55,7 +55,7 @@ class ManifestCommitter:
         """
         self._unfinished[manifest.partition] = manifest.writer, on_commit
         self._on_step("commit")
-        Lineage(self._storage, manifest.partition).commit(manifest)
+        Lineage(self._storage, manifest.partition).commit(manifest, needs_predecessor=manifest.seq > 1)
         self._unfinished[manifest.partition] = manifest.writer, lambda: None  # a retry must not call `on_commit` again
         on_commit()
 

@@ -11,13 +11,13 @@ from contextlib import suppress
 from typing import Final
 
 from contracts.durations import Instant
-from contracts.errors import DamagedFile, Fenced, LakeError
+from contracts.errors import DamagedFile, Fenced, LakeError, StorageUnavailable
 from sinks.committing.manifest import SCHEMA_VERSION, Manifest, staging_prefix
 from sinks.folders import Folder
-from sinks.storage import Storage, parallel_map
+from sinks.storage import Storage, parallel_map, protocol
 from sinks.storage.shared_reads import stop_sharing
 
-LAKE_FILE: Final = "lake.json"
+LAKE_FILE: Final = protocol.LAKE_FILE
 
 _MANIFEST: Final = re.compile(rf"{Folder.MANIFESTS}/p(\d{{5,}})/(\d{{12}})\.json")
 
@@ -70,19 +70,25 @@ class Lineage:
         name = self.name(seq)
         return _parse(name, self._storage.read(name))
 
-    def commit(self, manifest: Manifest) -> None:
+    def commit(self, manifest: Manifest, *, needs_predecessor: bool = False) -> None:
         """Make the manifest the newest, durably; `Fenced` if another writer was first.
 
         After `Fenced`, the files staged for the manifest are not part of the lake. After `StorageUnavailable` they may
-        be: see `newest`.
+        be: see `newest`. With `needs_predecessor`, it refuses another lake, or an older copy, that has taken the lake's
+        place.
         """
         name = self.name(manifest.seq)
         if not self._storage.create_once(name, manifest.to_bytes()):
             raise self._fenced_error(manifest.seq, manifest.seq)
-        newest = self.seqs()[-1]
-        if newest > manifest.seq:  # the number was free only because its manifest was pruned
+        seqs = self.seqs()
+        if seqs[-1] > manifest.seq:  # the number was free only because its manifest was pruned
             self._storage.delete(name)
-            raise self._fenced_error(manifest.seq, newest)
+            raise self._fenced_error(manifest.seq, seqs[-1])
+        if needs_predecessor and manifest.seq - 1 not in seqs:
+            self._storage.delete(name)
+            raise StorageUnavailable(
+                f"{self.name(manifest.seq - 1)} is missing; mount the lake's volume, or restart after a restore"
+            )
 
     def install(self, manifest: Manifest) -> None:
         """Give the first manifest of a generation its final name. Do nothing for other manifests."""

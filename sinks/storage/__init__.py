@@ -12,6 +12,7 @@ from pathlib import Path
 
 from contracts.errors import SettingsError
 from sinks.extras import install_hint
+from sinks.storage.lake_directory import LakeDirectory
 from sinks.storage.local import LocalStorage
 from sinks.storage.protocol import (
     DAMAGED_FILE_FIX,
@@ -34,6 +35,7 @@ __all__ = [
     "damaged_file_fix",
     "is_bucket",
     "location_of",
+    "open_location",
     "open_storage",
     "parallel_map",
     "summarize_store_error",
@@ -55,12 +57,17 @@ def open_storage(lake: str) -> Storage:
 
     Reads and writes nothing yet. Raises SettingsError if the URL is wrong, or support for buckets is not installed.
     """
-    if not is_bucket(lake):
-        return LocalStorage(Path(lake))
+    return open_location(lake) if is_bucket(lake) else LakeDirectory(Path(lake))
+
+
+def open_location(location: str) -> Storage:
+    """Like `open_storage`, for a directory or bucket that need not be a lake."""
+    if not is_bucket(location):
+        return LocalStorage(Path(location))
     try:
         from sinks.storage.bucket import BucketStorage  # noqa: PLC0415 - an extra
     except ModuleNotFoundError:
         raise SettingsError(
-            f"EVIDENCE_LAKE={lake}: support for buckets is not installed; {install_hint('cloud')}"
+            f"EVIDENCE_LAKE={location}: support for buckets is not installed; {install_hint('cloud')}"
         ) from None
-    return BucketStorage(lake)
+    return BucketStorage(location)

@@ -72,7 +72,7 @@ class LocalStorage:
     @contextmanager
     def _temporary(self, path: Path, data: bytes | Path) -> Iterator[Path]:
         """Yield a synced file beside `path`; sync the directory after the block."""
-        self._make_directory(path.parent)
+        self._prepare_write(path)
         temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
         try:
             with _translate_errors("write", temporary):
@@ -90,7 +90,7 @@ class LocalStorage:
     @contextmanager
     def write(self, name: str) -> Iterator[ChecksummedWriter]:
         path = self._path(name)
-        self._make_directory(path.parent)
+        self._prepare_write(path)
         with _translate_errors("write", path, FileExistsError):
             file = path.open("xb", buffering=0)
         try:
@@ -162,7 +162,7 @@ class LocalStorage:
         """See `Storage.copy`: the file gets another hard link."""
         paths = {self._path(name): self._path(source) for name, source in sources.items()}
         for path, source in paths.items():
-            self._make_directory(path.parent)
+            self._prepare_write(path)
             with suppress(FileNotFoundError):
                 _link(source, path)
         for directory in {path.parent for path in paths}:
@@ -179,6 +179,9 @@ class LocalStorage:
 
     def _path(self, name: str) -> Path:
         return self.root / validate_name(name)
+
+    def _prepare_write(self, path: Path) -> None:
+        self._make_directory(path.parent)
 
     def _make_directory(self, directory: Path) -> None:
         """Create the directory and its parents durably."""

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
     from sinks.storage.blocks import BlockReader
 
+LAKE_FILE: Final = "lake.json"
+"""The first file of a lake, which has its identity."""
+
 DAMAGED_FILE_FIX: Final = "restore it from a backup of the lake, or start a new lake and replay the topics"
 """The fix that error messages give for a damaged file of the lake."""
 

@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from contracts.errors import DamagedFile, SettingsError
-from sinks.storage import Storage, StoredFile, open_storage
+from sinks.storage import Storage, StoredFile, open_location, open_storage
 from tests.support.lake.memory_storage import MemoryStorage
 
 
@@ -19,7 +19,7 @@ from tests.support.lake.memory_storage import MemoryStorage
 def storage(request: pytest.FixtureRequest, tmp_path: Path) -> Storage:
     if request.param == "memory":
         return MemoryStorage()
-    return open_storage(str(tmp_path / "lake" if request.param == "local" else request.getfixturevalue("bucket_lake")))
+    return open_location(str(tmp_path / "lake" if request.param == "local" else request.getfixturevalue("bucket_lake")))
 
 
 def put(storage: Storage, name: str, data: bytes = b"x") -> None:

@@ -6,6 +6,7 @@ from responder.flag_services import flag_service
 from responder.notifications.notifier import Notifier
 from responder.policy import ResponsePolicy
 from responder.respond.process import ResponderConnections, ResponderProcess
+from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
 from tests.support.kafka.memory_reader import MemoryReader
 from tests.support.pipeline.lab import FLAG, exposure
@@ -22,6 +23,7 @@ class Scene:
     def __init__(self, folder, hook, url):
         (folder / "route.yaml").write_text(FLAG)
         self.settings = Settings(lake=str(folder / "lake"), flags=folder)
+        open_lake(open_storage(self.settings.lake), lambda: "lake")
         self.hook = hook
         self.service = flag_service("webhook", url=url, token="", project="", environment="")
         self.topics = MemoryReader({"rollback_signals": {0: []}, "exposures": {0: []}, "outcomes": {0: []}})

@@ -18,6 +18,7 @@ from operations.doctor.diagnosis import diagnose, run_checks
 from operations.doctor.findings import EXPLANATIONS, DoctorFinding, DoctorReport, SampleShare
 from operations.doctor.sample import resolved_refusals
 from pipeline.runtime.settings import Settings
+from sinks.committing.lineage import open_lake
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage
 from tests.support.doctor_traffic import CONTRACT, examined, healthy, topics_of
@@ -75,6 +76,7 @@ def test_only_unresolved_dead_letters_are_a_finding(tmp_path, generation, unreso
     sample = examined(topics_of([*sent, *typos])).sample
     positions = [parse_position(f"{refusal.position}@{generation}") for refusal in sample.outcomes.refused]
     storage = open_storage(str(tmp_path))
+    open_lake(storage, lambda: "lake")
     ReplayLedger(storage).dismiss(PositionSet(positions[unresolved:]), at=1)
 
     report = run_checks(replace(sample, resolved=resolved_refusals(sample, storage)))
