@@ -166,6 +166,7 @@ class BucketStorage:
                 for piece in pieces:
                     sink.write(piece)
             check_content(file, sink.size, sink.crc32)
+            copy.flush()
             return hold(copy.name, file.name)
 
     def partial_source(self, file: BlockedFile) -> str | BlockReader:

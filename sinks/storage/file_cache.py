@@ -1,7 +1,8 @@
 """Copies of a bucket's files on the local disk, so that a process downloads each only once.
 
 The directory is the only state: a copy appears atomically, and its modification time is its last use. So
-threads and child processes share a cache without locks. A reader of a whole file has a hard link to it.
+threads and child processes share a cache without locks. A reader of a whole file has a hard link to it, or
+its own copy on a file system without hard links.
 """
 
 import os
@@ -139,7 +140,7 @@ class FileCache:
                     draft.replace(path)
                 else:
                     with suppress(FileExistsError):  # replacing an equal copy could fail a concurrent `hold`
-                        os.link(draft, path)
+                        _link_or(os.replace, draft, path)
             finally:
                 draft.unlink(missing_ok=True)
 
@@ -196,10 +197,20 @@ def sharing_environment() -> dict[str, str]:
 def hold(path: str | Path, name: str) -> HeldPath:
     """Return a path at which a local copy stays readable, even if it is evicted. It ends like the file's `name`."""
     link = f"{process_directory()}/{uuid4().hex}-{name.rpartition('/')[2]}"
-    os.link(path, link)
     held = HeldPath(link)
     weakref.finalize(held, _delete, link)
+    _link_or(shutil.copyfile, Path(path), Path(link))
     return held
+
+
+def _link_or(fallback: Callable[[Path, Path], object], source: Path, target: Path) -> None:
+    """Create a hard link, or call `fallback` if the file system cannot, as on an SMB share."""
+    try:
+        os.link(source, target)
+    except (FileExistsError, FileNotFoundError):
+        raise
+    except OSError:
+        fallback(source, target)
 
 
 def _copies_in(directory: Path) -> Iterator[_Copy]:

@@ -1,5 +1,6 @@
 """The local copies of a bucket's files."""
 
+import errno
 import subprocess
 import sys
 from itertools import count
@@ -123,3 +124,19 @@ def test_a_cache_that_cannot_be_written_is_skipped(tmp_path, monkeypatch):
     cache = FileCache()
     cache.add_piece("a", "0", b"x")
     assert cache.piece("a", "0") is None
+
+
+def test_a_cache_needs_no_hard_links_and_keeps_its_limit(limit_of_100_bytes, monkeypatch, tmp_path):
+    def link(*_):
+        raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+
+    monkeypatch.setattr("os.link", link)
+    cache = FileCache("s3://a/lake", clock=count().__next__)
+    add(cache, "aa")
+    held = cache.path("a")
+    add(cache, "bcd")
+    assert cached(cache, "abcd") == "cd"
+    assert Path(held).read_bytes() == bytes(40)
+
+    del held
+    assert sum(file.stat().st_size for file in tmp_path.rglob("*") if file.is_file()) == 80
