@@ -7,6 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from contracts.durations import Duration, Instant
+from sinks.confirmed_time import CLOCK_FILE, MAX_CLOCK_ERROR
 from sinks.folders import Folder
 from sinks.storage import Storage
 
@@ -97,8 +98,8 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
         return 5 * self.report_interval
 
     def is_running(self, now: Instant) -> bool:
-        """Return whether the worker has neither stopped nor missed two reports."""
-        return self.status == "running" and now - self.seen_at <= 2.5 * self.report_interval
+        """Return whether the worker has neither stopped nor missed two reports. A wrong clock proves nothing."""
+        return self.status == "running" and -MAX_CLOCK_ERROR <= now - self.seen_at <= 2.5 * self.report_interval
 
 
 def write_report(storage: Storage, report: WorkerReport) -> None:
@@ -112,7 +113,7 @@ def delete_reports(storage: Storage, reports: Iterable[WorkerReport]) -> None:
 def read_reports(storage: Storage) -> list[WorkerReport]:
     """Return the report of each worker, the newest last."""
     reports = []
-    for name in storage.list(Folder.WORKERS):
+    for name in sorted({*storage.list(Folder.WORKERS)} - {CLOCK_FILE}):
         with suppress(FileNotFoundError, msgspec.DecodeError):
             reports.append(msgspec.json.decode(storage.read(name), type=WorkerReport))
     return sorted(reports, key=lambda report: report.seen_at)

@@ -227,7 +227,7 @@ class ReplayJudge:
 
             for events in (decoded.events, decoded.unit_events):
                 partitions = murmur2_partition(events["unit_id"], self._partitions)
-                are_deleted = self._suppression.are_forgotten(events) | self._suppression.are_expired(events)
+                are_deleted = self._suppression.are_forgotten(events) | self._suppression.are_expired(events, now)
                 valid_events = map(
                     _ValidEvent,
                     partitions.tolist(),

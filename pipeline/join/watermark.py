@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from contracts.durations import DAY, Duration, Instant
+from contracts.times import MAX_TIME
 
 EXPORT_PAUSE: Final = 5 * DAY
 """The longest usual pause between two batches of events: from Thursday to Tuesday, over a long weekend."""
@@ -54,20 +55,24 @@ class JointWatermark:
         self._idle_from: Instant | None = None
         """The first `_follows_from` since the last record, also of an earlier worker."""
         self._resumed_newest: Instant | None = None
+        self._idle_limit = MAX_TIME
 
     @property
     def newest_times(self) -> dict[str, int | None]:
         """The newest event time of each topic."""
         return dict(self._latest)
 
-    def resume_idle(self, newest: Instant, idle_from: Instant) -> None:
+    def resume_idle(self, newest: Instant, idle_from: Instant, limit: Instant = MAX_TIME) -> None:
         """Continue an earlier worker's idle time, from a processing time that may be long ago, unless a record comes.
 
-        `newest` is the latest event time that the earlier worker has read.
+        `newest` is the latest event time that the earlier worker has read. The idle time, which a wrong clock may
+        have measured, moves the watermark no further than `limit`.
+
         Only unchanged end offsets prove that topics were idle. An old event time does not, as in a paused backfill.
         """
         self._resumed_newest = newest
         self._idle_from = idle_from
+        self._idle_limit = limit
 
     def idle_in(self, now: Instant) -> Duration:
         """Return the time until the topics count as idle, if no record comes; negative if they already do."""
@@ -112,5 +117,5 @@ class JointWatermark:
             self._follows_from = now
         if known:
             idle_time = now - self._idle_from
-            self.advance_to(max(known) - self._out_of_orderness + idle_time - EXPORT_PAUSE)
+            self.advance_to(min(max(known) - self._out_of_orderness + idle_time - EXPORT_PAUSE, self._idle_limit))
         return self._watermark

@@ -22,6 +22,7 @@ from contracts.records import TopicOffsets
 from contracts.wire.columns import KINDS
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.join.copy_barrier import ClosePermit
+from pipeline.partitions.confirmed_clock import ConfirmedClock
 from pipeline.partitions.reader import PartitionOptions, PartitionReader
 from pipeline.partitions.suppression import SuppressionRules
 from pipeline.read.continuity import (
@@ -44,6 +45,7 @@ from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
+from sinks.confirmed_time import MAX_CLOCK_ERROR
 from sinks.maintenance.compaction import lacks_columns
 from sinks.maintenance.takeover import take_over
 from sinks.maintenance.tombstones import TombstoneStore
@@ -188,6 +190,8 @@ class OwnedPartitions:
     """Whether Kafka has sent an assignment yet, even an empty one."""
     taking_over_since: Instant | None = None
     """When the current takeover began, by the monotonic clock; None if no takeover is running."""
+    confirmed_clock: ConfirmedClock = field(init=False)
+    """Exists from the first takeover on."""
     _relay_progress: RelayProgress | None = None
     _generation: int | None = None
     _tombstones: TombstoneStore | None = None
@@ -246,6 +250,8 @@ class OwnedPartitions:
                     "make sure that all workers of the group run this software"
                 )
             await self.refresh_tombstones()
+            if not self.has_assignment:
+                self.confirmed_clock = await asyncio.to_thread(ConfirmedClock, self.storage, self.clock)
             missing = sorted(numbers)
             while missing:
                 recoveries = [self._resume_partition(number, states) for number in missing]
@@ -391,7 +397,7 @@ class OwnedPartitions:
         mono = self.clock.mono()
         now = self.clock.now()
         reader.relay_limit.follow(self._relay_progress)
-        reader.resume_idle(manifest, now, mono)
+        reader.resume_idle(manifest, now, mono, self._idle_limit(manifest))
 
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(
@@ -403,6 +409,15 @@ class OwnedPartitions:
             chores_at=mono if is_upgrading else mono + self.settings.compact_interval,
         )
         log.info("partition %d: continuing from checkpoint %d", number, manifest.seq)
+
+    def _idle_limit(self, manifest: Manifest) -> Instant:
+        """Return how far idle time may move a watermark, so that a fast clock makes no future event late.
+
+        That is one fact window and the allowed lateness beyond the time that has certainly come, but at most a day.
+        """
+        window = min((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
+        certain = self.confirmed_clock.now() - MAX_CLOCK_ERROR
+        return certain + min(window + self.settings.allowed_lateness, MAX_CLOCK_ERROR)
 
     def _any_manifest(self) -> Manifest | None:
         return next(filter(None, (lineage.newest() for lineage in lineages(self.storage))), None)

@@ -8,6 +8,7 @@ Uses no Kafka client, clock or disk. Times are arguments in µs: `now` is wall-c
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, cast
 
@@ -35,6 +36,7 @@ from sinks.maintenance.tombstones import NOT_FORGOTTEN
 
 if TYPE_CHECKING:
     from contracts.wire.columns import Kind
+    from sinks.formats.arrays import Booleans
 
 DECODE_BYTES: Final = 2**20
 """The bytes that a worker collects before decoding. With about 2,000 records, the overhead per call is negligible."""
@@ -107,12 +109,7 @@ class PartitionReader:
         self._kinds = {topic.name: cast("Kind", kind) for kind, topic in manifest.topics.items()}
         self._options = options
         self._send = send
-        self._watermark = JointWatermark(
-            self._kinds,
-            out_of_orderness=options.out_of_orderness,
-            idle_timeout=options.idle_timeout,
-            watermark=manifest.watermark,
-        )
+        self._watermark = self._watermark_of(manifest)
         self.relay_limit = RelayLimit(self.number, options.out_of_orderness)
         self._saved_watermark = manifest.watermark
         self._unread: dict[str, int] = {}  # the consumer lag of each topic, according to its last fetch
@@ -124,6 +121,12 @@ class PartitionReader:
     def undecoded_since(self) -> Instant | None:
         """When the oldest undecoded record arrived, by the monotonic clock; None if all records are decoded."""
         return next((undecoded.since for undecoded in self._undecoded.values()), None)
+
+    @property
+    def newest_time(self) -> Instant:
+        """The latest time of the decoded events that wait for a checkpoint; 0 if there is none."""
+        batches = (*self.unsaved.events, *self.unsaved.unit_events)
+        return max((pc.max(events["event_time"]).value for events in batches), default=0)
 
     def age(self, mono: Instant) -> Duration:
         """Return how long the oldest buffered record has waited for a checkpoint; 0 if there is none."""
@@ -180,16 +183,34 @@ class PartitionReader:
             if self.next_offsets[topic] == end:
                 self._note_end(topic, mono)
 
-    def resume_idle(self, manifest: Manifest, now: Instant, mono: Instant) -> None:
-        """Continue the idle time of the worker that wrote a manifest, unless a record has come since."""
+    def resume_idle(self, manifest: Manifest, now: Instant, mono: Instant, limit: Instant = MAX_TIME) -> None:
+        """Continue the idle time of the worker that wrote a manifest, unless a record has come since.
+
+        That time moves the watermark no further than `limit`. The manifest's times may be those of a fast clock.
+        """
         if manifest.segments:
             idle_from = manifest.idle_from or manifest.committed_at + self._options.idle_timeout
-            newest = max(segment.max_event_time for segment in manifest.segments)
-            self._watermark.resume_idle(newest, idle_from=mono - (now - idle_from))
+            idle_in = min(idle_from - now, self._options.idle_timeout)
+            newest = min(max(segment.max_event_time for segment in manifest.segments), now)
+            self._watermark.resume_idle(newest, idle_from=mono + idle_in, limit=limit)
+
+    def follow_rewind(self, manifest: Manifest) -> None:
+        """Continue from a manifest whose watermark or retention cutoffs were taken back."""
+        self._watermark = self._watermark_of(manifest)
+        self._saved_watermark = manifest.watermark
+        self.suppression.follow_rewind(manifest)
 
     def catch_up(self, watermark: Instant) -> None:
         """Take over the watermark of another partition, once both are read to their ends."""
         self._watermark.advance_to(watermark)
+
+    def _watermark_of(self, manifest: Manifest) -> JointWatermark:
+        return JointWatermark(
+            self._kinds,
+            out_of_orderness=self._options.out_of_orderness,
+            idle_timeout=self._options.idle_timeout,
+            watermark=manifest.watermark,
+        )
 
     def _note_end(self, topic: str, mono: Instant) -> None:
         if topic in self._undecoded:  # the watermark must not pass undecoded records
@@ -244,9 +265,9 @@ class PartitionReader:
         for refusal in decoded.refused:
             self._refuse(topic, refusal, now)
 
-        events = self._drop_deleted(topic, decoded.events)
+        events = self._drop_deleted(topic, decoded.events, now)
         # Events without a flag may stay in any partition: queries find them by unit.
-        unit_events = self._drop_deleted(topic, decoded.unit_events)
+        unit_events = self._drop_deleted(topic, decoded.unit_events, now)
         for valid in (events, unit_events):  # misplaced events too show how far the producers are
             if valid.num_rows:
                 self._watermark.observe(topic, pc.max(valid["event_time"]).value)
@@ -280,9 +301,12 @@ class PartitionReader:
                 unread.append(record)
         return unread
 
-    def _drop_deleted(self, topic: str, events: pa.RecordBatch) -> pa.RecordBatch:
+    def _drop_deleted(self, topic: str, events: pa.RecordBatch, now: Instant) -> pa.RecordBatch:
         """Drop events that `evidence forget` or retention has already deleted from the lake. Return the rest."""
-        rules = {"forget": self.suppression.are_forgotten, "EVIDENCE_KEEP_EVENTS": self.suppression.are_expired}
+        rules: dict[str, Callable[[pa.RecordBatch], Booleans]] = {
+            "forget": self.suppression.are_forgotten,
+            "EVIDENCE_KEEP_EVENTS": partial(self.suppression.are_expired, now=now),
+        }
         for rule, are_deleted in rules.items():
             is_deleted = are_deleted(events)
             if is_deleted.any():

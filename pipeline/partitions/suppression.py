@@ -11,9 +11,11 @@ from operator import itemgetter
 import numpy as np
 import pyarrow as pa
 
+from contracts.durations import Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import Manifest, Range
 from sinks.formats.arrays import Booleans, DictionaryColumn, map_entries, to_microseconds
+from sinks.maintenance.rewinding import is_future
 from sinks.maintenance.tombstones import NOT_FORGOTTEN, TombstoneCutoff, TombstoneStore, attribute_id
 
 
@@ -33,6 +35,11 @@ class SuppressionRules:
                 limit = horizon.events_since - ALLOWED_EARLINESS
                 self._expired_before[flag] = max(limit, self._expired_before.get(flag, 0))
 
+    def follow_rewind(self, manifest: Manifest) -> None:
+        """Replace the cutoffs of retention by those of a manifest, although they are earlier."""
+        self._expired_before.clear()
+        self.follow(manifest)
+
     def mirrored_until(self, topic: str) -> int:
         """Return the offset after the last record that was mirrored to this topic from an earlier generation."""
         ranges = self.mirrored.get(topic)
@@ -49,13 +56,12 @@ class SuppressionRules:
             return NOT_FORGOTTEN
         return self.tombstones.cutoff(identifier)
 
-    def are_expired(self, events: pa.RecordBatch) -> Booleans:
-        """Return which events belong to days that retention has already deleted for their flag."""
+    def are_expired(self, events: pa.RecordBatch, now: Instant) -> Booleans:
+        """Return which events belong to days that retention has deleted for their flag, unless by a wrong clock."""
         if not self._expired_before:
             return np.zeros(len(events), np.bool_)
-        limits = DictionaryColumn.encode(events["flag_key"]).map_to_integers(
-            lambda flag: self._expired_before.get(flag, 0)
-        )
+        cutoffs = {flag: cutoff for flag, cutoff in self._expired_before.items() if not is_future(cutoff, now)}
+        limits = DictionaryColumn.encode(events["flag_key"]).map_to_integers(lambda flag: cutoffs.get(flag, 0))
         return to_microseconds(events["event_time"]) < limits
 
     def are_forgotten(self, events: pa.RecordBatch) -> Booleans:

@@ -19,6 +19,7 @@ from contracts.durations import HOUR, Duration, Instant
 from contracts.errors import Fenced, StorageUnavailable
 from contracts.text.formatting import count_of
 from contracts.times import MAX_TIME, format_time
+from pipeline.join.copy_barrier import ClosePermit
 from pipeline.partitions.owned import OwnedPartition, OwnedPartitions
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.end_marks import has_reached
@@ -31,6 +32,9 @@ from pipeline.write.checkpoint import CheckpointWriter, CloseMode
 from pipeline.write.partition_buffer import PartitionBuffer
 from pipeline.write.staging import ClosePostponed, MaintenanceStep
 from sinks.committing.manifest import Manifest
+from sinks.confirmed_time import MAX_CLOCK_ERROR
+from sinks.maintenance.rewinding import needs_rewind, rewind
+from sinks.maintenance.rewriting import PartitionRewriter
 from sinks.storage import is_bucket
 
 log = logging.getLogger(__name__)
@@ -209,7 +213,7 @@ class CheckpointScheduler:
             log.warning(message, owned.base.partition, owned.waits_for)
         await self._checkpoint(owned, closes, owned.permit.through)
 
-        while await self._do_chore(owned, self.expire):
+        while await self._do_chore(owned, self._expire):
             pass
 
     async def _close(self, owned: OwnedPartition) -> None:
@@ -233,6 +237,7 @@ class CheckpointScheduler:
 
     async def _checkpoint(self, owned: OwnedPartition, closes: CloseMode, close_limit: Instant = MAX_TIME) -> None:
         """Write a partition's buffer to the lake as a checkpoint. That is done even if its close is postponed."""
+        await self._check_clock(owned)
         unsaved = owned.partition.freeze(self.clock.mono())
         unsaved.close_limit = close_limit
         owned.unsaved = unsaved
@@ -242,6 +247,25 @@ class CheckpointScheduler:
             log.info("partition %d: the close is postponed, because an outage is suspected", owned.base.partition)
             await self._commit(owned, unsaved, "nothing")
             raise
+
+    async def _check_clock(self, owned: OwnedPartition) -> None:
+        """Let the new events confirm the clock. If they do, take back the partition's times that are in the future."""
+        owned.partition.decode()
+        newest = owned.partition.newest_time
+        self.partitions.confirmed_clock.observe(newest)
+
+        now = self.clock.now()
+        if abs(now - newest) > MAX_CLOCK_ERROR or not needs_rewind(owned.base, now, self.settings.max_future):
+            return
+        storage = self.partitions.storage
+        rewriter = PartitionRewriter(storage, "rewind", self.clock.now, self.partitions.new_id, lambda _: None)
+        work = partial(rewind, storage, rewriter, owned.base, now, self.settings.allowed_lateness)
+        with tolerate_failure(self.metrics, "retention", owned.base.partition):
+            rewound = await asyncio.get_running_loop().run_in_executor(self._cpu_thread, work)
+            owned.base = rewound or owned.base
+            owned.partition.follow_rewind(owned.base)
+            owned.permit = ClosePermit()
+            log.warning("partition %d: took back times that a wrong clock had put in the future", owned.base.partition)
 
     async def _commit(self, owned: OwnedPartition, unsaved: PartitionBuffer, closes: CloseMode) -> None:
         """Commit a frozen buffer to the lake, and then its offsets to Kafka."""
@@ -285,13 +309,17 @@ class CheckpointScheduler:
         owned.chores_at = started_at + (self.settings.compact_interval or _CHORE_INTERVAL)
         try:
             # Retention comes first, because expired files need no compaction.
-            has_expired = await self._try_chore(owned, "retention", self.expire)
+            has_expired = await self._try_chore(owned, "retention", self._expire)
             if has_expired or await self._try_chore(owned, "compaction", self.compact):
                 owned.chores_at = 0  # more work may remain
         finally:
             duration = self.clock.mono() - started_at
             self._busy_with_chores = False
             self._chores_at = started_at + (1 + _CHORE_PAUSE_FACTOR) * duration
+
+    def _expire(self, base: Manifest) -> Manifest | None:
+        self.partitions.confirmed_clock.record()  # retention reads it from the lake
+        return self.expire(base)
 
     async def _try_chore(self, owned: OwnedPartition, step: MaintenanceStep, chore: Chore | None) -> bool:
         """Run one round of retention or compaction, tolerating failures. Return whether it committed anything."""

@@ -15,6 +15,7 @@ import pyarrow as pa
 from contracts.durations import DAY, Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, Horizon, Manifest, ResidueRef, SegmentRef
+from sinks.confirmed_time import read_confirmed_time
 from sinks.formats.arrays import to_microseconds
 from sinks.formats.parquet import FileOrigin
 from sinks.formats.positions import POSITION_COLUMNS, OffsetsByLog, is_in_offsets, with_positions
@@ -100,11 +101,13 @@ class RetentionEnforcer:
         """Delete the oldest expired days. Return the new manifest, or None if nothing has expired.
 
         `base` is the newest manifest, and must be published. `min_period` extends shorter periods of the policy.
-        Raises like `PartitionRewriter.rewrite`.
+        Rows age only up to the lake's confirmed time. Raises like `PartitionRewriter.rewrite`.
         """
-        cutoffs = self._policy.cutoffs(self._clock(), min_period)
-        if not cutoffs:
+        if not self._policy.deletes_rows:
             return None
+        confirmed = read_confirmed_time(self._storage)
+        now = self._clock() if confirmed is None else min(self._clock(), confirmed.time)
+        cutoffs = self._policy.cutoffs(now, min_period)
         return self._rewriter.rewrite(base, partial(self._stage_deletion, base, cutoffs))
 
     def _stage_deletion(self, base: Manifest, cutoffs: Mapping[str, int], files: Sequence[FileRef]) -> NewFiles | None:

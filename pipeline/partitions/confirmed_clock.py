@@ -1,0 +1,59 @@
+"""A worker's clock for deleting rows and closing idle windows; see `sinks.confirmed_time`."""
+
+import logging
+from typing import Final
+
+from contracts.durations import MINUTE, Instant
+from contracts.errors import StorageUnavailable
+from pipeline.runtime.clock import Clock
+from sinks.committing.lineage import newest_manifests
+from sinks.confirmed_time import ConfirmedTime, read_confirmed_time, write_confirmed_time
+from sinks.storage import Storage
+
+log = logging.getLogger(__name__)
+
+_RECORD_INTERVAL: Final = 10 * MINUTE
+
+
+class ConfirmedClock:
+    """Continues the lake's confirmed time, and records it for retention and for the next worker."""
+
+    def __init__(self, storage: Storage, clock: Clock) -> None:
+        """Read and record the time, before this worker commits anything. Raises the errors of the lake.
+
+        In a new lake, nothing contradicts the clock.
+        """
+        self._storage = storage
+        self._clock = clock
+        now = clock.now()
+        previous = read_confirmed_time(storage)
+        if previous is None:
+            last_commit = max((manifest.committed_at for manifest in newest_manifests(storage)), default=now)
+            previous = ConfirmedTime(last_commit, last_commit)
+
+        self._known = previous.after_pause(now), clock.mono()  # one attribute, since `record` runs in a thread
+        self._recorded_time = 0
+        self.record()
+
+    def now(self) -> Instant:
+        """Return the clock's time, or the confirmed time if that is earlier."""
+        return min(self._current().time, self._clock.now())
+
+    def observe(self, event_time: Instant) -> None:
+        """Let an event confirm the clock up to the event's time."""
+        self._known = self._current().after_event(min(event_time, self._clock.now())), self._clock.mono()
+
+    def record(self) -> None:
+        """Write the confirmed time to the lake, unless it has hardly moved. A failure stops no checkpoint."""
+        current = self._current()
+        if current.time - self._recorded_time < _RECORD_INTERVAL:
+            return
+        try:
+            write_confirmed_time(self._storage, current)
+            self._recorded_time = current.time
+        except StorageUnavailable as error:
+            log.warning("retention may be late: %s", error)
+
+    def _current(self) -> ConfirmedTime:
+        confirmed, mono = self._known
+        return confirmed.after_running(self._clock.mono() - mono)

@@ -1,0 +1,144 @@
+"""A clock that jumps ahead deletes and closes at most a day early, and a lake recovers from times in the future."""
+
+from dataclasses import dataclass
+from itertools import accumulate
+
+import pytest
+
+from contracts.durations import DAY, HOUR
+from pipeline.partitions.confirmed_clock import ConfirmedClock
+from sinks.confirmed_time import ConfirmedTime
+from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.maintenance.rewinding import needs_rewind, rewind
+from sinks.maintenance.rewriting import PartitionRewriter
+from tests.support.lake.memory_storage import MemoryStorage
+from tests.support.pipeline.lab import NOON, Lab, exposure, outcome
+from tests.support.pipeline.reports import worker_report
+
+YEAR = 365 * DAY
+
+
+@dataclass
+class SetClock:
+    """A clock whose wall time a test can move."""
+
+    wall: int
+    elapsed: int = 0
+
+    def now(self):
+        return self.wall + self.elapsed
+
+    def mono(self):
+        return self.elapsed
+
+
+@pytest.mark.parametrize(
+    ("readings", "confirmed"),
+    [
+        pytest.param([0, 1, 2, 3], [0, 1, 2, 3], id="nightly"),
+        pytest.param([0, 3, 4, 5, 6], [0, 1, 3, 5, 6], id="after a weekend"),
+        pytest.param([0, 7, 14, 21], [0, 1, 8, 15], id="weekly"),
+        pytest.param([0, 365, 365, 365], [0, 1, 1, 1], id="restarts with a fast clock"),
+        pytest.param([0, 365, 0, 365, 0, 1], [0, 1, 0, 1, 0, 1], id="one of two machines is fast"),
+        pytest.param([0, 60, 425], [0, 1, 61], id="a jump after a long pause"),
+        pytest.param([0, -365, 0, 1], [0, -1, 0, 1], id="a slow clock"),
+    ],
+)
+def test_the_days_that_scheduled_workers_confirm_in_idle_topics(readings, confirmed):
+    states = accumulate((day * DAY for day in readings[1:]), ConfirmedTime.after_pause, initial=ConfirmedTime(0, 0))
+    assert [state.time / DAY for state in states] == confirmed
+
+
+def test_a_running_worker_follows_the_monotonic_clock_until_an_event_confirms_a_jump():
+    clock = SetClock(NOON)
+    confirmed = ConfirmedClock(MemoryStorage(), clock)
+    clock.wall, clock.elapsed = NOON + YEAR, 100 * DAY
+    confirmed.observe(NOON)
+    assert confirmed.now() == NOON + 100 * DAY
+
+    confirmed.observe(clock.now() + HOUR)
+    assert confirmed.now() == clock.now()
+
+
+def lab_with_a_fact():
+    lab = Lab()
+    lab.publish("exposures", exposure("earlier", 0))
+    writer = lab.reader()
+    writer.checkpoint("everything")
+    return lab, writer
+
+
+def expire(lab, writer, now):
+    policy = RetentionPolicy(events=90 * DAY, facts=90 * DAY)
+    writer.base = RetentionEnforcer(lab.storage, policy, clock=lambda: now, new_id=lab.new_id).expire(writer.base)
+
+
+def test_rows_expire_by_the_confirmed_time_also_in_a_lake_of_an_earlier_version():
+    lab, writer = lab_with_a_fact()
+    base, clock = writer.base, SetClock(NOON + YEAR)
+    confirmed = ConfirmedClock(lab.storage, clock)
+    expire(lab, writer, clock.now())
+    assert len(lab.rows("facts")) == 1
+
+    writer.base, clock.elapsed = base, 45 * DAY
+    confirmed.record()
+    expire(lab, writer, clock.now())
+    assert lab.rows("facts") == []
+
+
+def test_idle_time_moves_the_watermark_only_to_its_limit():
+    lab = Lab()
+    lab.publish("exposures", exposure("earlier", 0))
+    writer = lab.reader()
+    writer.checkpoint()
+
+    reader = lab.writer().partition
+    reader.resume_idle(writer.base.model_copy(update={"idle_from": NOON}), NOON + YEAR, 0, limit=NOON + HOUR)
+    reader.mark_end(reader.next_offsets, 0)
+    assert reader.advance(0) == NOON + HOUR
+
+
+def take_back(lab, writer):
+    assert needs_rewind(writer.base, lab.now, max_future=0)
+    rewriter = PartitionRewriter(lab.storage, "rewind", lab.clock, lab.new_id, lambda _: None)
+    writer.base = rewind(lab.storage, rewriter, writer.base, lab.now, lab.lateness)
+    writer.partition.follow_rewind(writer.base)
+    assert not needs_rewind(writer.base, lab.now, max_future=0)
+
+
+def test_a_cutoff_in_the_future_discards_no_new_event():
+    lab, writer = lab_with_a_fact()
+    expire(lab, writer, NOON + YEAR)
+    lab.publish("exposures", exposure("later", 13))
+    writer = lab.reader()
+    take_back(lab, writer)
+    writer.checkpoint("everything")
+    assert [fact["unit_id"] for fact in lab.rows("facts")] == ["later"]
+    assert writer.base.horizons["route"].events_since <= NOON
+
+
+def test_new_events_get_facts_once_a_watermark_in_the_future_is_taken_back():
+    lab = Lab()
+    ahead = [exposure(f"ahead{number}", 500) for number in range(5)]  # these keep their segment
+    lab.publish("exposures", exposure("earlier", 0), *ahead)
+    lab.publish("outcomes", outcome("earlier", 1), outcome("orphan", 2))
+    writer = lab.reader()
+    writer.checkpoint()
+    writer.checkpoint("due")
+    lab.publish("exposures", exposure("swallowed", 12))
+    lab.read_all(writer)
+    writer.checkpoint("due")
+
+    lab.publish("exposures", exposure("later", 13), exposure("earlier", 13))
+    lab.read_all(writer)
+    take_back(lab, writer)
+    writer.checkpoint("everything")
+
+    units = sorted(fact["unit_id"] for fact in lab.rows("facts"))
+    assert units == [*(f"ahead{number}" for number in range(5)), "earlier", "later"]
+    unjoined = sorted((row["unit_id"], row["reason"]) for row in lab.rows("unjoined"))
+    assert unjoined == [("earlier", "late"), ("orphan", "no_exposure"), ("swallowed", "late")]
+
+
+def test_a_report_from_the_future_is_no_sign_of_life():
+    assert [worker_report(NOON + ahead).is_running(NOON) for ahead in (HOUR, YEAR)] == [True, False]
