@@ -33,6 +33,7 @@ _ACTION_LABELS: Final[Mapping[LedgerAction, str]] = {
     "dismiss": "dismissed",
     "restore": "listed again",
 }
+_LISTED_LAST: Final = {"no_exposure": 1, "late": 2}  # the exposure may still arrive, and readouts count late records
 _REASON_WIDTH: Final = max(map(len, REASONS))  # characters
 
 
@@ -61,7 +62,7 @@ class LetterGroup:
 
 
 def count_letters(letters: Iterable[DeadLetter], now: Instant) -> list[LetterGroup]:
-    """Return the groups, largest first."""
+    """Return the groups, largest first. Those that may need no person come last."""
     groups: dict[tuple[str, str, str | None, str | None, str | None], LetterGroup] = {}
     for letter in letters:
         key = letter.topic, letter.reason, letter.flag, letter.variation, wrong_field(letter.details)
@@ -78,7 +79,10 @@ def count_letters(letters: Iterable[DeadLetter], now: Instant) -> list[LetterGro
             group.last = letter.failed_at_us
             group.position = letter.position
             group.message = letter.message
-    return sorted(groups.values(), key=lambda group: (-group.letters, group.topic, group.reason))
+    return sorted(
+        groups.values(),
+        key=lambda group: (_LISTED_LAST.get(group.reason, 0), -group.letters, group.topic, group.reason),
+    )
 
 
 def groups_table(groups: Sequence[LetterGroup], now: Instant) -> Table:

@@ -26,10 +26,11 @@ from contracts.wire.columns import Kind
 from contracts.wire.forms import FIELD_READERS, standardize
 from contracts.wire.spellings import is_same_field
 from operations.dead_letters.corrections import RecordCorrection
-from operations.dead_letters.decisions import replay_headers, suggest_shift
+from operations.dead_letters.decisions import possible_shifts, replay_headers
 from operations.dead_letters.exposures import ExposureGap
 from pipeline.decode.shapes import MAX_SHAPES, read_shape
 from pipeline.decode.validator import RecordValidator, extract_names
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 
 _MAX_CORRECTIONS: Final = 4  # in one command
@@ -160,11 +161,12 @@ class DeadLetterAdviser:
         return shaped.shape, *time_fixes, *holding_key, *renamed_values
 
     def _clock_fixes(self, letter: DeadLetter, event_time: Instant) -> list[_ReplayOption]:
-        """Return the shift for an event that was dated in the future; nothing for other events."""
+        """Return the alternative shifts for an event that was dated in the future; nothing for other events."""
         ahead = event_time - min(letter.timestamp_us, letter.failed_at_us)
         if letter.reason != "future_timestamp" and ahead <= self.settings.max_future:
             return []
-        return [_ReplayOption("--shift", suggest_shift(ahead), "the service's clock was ahead by this much")]
+        shifts = possible_shifts(letter, event_time, Clock().now(), self.settings.max_future)
+        return [_ReplayOption("--shift", shift, assumption) for shift, assumption in shifts.items()]
 
     def _contradicts_model(self, event: Event, steps: Sequence[_ReplayOption]) -> bool:
         """Return whether corrections move an exposure to a variation whose route it has not run.
@@ -202,7 +204,8 @@ class DeadLetterAdviser:
         if not isinstance(verdict, RecordRefusal):
             if not self._contradicts_model(verdict.event, steps):
                 # The validator above accepts any future time, so check the clock here.
-                yield [*steps, *self._clock_fixes(letter, verdict.event.timestamp or letter.timestamp_us)]
+                shifts = self._clock_fixes(letter, verdict.event.timestamp or letter.timestamp_us)
+                yield from [[*steps, shift] for shift in shifts] or [steps]
         elif len(steps) < _MAX_CORRECTIONS:
             fields = RecordCorrection(book=self.book).fields_of(corrected, kind)
             sent = _SentRecord(kind, fields, extract_names(record, self.book).unit, letter.timestamp_us)

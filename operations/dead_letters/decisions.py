@@ -20,7 +20,7 @@ from contracts.dead_letters import (
     DeadLetter,
     RecordRefusal,
 )
-from contracts.durations import Duration, Instant
+from contracts.durations import MINUTE, Duration, Instant
 from contracts.flags import ContractBook
 from contracts.records import Header, Record
 from contracts.times import MAX_TIME, format_time
@@ -181,7 +181,9 @@ class ReplayJudge:
         # A record that was refused for a future timestamp needs --shift, even if that time has passed by now.
         was_ahead = letter.reason == "future_timestamp" and self._correction.shift is None
         if was_ahead or event.time - now > self._max_future:
-            return ReplayDecision("clock", f"--shift {suggest_shift(event.time - letter.timestamp_us)}")
+            shifts = possible_shifts(letter, event.time, now, self._max_future)
+            options = [f"--shift {shift}" + f" if {cause}" * (len(shifts) > 1) for shift, cause in shifts.items()]
+            return ReplayDecision("clock", ", or ".join(options))
         return ReplayDecision("send", TOO_LATE_FOR_FACTS if event.is_late else "", event.partition)
 
     def _mentions_forgotten(self, letter: DeadLetter) -> bool:
@@ -264,6 +266,18 @@ def replay_headers(letter: DeadLetter) -> list[Header]:
         (REPLAY_COUNT_HEADER, str(letter.replay_count + 1).encode()),
         (REPLAYED_HEADER, letter.origin.encode()),
     ]
+
+
+def possible_shifts(letter: DeadLetter, event_time: Instant, now: Instant, max_future: Duration) -> dict[str, str]:
+    """Return each `--shift` that may be right for an event that seemed to be in the future, with what it assumes.
+
+    If the record's Kafka timestamp and the present clock agree with the event, only the worker has disagreed. A slow
+    worker leaves the same letter as a service whose whole machine was ahead, so a person must choose.
+    """
+    shifts = {suggest_shift(event_time - _published_at(letter)): "the service's clock was ahead by this much"}
+    if event_time - letter.timestamp_us <= _PUBLISH_DELAY_MINUTES * MINUTE and event_time - now <= max_future:
+        return {"0s": "a worker's clock was slow"} | shifts
+    return shifts
 
 
 def suggest_shift(ahead: Duration) -> str:

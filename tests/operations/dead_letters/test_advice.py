@@ -11,7 +11,7 @@ from operations.dead_letters.exposures import find_exposure_gap
 from pipeline.runtime.settings import Settings
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.decoding import decode, refusal
-from tests.support.pipeline.lab import FLAG, NOON, TOPICS, Lab, arrived, exposure, outcome
+from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, arrived, exposure, outcome
 from tests.support.readout.lakes import joined
 
 BOOK = read_contracts({"route.yaml": FLAG})
@@ -84,3 +84,9 @@ def test_a_guardrail_event_whose_false_was_left_out_can_be_replayed():
     why = refusal(decode("guardrail", arrived(0, value), book=BOOK, now=NOON))
     shown = letter(value, topic="guardrails", reason=why.reason, details=why.details, flag="route")
     assert ADVISER.advise(shown)[0].command.endswith("--set value=0")
+
+
+@pytest.mark.parametrize(("published_at", "shifts"), [(NOON + HOUR, ["0s", "-1h"]), (NOON, ["-1h"])])
+def test_a_slow_worker_is_suspected_if_the_kafka_timestamp_agrees_with_the_event(published_at, shifts):
+    shown = letter(outcome("u1", 13), reason="future_timestamp", timestamp_us=published_at, failed_at_us=NOON)
+    assert [advice.command.rpartition("--shift ")[2] for advice in ADVISER.advise(shown)] == shifts

@@ -10,6 +10,8 @@ from contracts.dead_letters import CHANGED_HEADER, DeadLetter
 from contracts.errors import SettingsError
 from contracts.flags import ContractBook
 from operations.dead_letters.corrections import RecordCorrection
+from operations.dead_letters.decisions import ReplayJudge
+from pipeline.runtime.settings import Settings
 from tests.support.dead_letters.lakes import begin_at, judge_of, lab_on_disk
 from tests.support.dead_letters.letters import letter
 from tests.support.pipeline.envelope_forms import CE_ID, FORMS
@@ -129,3 +131,19 @@ def test_a_renamed_field_keeps_each_records_own_value() -> None:
 def test_a_wrong_rename_is_explained(rename: str, problem: str) -> None:
     with pytest.raises(SettingsError, match=problem):
         RecordCorrection.parse((), None, BOOK, [rename])
+
+
+@pytest.mark.parametrize(
+    ("now", "advice"),
+    [
+        (NOON + 2 * HOUR, "--shift 0s if a worker's clock was slow, or --shift -1h if the service's clock was ahead"),
+        (NOON, "--shift -1h"),
+    ],
+)
+def test_no_shift_is_advised_first_if_only_the_worker_has_seen_a_future_time(tmp_path, now, advice):
+    lab = lab_on_disk(tmp_path / "lake")
+    begin_at(lab, 1_000)
+    refused = letter(outcome("u1", 13), reason="future_timestamp", timestamp_us=NOON + HOUR, failed_at_us=NOON)
+    judge = ReplayJudge(Settings(lake=tmp_path / "lake"), BOOK, partitions=1)
+    [decision] = judge.decide([refused], set(), now)
+    assert decision.problem.removesuffix(" by this much") == advice

@@ -187,3 +187,9 @@ def test_letters_are_grouped_by_the_field_that_is_wrong() -> None:
 def test_setting_one_unit_id_on_different_records_gives_a_warning(old: dict[str, int], warns) -> None:
     warnings = output.merge_warnings({"unitId": Counter(old)}, {"unitId": "u"})
     assert ["--rename FIELD=unitId" in warning for warning in warnings] == [True] * warns
+
+
+def test_letters_that_need_a_person_are_listed_first() -> None:
+    reasons = ["late"] * 3 + ["no_exposure"] * 2 + ["not_json"]
+    groups = output.count_letters((made(number, reason=reason) for number, reason in enumerate(reasons)), LATER)
+    assert [group.reason for group in groups] == ["not_json", "no_exposure", "late"]
