@@ -74,7 +74,12 @@ def watch_status(
 
 def render_status(status: PipelineStatus) -> RenderableType:
     """Return the status for a terminal, in less than 30 lines."""
-    parts: list[RenderableType] = [*_open_signal_lines(status), *_rollback_lines(status), _verdict(status)]
+    parts: list[RenderableType] = [
+        *_open_signal_lines(status),
+        *_rollback_lines(status),
+        *_rejection_lines(status),
+        _verdict(status),
+    ]
     for problem in status.problems:
         parts += [Text(), Text(problem.text), _command_hint(problem.fix)]
     for risk in status.risks[:_MAX_RISKS]:
@@ -102,7 +107,7 @@ def _verdict(status: PipelineStatus) -> Text:
         message = "No worker has reported" if status.health.status == "unknown" else "The lake is complete"
         return Text(f"○ {message}, so no rollback rule is active", "bold")
     count = len(status.partitions)
-    if status.harm:
+    if status.harm or status.rejected_shares:
         return Text(f"The pipeline works: {count} of {count_of(count, 'partition', 'are')} healthy")
     return Text(f"✓ {count} of {count_of(count, 'partition', 'are')} healthy", "bold green")
 
@@ -127,6 +132,12 @@ def _rollback_lines(status: PipelineStatus) -> Iterator[RenderableType]:
         yield Text.assemble((title, "bold green"), safe_text(harm.flag))
         yield Text(safe_text(harm.summary))
         yield Text.assemble(_command_hint(f"evidence signals {harm.signal[:8]}"), "\n")
+
+
+def _rejection_lines(status: PipelineStatus) -> Iterator[RenderableType]:
+    for rejected in status.rejected_shares:
+        title = f"! {rejected.share:.0%} of {safe_text(rejected.topic)} are rejected  "
+        yield Text.assemble((title, "bold yellow"), safe_text(rejected.flag), f", {rejected.records:,} in 10 minutes")
 
 
 def _guard_warnings(status: PipelineStatus) -> Iterator[RenderableType]:

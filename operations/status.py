@@ -1,19 +1,22 @@
 """Reads the state of the lake and of the topics, and judges whether the pipeline works."""
 
 import shutil
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Final, Literal
+from functools import cache, partial
+from typing import Final, Literal, NamedTuple
 
 from contracts.dead_letters import DLQ_SUFFIX
-from contracts.durations import HOUR, Instant
+from contracts.durations import HOUR, MINUTE, Duration, Instant
 from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
 from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of, duration
 from contracts.times import to_microseconds
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
+from operations.recent_traffic import SAMPLE_SPAN, RecentTraffic
 from pipeline.checks.preflight import known_start_problems
 from pipeline.checks.retention_watch import known_shortfalls
 from pipeline.flags.directory import FlagFiles
@@ -34,8 +37,10 @@ from signals.rule_progress import RuleProgress, kinds_of_rules, read_progress
 from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
+from sinks.confirmed_time import MAX_CLOCK_ERROR, ConfirmedTime, read_confirmed_time
 from sinks.guard_chain import ChainRecords, assess_health, unreported_workers
 from sinks.health_reader import HealthReader
+from sinks.maintenance.rewinding import is_future, needs_rewind, retention_cutoff
 from sinks.pipeline_health import PartitionHealth, PipelineHealth
 from sinks.snapshot import TableSelection
 from sinks.storage import Storage, open_storage
@@ -53,12 +58,28 @@ Free space rarely stays at zero, because a failed checkpoint deletes its files.
 _MAX_HEALTH_PROBLEMS: Final = 3  # a hung worker may stop the rules of all flags
 
 _REFUSED: Final = """
-    SELECT flag_key, reason, count(*) AS records
-    FROM refused
+    SELECT flag_key, reason, topic, "partition", count(*), count(*) FILTER (is_recent), min("offset") FILTER (is_recent)
+    FROM (SELECT *, epoch_us(record_time) > {recently} AS is_recent FROM refused)
     WHERE dt >= make_timestamp({since})::DATE AND epoch_us(record_time) > {since} AND reason <> 'rerouted'
-    GROUP BY flag_key, reason
-    ORDER BY records DESC, flag_key, reason
+    GROUP BY ALL
+    ORDER BY flag_key, reason
 """
+
+_MAX_SHARES: Final = 3
+_MIN_REJECTED: Final = 5
+_MIN_SHARE: Final = 0.01
+"""Fewer rejected records, or a smaller share, are listed but do not lead the status."""
+
+
+class _Refusals(NamedTuple):
+    flag: str | None
+    reason: str
+    topic: str
+    partition: int
+    records: int
+    recent: int
+    """The records within `SAMPLE_SPAN`."""
+    first_recent_offset: int | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +114,17 @@ class RefusedCount:
     """The owner that the flag file names."""
     reason: str
     records: int
+
+
+@dataclass(frozen=True, slots=True)
+class RejectedShare:
+    """The rejected records of one flag in one topic, in the last ten minutes."""
+
+    flag: str
+    topic: str
+    records: int
+    share: float
+    """Their share of the flag's records in that topic. For a large flag, it is an estimate."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +191,7 @@ class PipelineStatus:
     """They are also one of the `problems` if they need attention, and otherwise the first of the `risks`."""
     is_batch: bool = False
     """Whether the last worker has stopped at the end of its input, and no responder is used."""
+    rejected_shares: Sequence[RejectedShare] = ()
 
     @property
     def fine(self) -> bool:
@@ -196,18 +229,22 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     overdue_blockers = [_overdue_blocker(overdue, now)] if overdue else []
     is_overdue_problem = overdue is not None and overdue.needs_attention
 
-    harm = [*_open_signals(storage, flags.contracts, now)]
-    owners = {contract.flag_key: contract.owner for contract in flags.contracts}
+    traffic = partial(RecentTraffic, storage, [*manifests.values()], now=now)
+    harm = [*_open_signals(storage, flags.contracts, traffic, now)]
+    flag_keys = {*flags.contracts.flags, *(flag for manifest in manifests.values() for flag in manifest.horizons)}
     has_all_topics = len(input_topics) == len(settings.topics)
     worker_problems = known_start_problems(settings, storage, input_topics, flags.contracts) if has_all_topics else ()
 
     damage = []
     try:
-        refused = _count_refused(settings.lake, now - HOUR)
+        refused = _count_refused(settings.lake, now)
     except DamagedFile as error:
         text, _, fix = str(error).partition("; ")
         damage.append(PipelineBlocker(f"{text}.", fix))
         refused = []
+    shares = []
+    with suppress(DamagedFile, FileNotFoundError):  # lost open events are among the `worker_problems`
+        shares = _rejected_shares(refused, flag_keys, traffic, now)
 
     totals = sum((Counter(manifest.totals) for manifest in manifests.values()), Counter[str]())
     return PipelineStatus(
@@ -217,11 +254,13 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
         group=settings.group,
         brokers=settings.bootstrap_servers,
         partitions=partitions,
-        refused=[RefusedCount(flag, owners.get(flag), reason, records) for flag, reason, records in refused],
+        refused=_by_flag_and_reason(refused, flags.contracts),
+        rejected_shares=shares,
         problems=[
             *kafka.unreachable,
             *damage,
             *disk_blockers(settings.lake),
+            *future_blockers(manifests.values(), now, settings.max_future),
             *blockers(worker_problems, kafka.required_topics, kafka.topics, flags.errors),
             *health_blockers(blocking_health, partitions),
             *transaction_blockers(kafka.held_partitions, kafka.topics),
@@ -240,6 +279,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
         overdue_facts=overdue,
         is_batch=is_batch,
         risks=[
+            *clock_risks(read_confirmed_time(storage)),
             *(() if is_overdue_problem else overdue_blockers),
             *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"),
@@ -307,7 +347,9 @@ def _has_waited(partitions: Iterable[PartitionStatus], overdue_at: Instant) -> b
     return any(sum(partition.lag.values()) > sum(partition.held.values()) for partition in old)
 
 
-def _open_signals(storage: Storage, contracts: ContractBook, now: Instant) -> Iterator[OngoingHarm]:
+def _open_signals(
+    storage: Storage, contracts: ContractBook, traffic: Callable[[str], RecentTraffic], now: Instant
+) -> Iterator[OngoingHarm]:
     """Yield the open signals, severe and new first. A signal is a `StoppedHarm` if its variation is rolled back.
 
     That needs a verified rollback for any signal about the variation, and no traffic since.
@@ -318,6 +360,17 @@ def _open_signals(storage: Storage, contracts: ContractBook, now: Instant) -> It
 
     records = RollbackReader(storage).read() if still_open else {}
     rollbacks = {(signal.flag_key, signal.variation): records[signal.id] for signal in signals if signal.id in records}
+
+    @cache  # an incident has several signals
+    def is_restarted(flag_key: str, rollback: RollbackRecord) -> bool:
+        """Return whether a stopped variation has had requests in the last hour, after its rollback was verified."""
+        contract = contracts.flags.get(flag_key)
+        if contract is None:
+            return False
+        next_minute = (to_microseconds(rollback.status_at) // MINUTE + 1) * MINUTE
+        stopped = [rollback.variation] if rollback.variation else contract.candidates
+        return traffic(flag_key).has_exposure(stopped, since=max(next_minute, now - HOUR))
+
     for signal in still_open:
         fields = (
             signal.id,
@@ -329,34 +382,47 @@ def _open_signals(storage: Storage, contracts: ContractBook, now: Instant) -> It
             signal.summary,
         )
         rollback = rollbacks.get((signal.flag_key, signal.variation))
-        if (
-            rollback
-            and rollback.has_stopped(signal)
-            and not _is_restarted(storage, contracts.flags.get(signal.flag_key), rollback, now)
-        ):
+        if rollback and rollback.has_stopped(signal) and not is_restarted(signal.flag_key, rollback):
             yield StoppedHarm(*fields, to_microseconds(rollback.changed_at))
         else:
             yield OngoingHarm(*fields)
 
 
-def _is_restarted(storage: Storage, contract: Contract | None, rollback: RollbackRecord, now: Instant) -> bool:
-    """Return whether a stopped variation has had requests in the last hour, after its rollback was verified."""
-    from readout.observe.live.activity import ActivityReader  # noqa: PLC0415 - loads the readout, which is rarely needed
-
-    if contract is None:
-        return False
-    steps = [step for step in ActivityReader(storage, contract).read(now).steps if step.at > rollback.status_at]
-    stopped = [rollback.variation] if rollback.variation else contract.candidates
-    summaries = (step.variations.get(variation) for step in steps for variation in stopped)
-    return any(summary.requests for summary in summaries if summary)
+def _count_refused(lake: str, now: Instant) -> list[_Refusals]:
+    """Count the records that were refused in the last hour."""
+    query = _REFUSED.format(since=now - HOUR, recently=now - SAMPLE_SPAN)
+    selection = TableSelection(["refused"], since=now - HOUR)
+    return [*map(_Refusals._make, query_tables(lake, lambda connection: connection.sql(query).fetchall(), selection))]
 
 
-def _count_refused(lake: str, since: Instant) -> list[tuple[str, str, int]]:
-    """Return flag key, reason and count of the records that were refused since a time, most frequent first."""
-    query = _REFUSED.format(since=since)
-    return query_tables(
-        lake, lambda connection: connection.sql(query).fetchall(), TableSelection(["refused"], since=since)
-    )
+def _by_flag_and_reason(refusals: Iterable[_Refusals], contracts: ContractBook) -> list[RefusedCount]:
+    """Return the counts of all topics together, most frequent first."""
+    counts = Counter[tuple[str | None, str]]()
+    for row in refusals:
+        counts[row.flag, row.reason] += row.records
+    owners: dict[str | None, str | None] = {contract.flag_key: contract.owner for contract in contracts}
+    return [RefusedCount(flag, owners.get(flag), reason, records) for (flag, reason), records in counts.most_common()]
+
+
+def _rejected_shares(
+    refusals: Iterable[_Refusals], flag_keys: Collection[str], traffic: Callable[[str], RecentTraffic], now: Instant
+) -> list[RejectedShare]:
+    """Return the notable shares of rejected records, largest first, for the known flags with the most rejections."""
+    rejected = Counter[tuple[str, str]]()
+    recent_offsets = defaultdict[str, dict[int, int]](dict)  # by topic and partition
+    for row in refusals:
+        if row.flag is not None and row.flag in flag_keys and row.first_recent_offset is not None:
+            rejected[row.flag, row.topic] += row.recent
+            offsets = recent_offsets[row.topic]
+            offsets[row.partition] = min(row.first_recent_offset, offsets.get(row.partition, row.first_recent_offset))
+
+    shares = []
+    for (flag, topic), records in rejected.most_common(_MAX_SHARES):
+        if records >= _MIN_REJECTED:
+            accepted = traffic(flag).count(topic, now - SAMPLE_SPAN, recent_offsets[topic])
+            shares.append(RejectedShare(flag, topic, records, records / (records + accepted)))
+    notable = [rejection for rejection in shares if rejection.share >= _MIN_SHARE]
+    return sorted(notable, key=lambda rejection: -rejection.share)
 
 
 def _rule_progress(storage: Storage, contracts: Iterable[Contract]) -> list[RuleProgress]:
@@ -450,6 +516,33 @@ def disk_blockers(lake: str) -> Iterator[PipelineBlocker]:
         text = f"The lake's disk is full: {usage.free / 1e6:,.0f} of {usage.total / 1e6:,.0f} MB are free."
         yield PipelineBlocker(
             f"{text} Records wait in Kafka.", "free space on that disk, or enlarge it; workers then continue"
+        )
+
+
+def future_blockers(manifests: Iterable[Manifest], now: Instant, max_future: Duration) -> Iterator[PipelineBlocker]:
+    """Yield a blocker if a wrong clock has moved the watermark or a retention cutoff of partitions into the future."""
+    ahead = [manifest for manifest in manifests if needs_rewind(manifest, now, max_future)]
+    if not ahead:
+        return
+    cutoff = max(map(retention_cutoff, ahead))
+    if is_future(cutoff, now):
+        subject, time, harm = "retention cutoff", cutoff, "deleted rows"
+    else:
+        subject, time, harm = "watermark", max(manifest.watermark or 0 for manifest in ahead), "closed windows"
+    yield PipelineBlocker(
+        f"The {subject} of {count_of(len(ahead), 'partition')} is {duration(time - now)} in the future. "
+        f"Unless this machine's clock is slow, a worker's clock was ahead, and has {harm} too early.",
+        "correct the clock; each partition recovers with its next event, but only a backup has deleted rows",
+    )
+
+
+def clock_risks(confirmed: ConfirmedTime | None) -> Iterator[PipelineBlocker]:
+    """Yield a risk if nothing has confirmed the last worker's clock."""
+    if confirmed and confirmed.reading - confirmed.time > MAX_CLOCK_ERROR:
+        yield PipelineBlocker(
+            f"A worker's clock is {duration(confirmed.reading - confirmed.time)} beyond the time that events confirm, "
+            "so retention and idle windows wait.",
+            "check the workers' clocks; after a long pause, the next event confirms them",
         )
 
 

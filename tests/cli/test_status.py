@@ -20,7 +20,9 @@ from operations.status import (
     PipelineStatus,
     RefusedCount,
     blockers,
+    clock_risks,
     disk_blockers,
+    future_blockers,
     health_blockers,
     partition_states,
     read_status,
@@ -32,6 +34,7 @@ from signals.responses import RollbackRecord
 from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
+from sinks.confirmed_time import ConfirmedTime
 from sinks.guard_chain import ChainRecords, assess_health
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import LocalStorage
@@ -333,3 +336,45 @@ def test_a_verified_rollback_ends_the_harm_until_the_variation_is_restarted(mani
     play.expose(5 / 1440, "after the restart", "candidate")
     play.work()
     assert shown(status_after("rolled_back", 1))[0] == "✗ Harm continues  route"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("accepted", "rejected", "closes", "first_line"),
+    [
+        (70, 30, False, "! 30% of outcomes are rejected  route, 30 in 10 minutes"),
+        (70, 30, True, "! 30% of outcomes are rejected  route, 30 in 10 minutes"),
+        (495, 5, False, "! 1% of outcomes are rejected  route, 5 in 10 minutes"),
+        (496, 5, False, "✓ 1 of 1 partition is healthy"),
+        (6, 4, False, "✓ 1 of 1 partition is healthy"),
+    ],
+)
+def test_a_notable_share_of_rejected_records_comes_first(  # noqa: PLR0917
+    manifest, tmp_path, monkeypatch, accepted, rejected, closes, first_line
+):
+    monkeypatch.setattr("operations.status.TIMEOUT_S", 0.01)
+    lab = lab_on_disk(tmp_path / "lake")
+    lab.publish("exposures", *(exposure(f"u{number}", 1) for number in range(200)))
+    lab.publish("outcomes", *[outcome("u1", 1, "canddate")] * rejected)
+    lab.publish("outcomes", *(outcome(f"u{number}", 1) for number in range(accepted)))
+    lab.checkpoint(lab.reader(), close=closes, everything=closes)
+
+    settings = Settings(bootstrap_servers="127.0.0.1:1", lake=tmp_path / "lake", flags=tmp_path / "none")
+    found = status(state(manifest), rejected_shares=read_status(settings, NOON + MINUTE).rejected_shares)
+    assert (shown(found)[0], found.fine) == (first_line, True)
+    assert read_status(settings, NOON + 11 * MINUTE).rejected_shares == []
+
+
+def test_times_in_the_future_are_a_problem(manifest: Manifest) -> None:
+    def problems(**times):
+        return [problem.text for problem in future_blockers([manifest.model_copy(update=times)], NOON, MINUTE)]
+
+    assert problems(watermark=NOON + 24 * HOUR, expired_before=NOON) == []
+    assert problems(watermark=NOON + 72 * HOUR)[0].startswith("The watermark of 1 partition is 3 days in the future.")
+    assert problems(expired_before=NOON + 72 * HOUR)[0].startswith("The retention cutoff of 1 partition is 3 days in")
+
+
+def test_an_unconfirmed_clock_is_a_risk() -> None:
+    assert [*clock_risks(None), *clock_risks(ConfirmedTime(NOON, NOON + 24 * HOUR))] == []
+    [risk] = clock_risks(ConfirmedTime(NOON, NOON + 72 * HOUR))
+    assert risk.text.startswith("A worker's clock is 3 days beyond the time that events confirm")

@@ -1,0 +1,47 @@
+"""The status reads a bounded sample of a large flag."""
+
+import pytest
+
+from contracts.durations import HOUR, MINUTE
+from operations.recent_traffic import RecentTraffic
+from sinks.committing.lineage import newest_manifests
+from tests.support.pipeline.lab import NOON, Lab, exposure
+
+NOW = NOON + HOUR
+
+
+@pytest.mark.parametrize(("max_rows", "files", "sees_canary"), [(130, 13, True), (129, 3, False)])
+def test_the_sample_shrinks_to_its_limit(monkeypatch, max_rows, files, sees_canary):
+    """Every five minutes for two hours, a checkpoint has ten exposures. The canary ended half an hour ago."""
+    monkeypatch.setattr("operations.recent_traffic.MAX_SAMPLE_ROWS", max_rows)
+    lab = Lab()
+    writer = lab.writer()
+    for step in range(24):
+        variation = "candidate" if step < 18 else "control"
+        first = len(lab.logs["exposures"])
+        lab.record_times |= {("exposures", first + number): NOW - (23 - step) * 5 * MINUTE for number in range(10)}
+        lab.publish("exposures", *(exposure(f"u{number}", 11 + (step + 1) / 12, variation) for number in range(10)))
+        lab.read_all(writer)
+        writer.checkpoint()
+
+    traffic = RecentTraffic(lab.storage, newest_manifests(lab.storage), "route", NOW)
+    assert traffic.has_exposure(["candidate"], since=NOON) == sees_canary
+    assert traffic.has_exposure(["control"], since=NOON)
+
+    read = set()
+    lab.storage.on_call = lambda _operation, name: name.startswith("segments/") and read.add(name)
+    assert traffic.count("exposures", NOW - 10 * MINUTE, {}) == 20
+    assert len(read) == files
+
+
+def test_some_partitions_stand_for_all(monkeypatch):
+    monkeypatch.setattr("operations.recent_traffic.MAX_SAMPLE_ROWS", 25)
+    lab = Lab()
+    lab.publish("exposures", *(exposure(f"u{number}", 12) for number in range(10)))
+    writer = lab.reader()
+    writer.checkpoint()
+
+    reads = []
+    lab.storage.on_call = lambda _operation, name: name.startswith("segments/") and reads.append(name)
+    traffic = RecentTraffic(lab.storage, [writer.base] * 48, "route", NOON + MINUTE)
+    assert (traffic.count("exposures", NOON - MINUTE, {}), len(reads)) == (480, 2)
