@@ -7,6 +7,7 @@ Intervals are half-open.
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -103,7 +104,12 @@ def closes_of(
     flag_closes = []
     watermark, decided_through, strict_through = start
     max_cutoff = _LONG_AGO
-    full_closes = [close_index for close_index, close in enumerate(closes) if close.everything]
+    # A close whose watermark is lower than the last takes back times in the future; see `sinks.maintenance.rewinding`.
+    # So the close before it must not be skipped: later closes no longer decide what it has decided.
+    before_rewinds = {
+        index for index, (old, new) in enumerate(pairwise(closes)) if new.closed_through < old.closed_through
+    }
+    full_closes = [index for index, close in enumerate(closes) if close.everything or index in before_rewinds]
     for close_index, close in enumerate(closes):
         longest_window = max(
             (window_length for first_close, window_length in windows if first_close <= close_index), default=0
@@ -111,6 +117,8 @@ def closes_of(
         earliness = close.allowed_earliness
         # Lateness is judged by the previous close's watermark: the events arrived before this close.
         late_through = max(decided_through, watermark - close.allowed_lateness - longest_window - earliness)
+        if close.closed_through < watermark:
+            decided_through = _LONG_AGO
         watermark = close.closed_through
         cutoff = watermark - close.allowed_lateness
         max_cutoff = max(max_cutoff, cutoff)

@@ -7,10 +7,12 @@ import pytest
 
 from contracts.durations import DAY, HOUR
 from pipeline.partitions.confirmed_clock import ConfirmedClock
+from sinks.committing.lineage import open_lake
 from sinks.confirmed_time import ConfirmedTime
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.maintenance.rewinding import needs_rewind, rewind
 from sinks.maintenance.rewriting import PartitionRewriter
+from tests.support.lake.auditing import audited
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import NOON, Lab, exposure, outcome
 from tests.support.pipeline.reports import worker_report
@@ -119,6 +121,7 @@ def test_a_cutoff_in_the_future_discards_no_new_event():
 
 def test_new_events_get_facts_once_a_watermark_in_the_future_is_taken_back():
     lab = Lab()
+    open_lake(lab.storage, lambda: "lake")
     ahead = [exposure(f"ahead{number}", 500) for number in range(5)]  # these keep their segment
     lab.publish("exposures", exposure("earlier", 0), *ahead)
     lab.publish("outcomes", outcome("earlier", 1), outcome("orphan", 2))
@@ -138,6 +141,7 @@ def test_new_events_get_facts_once_a_watermark_in_the_future_is_taken_back():
     assert units == [*(f"ahead{number}" for number in range(5)), "earlier", "later"]
     unjoined = sorted((row["unit_id"], row["reason"]) for row in lab.rows("unjoined"))
     assert unjoined == [("earlier", "late"), ("orphan", "no_exposure"), ("swallowed", "late")]
+    assert audited(lab).clean, [*audited(lab).lines()]
 
 
 def test_a_report_from_the_future_is_no_sign_of_life():
