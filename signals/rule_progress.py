@@ -77,8 +77,11 @@ def write_progress(storage: Storage, progress: Iterable[RuleProgress], now: Inst
 
     The previous file is kept, because another process may have listed the directory and be about to read that file.
     """
-    storage.create_once(f"{Folder.RULE_PROGRESS}/{now:016d}.json", msgspec.json.encode([*progress]))
-    storage.delete(*storage.list(Folder.RULE_PROGRESS)[:-2])
+    name = f"{Folder.RULE_PROGRESS}/{now:016d}.json"
+    storage.create_once(name, msgspec.json.encode([*progress]))
+    names = storage.list(Folder.RULE_PROGRESS)
+    kept = [other for other in names if other <= name][-2:]  # later names are those of a clock that was ahead
+    storage.delete(*(other for other in names if other not in kept))
 
 
 def read_progress(storage: Storage) -> list[RuleProgress]:

@@ -25,6 +25,7 @@ from contracts.durations import DAY, MINUTE, Instant
 from contracts.errors import DamagedFile, EvidenceError
 from signals.incidents import Incident, incidents_of, signals_by_id, with_incident_id
 from signals.signal import Signal, SignalScope, Time
+from sinks.confirmed_time import MAX_CLOCK_ERROR
 from sinks.folders import Folder
 from sinks.formats.file_index import flag_tag
 from sinks.storage import Storage
@@ -222,10 +223,11 @@ class SignalStore:
         return _newest_mark(self._versions)
 
     def mark_evaluated(self, time: Instant) -> None:
-        """Record that the rules were evaluated up to a time."""
+        """Record that the rules were evaluated up to a time. That replaces a much later time of a wrong clock too."""
         name = f"{_EVALUATED}/{time:016d}"
+        too_late = f"{_EVALUATED}/{time + MAX_CLOCK_ERROR:016d}"
         self._storage.create_once(name, b"")
-        self._storage.delete(*(other for other in self._storage.list(_EVALUATED) if other < name))
+        self._storage.delete(*(other for other in self._storage.list(_EVALUATED) if not name <= other <= too_late))
 
     def _list(self, flag_key: str | None) -> list[str]:
         """Return the names of the files that may be about a flag. Forget signals that a restore has removed."""

@@ -6,6 +6,7 @@ from typing import Final
 from contracts.durations import Duration, Instant
 from contracts.records import TopicOffsets
 from sinks.committing.manifest import Manifest
+from sinks.maintenance.rewinding import is_future
 
 _MAX_SNAPSHOTS: Final = 400
 """How many snapshots of the topics' offsets are kept. At one every 20 s, they cover two hours; less in an outage."""
@@ -26,7 +27,8 @@ class ReadProgress:
 
     def record_offsets(self, at: Instant, topics: Mapping[str, TopicOffsets]) -> None:
         """Store the state of the topics at a time. The list is replaced, since another thread may be reading it."""
-        self._snapshots = sorted([(at, topics), *self._snapshots], key=lambda snapshot: -snapshot[0])[:_MAX_SNAPSHOTS]
+        earlier = [snapshot for snapshot in self._snapshots if not is_future(snapshot[0], at)]  # the clock was ahead
+        self._snapshots = sorted([(at, topics), *earlier], key=lambda snapshot: -snapshot[0])[:_MAX_SNAPSHOTS]
 
     def read_through(self, manifests: Mapping[int, Manifest]) -> Instant | None:
         """Return the time up to which all partitions are read; None if any partition has not begun.

@@ -40,6 +40,7 @@ from signals.store import SignalStore
 from signals.unit_values.observations import EventArrays, Observations
 from sinks.committing.lineage import lineages, newest_manifests
 from sinks.committing.manifest import Manifest
+from sinks.maintenance.rewinding import is_future
 from sinks.responder_presence import leading_presence, read_presences
 from sinks.storage import Storage
 from unit_metrics.kernel.arrays import NEVER
@@ -184,7 +185,9 @@ class WindowEvaluator:
         until = lake.until
         detectors = _detectors_of(contracts)
         resume_times = [time for time in (self._signals.known_evaluated_through(), self._resume_at) if time is not None]
-        since = max(resume_times, default=until - _INITIAL_LOOKBACK)
+        since = max(
+            (time for time in resume_times if not is_future(time, self._clock())), default=until - _INITIAL_LOOKBACK
+        )
         yield from self._end_abandoned(detectors, until)
 
         window_rules = [detector for detector in detectors if not isinstance(detector, ControlComparisonDetector)]

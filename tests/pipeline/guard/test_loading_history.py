@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from contracts.durations import SECOND
+from contracts.durations import DAY, SECOND
 from contracts.flags import load_contract
 from signals.evaluation.comparisons import ComparisonEvaluator
 from signals.evaluation.recent import RecentEvents
@@ -67,6 +67,14 @@ def test_earlier_harm_is_found_after_loading_even_across_a_restart():
     assert step(new_worker(lake)) == []
     restarted = new_worker(lake)
     assert [step(restarted) for _ in range(PARTITIONS)] == [[], [], expected]
+
+
+def test_harm_is_found_after_the_clock_was_a_year_ahead():
+    lake = lake_until(NOW, fallbacks=during((30, 40)))
+    signals = SignalStore(lake.storage)
+    signals.mark_evaluated(NOW + 365 * DAY)
+    assert [*new_worker(lake).evaluate([LARGE, SMALL])]
+    assert signals.evaluated_through() <= NOW
 
 
 def test_an_outage_is_signalled_while_its_flag_loads():
