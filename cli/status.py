@@ -27,6 +27,7 @@ from pipeline.runtime.settings import Settings, load
 _MAX_SIGNALS: Final = 3
 _MAX_FLAGS: Final = 3
 _MAX_RISKS: Final = 1
+_MAX_EXPORTS: Final = 2
 
 _MAX_REFUSED: Final = 8
 """The number of rows shown for refused records; `evidence dlq ls` shows all rows."""
@@ -192,6 +193,16 @@ def _describe_relay(status: PipelineStatus) -> str:
     return "\n".join(lines)
 
 
+def _describe_exports(status: PipelineStatus) -> str:
+    lines = []
+    for export in status.exports[:_MAX_EXPORTS]:
+        through = export.complete_through
+        age = "age unknown" if through is None else f"events up to {duration(status.now - through)} ago"
+        activity = "" if export.is_running(status.now) else ", no export runs"
+        lines.append(f"{safe_text(export.place)}: {age}{activity}")
+    return "\n".join(lines)
+
+
 def _name_flags(flags: list[str]) -> str:
     named = ", ".join(map(safe_text, flags[:_MAX_FLAGS]))
     return f"{named} and {len(flags) - _MAX_FLAGS} more" if len(flags) > _MAX_FLAGS else named
@@ -236,6 +247,7 @@ def _progress_table(status: PipelineStatus) -> Table:
         "delays": _describe_links(status),
         "facts": f"{status.totals.get('facts', 0):,}",
         "open events": f"{sum(partition.open_events for partition in partitions):,}",
+        "tables": _describe_exports(status),
         "lake": f"{safe_text(status.lake)}, group {safe_text(status.group)}, brokers {safe_text(status.brokers)}",
     }
     table = Table.grid(padding=(0, 3, 0, 0))

@@ -38,6 +38,7 @@ from signals.store import SignalStore
 from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import MAX_CLOCK_ERROR, ConfirmedTime, read_confirmed_time
+from sinks.exports import MAX_DELAY, TablesExport, read_exports
 from sinks.guard_chain import ChainRecords, assess_health, unreported_workers
 from sinks.health_reader import HealthReader
 from sinks.maintenance.rewinding import is_future, needs_rewind, retention_cutoff
@@ -192,6 +193,8 @@ class PipelineStatus:
     is_batch: bool = False
     """Whether the last worker has stopped at the end of its input, and no responder is used."""
     rejected_shares: Sequence[RejectedShare] = ()
+    exports: Sequence[TablesExport] = ()
+    """Each destination of `evidence export tables`, the most recently active first."""
 
     @property
     def fine(self) -> bool:
@@ -246,6 +249,9 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     with suppress(DamagedFile, FileNotFoundError):  # lost open events are among the `worker_problems`
         shares = _rejected_shares(refused, flag_keys, traffic, now)
 
+    exports = [export for export in read_exports(storage) if isinstance(export, TablesExport)]
+    exports.sort(key=lambda export: -export.seen_at)
+
     totals = sum((Counter(manifest.totals) for manifest in manifests.values()), Counter[str]())
     return PipelineStatus(
         now=now,
@@ -278,9 +284,11 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
         health=health,
         overdue_facts=overdue,
         is_batch=is_batch,
+        exports=exports,
         risks=[
             *clock_risks(read_confirmed_time(storage)),
             *(() if is_overdue_problem else overdue_blockers),
+            *export_risks(exports, now),
             *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"),
         ],
@@ -544,6 +552,24 @@ def clock_risks(confirmed: ConfirmedTime | None) -> Iterator[PipelineBlocker]:
             "so retention and idle windows wait.",
             "check the workers' clocks; after a long pause, the next event confirms them",
         )
+
+
+def export_risks(exports: Iterable[TablesExport], now: Instant) -> Iterator[PipelineBlocker]:
+    """Yield a risk for each export that should be running, but is silent, fails or is behind."""
+    for export in exports:
+        if export.every is None or export.has_stopped:
+            continue
+        subject = f"The export to {export.place}"
+        if not export.is_running(now):
+            yield PipelineBlocker(
+                f"{subject} has been silent for {duration(now - export.seen_at)}.",
+                "start it again; to retire it, run it once without --every",
+            )
+        elif export.problem:
+            text, _, fix = export.problem.partition("; ")
+            yield PipelineBlocker(f"{subject} fails: {text}.", fix or "see its log")
+        elif export.delay > MAX_DELAY:
+            yield PipelineBlocker(f"{subject} is {duration(export.delay)} behind.", "see its log, CPU and memory")
 
 
 def transaction_blockers(

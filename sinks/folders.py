@@ -200,7 +200,7 @@ class Folder(StrEnum):
     )
     WORKERS = _Declaration(
         "workers",
-        "each worker's report on its partitions, the relay and the rules; the retention periods",
+        "each worker's report on its partitions, the relay and the rules; the retention periods; the confirmed time",
         writers=("worker",),
         unit_ids="never",
         recovery="automatic",

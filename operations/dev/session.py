@@ -15,6 +15,7 @@ from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Final
+from uuid import uuid4
 
 from confluent_kafka import OFFSET_BEGINNING, Message, TopicPartition
 
@@ -36,6 +37,7 @@ from pipeline.runtime.kafka.topics import create_topics
 from pipeline.runtime.settings import PREFIX, Settings
 from readout.show.web.site import path_segment
 from sinks.committing.contract_store import ContractStore
+from sinks.committing.lineage import open_lake
 from sinks.storage import open_storage
 
 _FOREIGN_VARIABLES: Final = (PREFIX, "APPRISE_", "FEATBIT_", "FLAGS_", "PAGES_URL", "ROLLBACK_WEBHOOK")
@@ -101,6 +103,7 @@ class DevSession:
         elif responder_options:
             variables["FLAGS_TOKEN"] = os.environ.get("FLAGS_TOKEN", "")
 
+        open_lake(open_storage(settings.lake), lambda: uuid4().hex)  # the responder may be quicker than the worker
         self._start_command(["worker"], variables)
         self._start_command(["serve", "--port", str(port), "--refresh", "2"], variables)
         respond = ["respond", *_QUICK_RESPONSES, "--pages-url", pages_url, *responder_options]

@@ -182,7 +182,7 @@ class Settings(BaseModel):
     web_host: str = _setting("127.0.0.1", "Address of the worker's web server", min_length=1)
     web_port: int = _setting(
         6066,
-        "Port of the worker's web server; 0 disables it. A relay's default is 6065, the responder's 6064",
+        "Port of the worker's web server; 0 disables it. The relay has 6065, the responder 6064, the export 6063",
         ge=0,
         le=_MAX_PORT,
     )

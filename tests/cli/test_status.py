@@ -22,6 +22,7 @@ from operations.status import (
     blockers,
     clock_risks,
     disk_blockers,
+    export_risks,
     future_blockers,
     health_blockers,
     partition_states,
@@ -35,6 +36,7 @@ from signals.store import SignalStore
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import Manifest
 from sinks.confirmed_time import ConfirmedTime
+from sinks.exports import TablesExport
 from sinks.guard_chain import ChainRecords, assess_health
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import LocalStorage
@@ -378,3 +380,25 @@ def test_an_unconfirmed_clock_is_a_risk() -> None:
     assert [*clock_risks(None), *clock_risks(ConfirmedTime(NOON, NOON + 24 * HOUR))] == []
     [risk] = clock_risks(ConfirmedTime(NOON, NOON + 72 * HOUR))
     assert risk.text.startswith("A worker's clock is 3 days beyond the time that events confirm")
+
+
+@pytest.mark.parametrize(
+    ("changes", "activity", "warning"),
+    [
+        ({}, "", None),
+        ({"delay": 15 * MINUTE}, "", None),
+        ({"delay": 20 * MINUTE}, "", "is 20 minutes behind."),
+        ({"problem": "the disk is full; free some space"}, "", "fails: the disk is full."),
+        ({"seen_at": NOON - 9 * MINUTE}, ", no export runs", "has been silent for 10 minutes."),
+        ({"seen_at": NOON - HOUR, "has_stopped": True}, ", no export runs", None),
+        ({"seen_at": NOON - HOUR, "every": None}, ", no export runs", None),
+    ],
+)
+def test_an_export_has_a_line_and_warns_only_if_it_should_be_current(manifest, changes, activity, warning) -> None:
+    export = msgspec.structs.replace(TablesExport("/bi", "parquet", NOON, NOON - MINUTE, 5 * MINUTE), **changes)
+    found = status(state(manifest), exports=[export], risks=[*export_risks([export], NOON + MINUTE)])
+    lines = [" ".join(line.split()) for line in shown(found)]
+
+    assert f"tables /bi: events up to 2 minutes ago{activity}" in lines
+    assert [line for line in lines if line.startswith("!")] == ([f"! The export to /bi {warning}"] if warning else [])
+    assert found.fine
