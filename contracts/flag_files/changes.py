@@ -32,6 +32,7 @@ EFFECTS: Final[tuple[ChangeEffect, ...]] = ("additive", "epoch", "breaking")  # 
 Path = tuple[str, ...]
 
 _EFFECT_BY_FIELD: Final[Mapping[Path, ChangeEffect]] = {
+    ("flag", "key"): "breaking",
     ("flag", "type"): "breaking",
     ("flag", "variations"): "epoch",
     ("flag", "assignment"): "epoch",

@@ -1,6 +1,7 @@
 """A release whose tables are exported, and readers of these tables."""
 
 import itertools
+from contextlib import suppress
 
 import duckdb
 import pyarrow as pa
@@ -69,8 +70,12 @@ class Exported:
             return connection.sql(sql).fetchall()
 
     def files_with(self, text):
-        files = [file for file in self.folder.rglob("*") if file.is_file()]
-        return [file.name for file in files if text.encode() in plain(file.name, file.read_bytes())]
+        names = []
+        for file in self.folder.rglob("*"):
+            with suppress(FileNotFoundError, IsADirectoryError):  # a running export replaces files
+                if text.encode() in plain(file.name, file.read_bytes()):
+                    names.append(file.name)
+        return names
 
 
 def connect_to_tables(folder, table_format="parquet"):

@@ -107,4 +107,4 @@ def test_the_ten_questions(tmp_path, monkeypatch):
     )
     ContractStore(LocalStorage(lake)).backdate(ended, to_microseconds(NOW), "here")
     _, _, finished, *_, running = answers()
-    assert ([row[:4] for row in finished], running) == ([["answer_test", "v2", "solved", "-0.5"]], [])
+    assert (finished, running) == ([["answer_test", "v2", "solved", "1.0", "0.5", "too_few"]], [])
