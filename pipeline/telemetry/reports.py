@@ -8,6 +8,8 @@ import logging
 import socket
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from contracts.durations import Instant
 from contracts.errors import EvidenceError
 from pipeline.partitions.owned import VERSION, OwnedPartition
@@ -49,6 +51,7 @@ class WorkerReporter:
         self, worker: WorkerState, status: WorkerStatus = "running", *, is_at_end: bool = False
     ) -> WorkerReport:
         """Note the ends of the topics, and return the current report."""
+        self._take_back_future_times(worker.now)
         reasons = why_not_ready(worker, overdue=worker.checkpoint_interval * 3 // 2)
         problems = {reason.partition: reason.message for reason in reasons}
 
@@ -105,6 +108,16 @@ class WorkerReporter:
             links += relay_links(report.relay, report.max_delay)
         late = [link.problem for link in links if link.is_late(now)]
         return [*dict.fromkeys((problem.link, problem.flag_key or "") for problem in late)]
+
+    def _take_back_future_times(self, now: Instant) -> None:
+        """Carry on no time of a clock that was ahead. Readers take the latest time, so it would hide every delay."""
+        for number, time in self._complete_through.items():
+            if time > now:
+                self._complete_through[number] = now
+                self._marks[number] = EndMarks(now)
+        self._rules = [
+            replace(rules, evaluated_through=None, since=now) if rules.through > now else rules for rules in self._rules
+        ]
 
     def _report_rules(self, progress: Sequence[RuleProgress], now: Instant) -> list[RulesReport]:
         """Return the reports of the rules. Each continues the previous report of the same rules."""
