@@ -27,7 +27,7 @@ from responder.notifications.outbox import Outbox
 from responder.notifications.updates import STATUS_TITLES, ReleaseUpdate, StepChange, Update
 from responder.policy import ResponsePolicy
 from responder.respond.metrics import PORT, RESPONDER_METRICS, ResponderHealth
-from responder.respond.pipeline_watch import tell_of_refusal
+from responder.respond.pipeline_watch import forget_refusal, tell_of_refusal
 from responder.respond.process import ResponderConnections, ResponderProcess
 from responder.rollbacks.signal_feed import publish_copy
 from sinks.committing.lineage import read_lake_id
@@ -143,6 +143,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         show=show,
         clock=Clock().now,
     )
+    process = None
     try:
         process = ResponderProcess(settings, policy, world, readout_interval=interval, announces_readouts=readouts)
         health = ResponderHealth(process, started_at=world.clock())
@@ -151,6 +152,8 @@ def respond(  # noqa: PLR0913 - the options of the command
         with credentials.watching(lambda _: stop.set()), monitor.serving(settings, PORT):
             process.run(stop)
     except (LoginRefused, TlsFailure) as error:
+        if process and process.succeeded_at:
+            forget_refusal(world.storage)
         tell_of_refusal(error, Outbox(world.storage, notifier), pages_url, world.clock())
         raise
     finally:

@@ -3,10 +3,11 @@
 import logging
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from contracts.durations import MINUTE, SECOND, Duration, Instant
-from contracts.errors import KafkaError
+from contracts.errors import KafkaError, StorageUnavailable
 from contracts.text.formatting import count_of
 from readout.format import join_names
 from responder.notifications.notifier import Notification, Notifier
@@ -143,6 +144,12 @@ def tell_of_refusal(error: KafkaError, outbox: Outbox, pages_url: str, now: Inst
         time.sleep(0.1)
         now += CLAIM_TIME  # there is no time to wait for the claim of an earlier responder, whose delivery has failed
         outbox.flush(now)
+
+
+def forget_refusal(storage: Storage) -> None:
+    """Let the next refusal be told. A responder that has worked calls this: an earlier refusal was another's."""
+    with suppress(StorageUnavailable):
+        storage.delete(_REFUSAL)
 
 
 def _flag_at_fault(problem: PipelineProblem) -> str | None:

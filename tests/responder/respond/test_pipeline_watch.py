@@ -7,7 +7,7 @@ import pytest
 from contracts.durations import HOUR, MINUTE, SECOND
 from contracts.errors import LoginRefused
 from responder.notifications.outbox import Outbox
-from responder.respond.pipeline_watch import PipelineWatch, tell_of_refusal
+from responder.respond.pipeline_watch import PipelineWatch, forget_refusal, tell_of_refusal
 from sinks.health_reader import HealthReader
 from sinks.worker_reports import RelayReport, RulesReport, write_report
 from tests.support.flag_services.splits import FlagdFlag
@@ -70,6 +70,16 @@ def test_a_refused_login_is_announced_once_despite_a_failed_delivery_and_resolve
 
     follow(storage, inbox, [lambda _: None])
     assert not inbox.alerts
+
+
+def test_a_working_responder_tells_of_its_refusal_although_another_was_refused_before():
+    storage, inbox = MemoryStorage(), Inbox()
+    error = LoginRefused("Kafka refuses the login")
+    tell_of_refusal(error, Outbox(storage, Inbox()), "http://pages", NOON)  # it is never started again
+    forget_refusal(storage)
+    for _ in range(2):
+        tell_of_refusal(error, Outbox(storage, inbox), "http://pages", NOON + HOUR)
+    assert [sent.title for sent in inbox] == ["The responder cannot log in to Kafka"]
 
 
 def test_a_person_is_told_if_the_first_worker_never_starts():
