@@ -242,7 +242,7 @@ def _assess_flag(
 ) -> FlagGuard:
     """Return how far a flag is guarded. `expected_through` is how far healthy workers have read at least."""
     own_rules = [report for report in rules if report.flag == flag_key]
-    problem = next((problem for problem in problems if problem.flag_key in {None, flag_key}), None)
+    problem = next((problem for problem in problems if problem.affects(flag_key)), None)
     error = max(report.problem for report in own_rules)
 
     # Rules that have just begun are not late, even if they are still in a backlog. But they guard nothing yet.
@@ -253,7 +253,7 @@ def _assess_flag(
     if not has_begun and not problem and not is_loading:
         return FlagGuard(None, None, error)
 
-    times = [link.problem.since for link in shared_links]
+    times = [link.problem.since for link in shared_links if link.problem.affects(flag_key)]
     times += [to_datetime(report.through) for report in own_rules if report.rules == "window"]
     return FlagGuard(min([*times, problem.since] if problem else times), problem, error, is_loading)
 

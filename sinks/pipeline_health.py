@@ -50,6 +50,18 @@ class PipelineProblem(msgspec.Struct, frozen=True):
     """The only flag that is affected; null if all flags are."""
 
     @property
+    def holds_releases(self) -> bool:
+        """False for an invalid source file. Nobody knows which flags it feeds, and one team's file stops no other."""
+        return (self.link, self.status) != ("relay", "stuck")
+
+    def affects(self, flag_key: str) -> bool:
+        return self.holds_releases and self.flag_key in {None, flag_key}
+
+    @property
+    def consequences(self) -> list[str]:
+        return [self.impact, "Automatic release steps wait."] if self.holds_releases else [self.impact]
+
+    @property
     def impact(self) -> str:
         since = f"{self.since:%-d %b, %H:%M} UTC"
         match self.link:
@@ -110,5 +122,5 @@ class PipelineHealth(msgspec.Struct, frozen=True):
 
     def guard_of(self, flag_key: str) -> FlagGuard:
         """Return how far a flag is guarded. A flag without rules still has the problems of the other links."""
-        problem = next((problem for problem in self.problems if problem.flag_key in {None, flag_key}), None)
+        problem = next((problem for problem in self.problems if problem.affects(flag_key)), None)
         return self.flags.get(flag_key, FlagGuard(problem=problem))

@@ -110,7 +110,7 @@ class PipelineWatch:
         """Send one notification about one link. A hung worker may stop the rules of many flags at once."""
         first = problems[0]
         log.warning("%s. %s", first.title, first.fix)
-        lines = [first.impact, "Automatic release steps wait.", first.fix]
+        lines = [*first.consequences, first.fix]
         if other_flags := {str(problem.flag_key) for problem in problems} - {str(first.flag_key)}:
             named = f"{count_of(len(other_flags), 'other flag')}: {join_names(sorted(other_flags))}"
             lines.append(f"The same applies to {named}. This alert ends when all have recovered.")

@@ -127,6 +127,16 @@ def test_rules_continue_from_the_report_of_the_worker_that_had_them_before():
     assert (health.status, [*health.flags]) == ("healthy", ["a"])
 
 
+def test_an_invalid_source_file_is_a_problem_that_holds_no_flag():
+    relay = RelayReport("calls", NOON, invalid_files=["billing.yaml"], invalid_since=NOON - HOUR)
+    health = assess_health(ChainRecords([worker_report(NOON, rules=[rules(0)])], relay=relay), NOON)
+
+    assert health.problem.title == "The relay cannot use billing.yaml"
+    assert health.problem.consequences == [health.problem.impact]
+    assert (health.guard_of("a").problem, health.guard_of("without rules").problem) == (None, None)
+    assert health.guard_of("a").guarded_through == to_datetime(NOON)
+
+
 def test_independent_failures_are_all_named():
     health = health_of(rules(HOUR), worker=10 * MINUTE, relay=HOUR, responders=[responder(HOUR)])
     assert [problem.link for problem in health.problems] == ["worker", "relay", "responder"]

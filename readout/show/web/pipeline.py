@@ -50,7 +50,7 @@ def pipeline_page(status: PipelineOverview) -> str:
 
 def _heading(health: PipelineHealth) -> tuple[str, str]:
     if problem := health.problem:
-        return problem.title, f"{problem.impact} Automatic release steps wait."
+        return problem.title, " ".join(problem.consequences)
     if health.status == "finished":
         return "The lake is complete", "Its last worker has read all records, and closed all windows."
     if health.status == "unknown":
