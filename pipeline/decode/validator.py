@@ -163,15 +163,17 @@ def _parse_time_or_zero(text: str) -> Instant:
 def extract_names(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
     """Extract the flag, variation, unit and time from a record that may be invalid. Raises nothing.
 
-    If the value has no readable unit ID, the record's key is used.
+    If the value has no readable unit ID, the record's key is used. An experiment in `book` stands for its flag.
     """
     body = extract_fields(record, book)
     flag = body.get("flagKey")
+    experiment = body.get("experimentKey")
+    contract = book.experiments.get(experiment) if isinstance(experiment, str) else None
     variation = body.get("variation")
     unit = body.get("unitId")
     unit = unit if isinstance(unit, str) else (record.key or b"").decode(errors="replace")
     return RecordNames(
-        flag=_truncate_name(flag) or _truncate_name(body.get("experimentKey")),
+        flag=_truncate_name(flag) or _truncate_name(contract.flag_key if contract else experiment),
         variation=_truncate_name(variation),
         unit=unit[:MAX_UNIT_ID_LENGTH] or None,
         event_time=_stated_time(body.get("timestamp")),

@@ -31,7 +31,7 @@ class TaskPlay(Play):
                     self.lab.record_times["outcomes", offset] = int(at(day).timestamp() * 1e6)
                     self.unsolved.append((day + MINUTE, unit, fields))
                     fields = fields | fault
-                self.send("outcomes", day + MINUTE, unit, variation, **fields)
+                self.send("outcomes", day + MINUTE, unit, **{"variation": variation} | fields)
 
     def publish_again(self):
         for day, unit, fields in self.unsolved:
@@ -67,6 +67,29 @@ def test_another_event_of_the_same_moment_replaces_no_rejected_record(tmp_path):
 
     play.publish_again()
     assert "no record is missing" in str(play.read().proofs)
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [{"variation": "canddate"}, {"flagKey": None, "experimentKey": "first", **FAULTS["no zone"]}],
+    ids=["misspelt variation", "only the experiment"],
+)
+def test_a_rejected_record_counts_however_it_names_its_variation(tmp_path, fault):
+    play = TaskPlay(tmp_path, fault, solved=(True, False))
+    result = play.read()
+    assert result.next_step == "pause"
+    assert f"{len(play.letters)} of candidate" in said(result)
+
+    play.replay()
+    assert "no record is missing" in str(play.read().proofs)
+
+
+def test_units_of_a_variation_that_the_flag_file_lacks_hold_no_test(tmp_path):
+    play = Play(tmp_path)
+    play.traffic(0, 4, 1_200, gain=0.2)
+    for unit in range(300):
+        play.send("outcomes", 1, f"other{unit}", "holdout", event="done")
+    assert play.read().next_step == "expand"
 
 
 def test_a_team_that_publishes_undated_records_again_is_told_how_to_go_on(tmp_path):

@@ -5,6 +5,8 @@ A rejected record has arrived if the lake has read its replay. A dismissal bring
 It has also arrived if its service has published a valid event with the same unit, kind and time *again*: after the next
 rejected record of its partition. An event that comes sooner is another event of the same moment, such as the next task.
 
+A record that names no variation of the flag, such as a misspelt one, counts for the variation that its unit has met.
+
 An import has no replays, and rejects a bad row each time that a file repeats it. So only the last rejection of a unit
 and time counts. If that has no time, any later event of the unit replaces it.
 """
@@ -13,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from contracts.flags import Contract
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.observe.data_quality.dead_letters import register_positions
 from sinks.imports import import_findings
@@ -88,14 +91,16 @@ class RefusedCounts(NamedTuple):
 
 
 def read_refused(
-    reader: SnapshotReader, flag_key: str, spans: Sequence[TimeSpan]
+    reader: SnapshotReader, contract: Contract, spans: Sequence[TimeSpan]
 ) -> dict[tuple[str | None, str], RefusedCounts]:
     """Count the dead letters in these spans that are still missing, by variation and reason."""
+    flag_key = contract.flag_key
     if not spans or not any(reader.map(partial(_has_dead_letters, flag_key))):
         return {}
     storage = open_storage(reader.whole.location)
     replayed = replayed_into(storage, reader.whole.snapshot.manifests)
-    parameters = {"flag_key": flag_key, "is_import": import_findings(storage, flag_key) is not None}
+    is_import = import_findings(storage, flag_key) is not None
+    parameters = {"flag_key": flag_key, "variations": [*contract.variations], "is_import": is_import}
     # A dead letter may be in another partition than its unit.
     [rows] = reader.undivided.map(partial(_count_missing, parameters, spans, replayed))
     return {(variation, reason): RefusedCounts(*counts) for variation, reason, *counts in rows}
@@ -106,9 +111,21 @@ def _count_missing(
 ) -> list[tuple[Any, ...]]:
     is_within = " OR ".join(f"(time >= {span.since} AND time < {span.until})" for span in spans)
     query = f"""
-        SELECT variation, reason, count(*), count(DISTINCT unit_id)
-        FROM ({_MISSING})
-        WHERE {is_within}
+        WITH missing AS MATERIALIZED (FROM ({_MISSING}) WHERE {is_within}),
+        misnamed AS (SELECT DISTINCT unit_id, variation FROM missing WHERE NOT list_contains($variations, variation)),
+        exposed AS (
+            SELECT unit_id, arg_min(variation, (time, variation)) AS met
+            FROM (
+                SELECT unit_id, variation, epoch_us(event_time) AS time
+                FROM source.records
+                WHERE flag_key = $flag_key AND kind = 'exposure' AND unit_id IN (SELECT unit_id FROM misnamed)
+            )
+            WHERE {is_within}
+            GROUP BY ALL
+        )
+        SELECT coalesce(met, variation), reason, count(*), count(DISTINCT unit_id)
+        FROM missing
+        LEFT JOIN (FROM misnamed JOIN exposed USING (unit_id)) USING (unit_id, variation)
         GROUP BY ALL
         ORDER BY ALL
     """  # noqa: S608 - our own query
