@@ -124,6 +124,25 @@ def test_events_from_before_a_service_sent_both_answers_are_not_a_no(tmp_path, e
     assert said(result).count("begins with the units") == 3
 
 
+def test_only_the_events_of_the_test_show_whether_a_service_sent_answers(tmp_path):
+    added = {"calm": happened(angry={"not": True}), "tried": happened(trial={"not": True})}
+    play = Play(tmp_path, day=-3, states=[("offline", -3), ("ab", 0)])
+    for number in range(100):
+        play.send("outcomes", -2, f"earlier{number}", None, event="closed")
+    for number in range(400):
+        day, unit, variation = number / 100, f"u{number}", ("control", "candidate")[number % 2]
+        if day == 3:
+            play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=[])
+        trial = {"trial": number % 4 == 1} if day >= 3 or number == 10 else {}
+        play.call(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, None, event="closed", angry=number % 4 == 1, **trial)
+
+    result = play.read()
+    assert [row(result, name).value for name in added] == pytest.approx([0.5, 0.5], abs=0.02)
+    assert "tried begins with the units" in said(result)
+    assert "calm begins" not in said(result)
+
+
 def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_path):
     play = Play(tmp_path, attributes=["plan"])
     serve(play, 0, attributes={"reopened": "true"})

@@ -13,6 +13,7 @@ open or unjoined events, which still have the attributes that `experiment.attrib
 service has begun to send an *answer*, a value that meets the condition such as `false`, the earlier events are unknown.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -20,7 +21,7 @@ from typing import Final, NamedTuple
 from contracts.durations import Instant
 from contracts.flags import Contract, Metric
 from contracts.metrics.added_fields import AddedField, find_added_fields
-from unit_metrics.history.silences import MIN_EXPECTED_HITS
+from unit_metrics.history.silences import MIN_EXPECTED_HITS, is_negligible
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.conditions import conditions_sql, in_entries, number_sql
 from unit_metrics.lake.templates import render
@@ -48,9 +49,10 @@ _FORMS: Final = """
 """
 
 _ANSWERS: Final = """
-    SELECT count_if(time < $first), count_if(time >= $first), count_if(is_answer), max(time) FILTER (time < $first)
+    SELECT time < $split, count(*), count_if(is_answer), max(time)
     FROM forms
-    HAVING count(*) > 0
+    WHERE time >= $since
+    GROUP BY ALL
 """
 
 
@@ -116,19 +118,27 @@ def _check_field(
     is_stored = "attribute" in forms or (is_number and not needs_texts)
 
     first_answer = min((time for _, time in rows if time is not None), default=None)
-    if field.is_absence_known and first_answer and (unsent_until := _find_unsent_until(reader, events, first_answer)):
-        return UnstoredField(max(until, unsent_until), name)
+    if field.is_absence_known and first_answer:
+        since = min(span.since for span in used.values())
+        for split in first_answer, until:  # a trial of the service may have sent a few answers long before the edit
+            if unsent_until := _find_unsent_until(reader, events, since, split):
+                return UnstoredField(max(until, unsent_until), name)
     return None if is_stored else UnstoredField(until, name)
 
 
-def _find_unsent_until(reader: SnapshotReader, events: str, first_answer: Instant) -> Instant | None:
-    """Return the end of the events before a field's first answer; None if they may lack an answer by chance.
+def _find_unsent_until(reader: SnapshotReader, events: str, since: Instant, split: Instant) -> Instant | None:
+    """Return the end of the events from `since` to `split`; None unless they lack the answers that later events have.
 
-    For example, half of the events since then have `escalated: false`. So 100 earlier events should have had 50.
+    For example, half of the later events have `escalated: false`. So 100 earlier events should have had 50.
     """
-    *counts, last_times = zip(*reader.query(events + _ANSWERS, {"first": first_answer}), strict=True)
-    earlier, later, answers = map(sum, counts)
-    if earlier * answers / later < MIN_EXPECTED_HITS:
+    rows = reader.query(events + _ANSWERS, {"since": since, "split": split})
+    counts, answers = Counter[bool](), Counter[bool]()  # by whether the events are earlier
+    for is_earlier, count, answer_count, _ in rows:
+        counts[is_earlier] += count
+        answers[is_earlier] += answer_count or 0
+
+    expected = counts[True] * answers[False] / max(counts[False], 1)
+    if expected < MIN_EXPECTED_HITS or not is_negligible(answers[True], expected):
         return None
-    last_time: Instant = max(filter(None, last_times))
+    last_time: Instant = max(time for is_earlier, *_, time in rows if is_earlier)
     return last_time + 1
