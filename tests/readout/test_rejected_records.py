@@ -123,3 +123,25 @@ def test_a_later_file_replaces_the_rows_that_an_import_has_skipped(tmp_path):
         assert "3 rows were skipped" in str(user.readout("x").proofs)
     user.imports("corrected.csv", *rows, flag="x")
     assert "no row was skipped" in str(user.readout("x").proofs)
+
+
+@pytest.mark.parametrize(
+    ("named", "rejected_unit", "next_step"),
+    [(False, "{}", "pause"), (False, "stranger of {}", "continue"), (True, "{}", "continue")],
+    ids=["of the test's units", "of other units", "while no metric reads such events"],
+)
+def test_rejected_outcomes_without_a_flag(tmp_path, named, rejected_unit, next_step):
+    play = Play(tmp_path, metrics={"solved": metric("solved", "mean", "mean", "increase")}, guardrailMetrics=[])
+    rejected = []
+    for day, unit, variation in play.units(0, 2, 400):
+        play.expose(day, unit, variation)
+        for is_solved in (True, False):
+            play.send("outcomes", day + MINUTE, unit, named and variation, event="done", solved=is_solved)
+        if variation == "candidate":
+            rejected.append((day + 2 * MINUTE, rejected_unit.format(unit), None))
+            play.send("outcomes", *rejected[-1], event=None, solved=False)
+    assert play.read().next_step == next_step
+
+    for place in rejected:
+        play.send("outcomes", *place, event="other", solved=False)
+    assert "no record is missing" in str(play.read().proofs)

@@ -70,7 +70,7 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
         yield f"Not counted: {places}."
 
     reasons = Counter[str]()
-    for (_, reason), letters in read_refused(population.reader, history.contract, [ALL_TIME]).items():
+    for (_, reason), letters in read_refused(population.reader, population, [ALL_TIME]).items():
         reasons[reason] += letters.records
     if reasons:
         counts = join_names(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
@@ -149,13 +149,13 @@ def _read_refused_of_phase(
     """Like `read_refused`. If outcomes seem to lack their exposure, also search the weeks before the experiment."""
     contract = population.history.contract
     since, until = population.history.covered
-    counts = read_refused(population.reader, contract, spans)
+    counts = read_refused(population.reader, population, spans)
     if since == ALL_TIME.since or all(reason != "no_exposure" for _, reason in counts):
         return counts
 
     with_earlier_weeks = TimeSelection([(since - look_back(contract), until)])
     with population.reader.reopen(with_earlier_weeks) as reader:
-        return read_refused(reader, contract, spans)
+        return read_refused(reader, population, spans)
 
 
 def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:
