@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -73,7 +73,7 @@ class ComparisonTask:
 
     def _read(self, reader: SnapshotReader, history: ExperimentHistory) -> ComparisonFiles:
         has_successor = history.span.until != ALL_TIME.until
-        days = _own_days(reader) if has_successor else None
+        days = _own_days(reader, history) if has_successor else None
         digest = self.experiment.digest(days)  # before any row is read, so that no later change is missed
         observed, population = observe_snapshot(reader, history, self.now, with_ids=True)
         result = readout(observed)
@@ -120,10 +120,13 @@ def _read_values(
         yield from _with_texts(value_rows(population, candidate, left_out), candidate=candidate)
 
 
-def _own_days(reader: SnapshotReader) -> TimeSelection | None:
-    """Return the days that a past experiment has read, without the flag's latest traffic."""
+def _own_days(reader: SnapshotReader, history: ExperimentHistory) -> TimeSelection | None:
+    """Return the days that a past experiment has read, without the flag's latest traffic.
+
+    If its events have versions, it also depends on their later versions, even while the lake has none.
+    """
     selection = reader.whole.snapshot.selection
-    return replace(selection, spans=selection.spans[:1]) if selection else None
+    return TimeSelection(selection.spans[:1], history.survey.has_versions) if selection else None
 
 
 def _with_texts(pieces: Iterable[pa.Table], **texts: str | None) -> Iterator[pa.Table]:

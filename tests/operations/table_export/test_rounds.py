@@ -116,6 +116,27 @@ def test_a_running_experiment_follows_the_clock_and_a_finished_one_only_its_reco
     assert compared() == ["first", "next"]
 
 
+def test_a_finished_experiment_follows_a_much_later_version_of_its_row(tmp_path):
+    play = Play(tmp_path / "lake")
+
+    def send_version(day, version):
+        play.send("outcomes", day, "ada", None, event="done", eventId="row", cost=version, **{VERSION_MARKER: version})
+        play.work()
+
+    play.expose(1, "ada", "control")
+    send_version(1.01, 1)
+    play.edit(key="next", states=[("ab", 2)], prompt="p2")
+    for day in (2.1, 9):
+        play.call(day, "bob", "candidate")
+    play.work()
+    exported = Exported(play, tmp_path / "tables")
+    exported.run()
+
+    send_version(9, 2)
+    exported.run()
+    assert exported.ask("SELECT value FROM unit_metrics WHERE unit_id = 'ada' AND metric = 'cost'") == [(2,)]
+
+
 def test_results_are_complete_through_the_time_of_the_slowest_partition(exported):
     assert exported.ask("SELECT DISTINCT complete_through FROM results") == [(None,)]
     now = exported.clock.now()
