@@ -14,9 +14,11 @@ from examples.rollback_loop.model_server import chat
 from pipeline.runtime.clock import Clock
 from sinks.committing.contract_store import ContractStore
 from sinks.storage import LocalStorage
+from sinks.worker_reports import write_report
 from tests.support.exported_tables import Exported
 from tests.support.pages import blocks, docs
 from tests.support.pipeline.lab import Lab
+from tests.support.pipeline.reports import worker_report
 from tests.support.readout.answer_lake import flag_in_its_test
 from tests.support.readout.lakes import joined
 
@@ -108,3 +110,7 @@ def test_the_ten_questions(tmp_path, monkeypatch):
     ContractStore(LocalStorage(lake)).backdate(ended, to_microseconds(NOW), "here")
     _, _, finished, *_, running = answers()
     assert (finished, running) == ([["answer_test", "v2", "solved", "1.0", "0.5", "too_few"]], [])
+
+    write_report(LocalStorage(lake), worker_report(to_microseconds(NOW), flags_without_file=["answer"]))
+    assert [*answers()][2] == finished
+    assert exported.ask("SELECT DISTINCT state FROM results") == [("removed",)]
