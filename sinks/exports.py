@@ -54,15 +54,15 @@ class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
 
 def record_export(storage: Storage, export: ResultsExport | TablesExport) -> None:
     """Replace the record of an export's destination. Raises StorageUnavailable, also if the lake is read-only."""
-    storage.replace(
-        _name_of(export.place), msgspec.json.encode(msgspec.structs.replace(export, place=_text(export.place)))
-    )
+    record = msgspec.structs.replace(export, place=_text(export.place))
+    key = hashlib.sha256(" ".join(_key_of(record)).encode()).hexdigest()[:16]
+    storage.replace(f"{Folder.EXPORTS}/{key}.json", msgspec.json.encode(record))
 
 
 def record_results_export(storage: Storage, place: str, flags: Collection[str], calls: str | None) -> None:
     """Add the options of an export to the record of its destination. No `flags` means all flags."""
-    known = next((export for export in read_exports(storage) if export.place == _text(place)), None)
-    earlier = known.calls if isinstance(known, ResultsExport) else {}
+    known = (export for export in read_exports(storage) if isinstance(export, ResultsExport))
+    earlier = next((export.calls for export in known if export.place == _text(place)), {})
     options = {**earlier, **dict.fromkeys(flags, calls)} if flags else {ALL_FLAGS: calls}
     if options != earlier:
         record_export(storage, ResultsExport(place, options))
@@ -70,16 +70,16 @@ def record_results_export(storage: Storage, place: str, flags: Collection[str], 
 
 def read_exports(storage: Storage) -> list[ResultsExport | TablesExport]:
     """Return the record of each destination, sorted."""
-    exports: dict[str, ResultsExport | TablesExport] = {}
+    exports: dict[tuple[str, str], ResultsExport | TablesExport] = {}
     for name in storage.list(Folder.EXPORTS):
         with suppress(FileNotFoundError, msgspec.DecodeError):
             if name.endswith(".txt"):  # versions up to 0.12.0 stored only the place
-                place = storage.read(name).decode(errors="replace")
-                exports.setdefault(place, ResultsExport(place))
+                old = ResultsExport(storage.read(name).decode(errors="replace"))
+                exports.setdefault(_key_of(old), old)
             else:
                 export = _DECODER.decode(storage.read(name))
-                exports[export.place] = export
-    return [exports[place] for place in sorted(exports)]
+                exports[_key_of(export)] = export
+    return [exports[key] for key in sorted(exports)]
 
 
 def _text(place: str) -> str:
@@ -87,8 +87,9 @@ def _text(place: str) -> str:
     return place.encode(errors="backslashreplace").decode()
 
 
-def _name_of(place: str) -> str:
-    return f"{Folder.EXPORTS}/{hashlib.sha256(_text(place).encode()).hexdigest()[:16]}.json"
+def _key_of(export: ResultsExport | TablesExport) -> tuple[str, str]:
+    """Return what identifies a record. Both kinds of export may write to one place."""
+    return export.place, "tables" if isinstance(export, TablesExport) else "results"
 
 
 _DECODER: Final = msgspec.json.Decoder(ResultsExport | TablesExport)

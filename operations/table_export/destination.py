@@ -45,6 +45,7 @@ class TableDestination:
         self.place = place
         self.format = table_format
         self.storage = place.storage
+        self._own_names = {MARKER}
         self._key_of = ParquetTable.key_of
         self.tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
         if table_format == "delta":
@@ -60,7 +61,7 @@ class TableDestination:
         own = _Marker(lake_id, self.format)
         found = self._read_marker()
         if found is None:
-            others = [name for name in self._top_names() if name != MARKER]
+            others = [name for name in self._top_names() if name not in self._own_names]
             found = self._read_marker()  # another export may have begun meanwhile
             if found is None and others:
                 raise self._error(f"has other files, such as {others[0]}", "name an empty folder")
@@ -71,6 +72,7 @@ class TableDestination:
         elif found.format != self.format:
             fix = f"add --format {found.format}, or name another folder"
             raise self._error(f"has tables in the format {found.format}", fix)
+        self._own_names.update(self.tables)  # if the place is emptied during a round, they come back before the marker
 
     def check_tables(self) -> None:
         """Raise SettingsError if a table's folder has other files, whose rows readers would take for the table's."""

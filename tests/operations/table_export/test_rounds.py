@@ -19,6 +19,7 @@ from operations.table_export.delta_table import DeltaFiles
 from operations.table_export.export import PUBLISH_AFTER
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
+from sinks.exports import read_exports, record_results_export
 from sinks.storage import LocalStorage
 from sinks.worker_reports import write_report
 from tests.support.exported_tables import Exported, expire, forget
@@ -403,3 +404,22 @@ def test_a_slow_comparison_pauses_as_the_responders_do_but_not_after_a_deletion(
 
     forget(exported.play, "ada_77")
     assert lanes.round() == ["slow"]
+
+
+def test_a_folder_that_is_emptied_during_a_round_is_claimed_again(exported):
+    exported.export.open()
+    shutil.rmtree(exported.folder)
+    exported.export.update_events()
+
+    exported.run()
+    assert exported.anew().run() == []
+
+
+def test_both_kinds_of_export_to_one_place_stay_known(exported):
+    exported.run()
+    record_results_export(exported.play.storage, str(exported.folder), ["route"], "none")
+    exported.run()
+    assert [type(export).__name__ for export in read_exports(exported.play.storage)] == [
+        "ResultsExport",
+        "TablesExport",
+    ]
