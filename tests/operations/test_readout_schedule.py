@@ -71,7 +71,7 @@ class Responder:
 
 @pytest.fixture
 def lab(tmp_path, monkeypatch):
-    monkeypatch.setattr("operations.readouts.inputs._COST_PER_ROW", MINUTE)
+    monkeypatch.setattr("operations.readouts.inputs.COST_PER_ROW", MINUTE)
     lab = Lab(LocalStorage(tmp_path), tuple(contract(FLAG.replace("route", flag)) for flag in ("large", "small")))
     open_lake(lab.storage, lambda: "lake")
     lab.publish("exposures", *(exposure(unit, 11, flagKey="large") for unit in "ab"))
