@@ -69,8 +69,9 @@ class Visits:
     def catch_up(self, *smaller: "Visits") -> None:
         """Publish the events up to the present, in large batches, together with those of smaller flags."""
         producer = self._producer(linger_ms=500)
+        requests_per_second = self._requests_per_second * (1 + len(smaller))  # at most
         while self.until < time.time() - 1:
-            until = min(self.until + _BATCH_REQUESTS / self._requests_per_second, time.time())
+            until = min(self.until + _BATCH_REQUESTS / requests_per_second, time.time())
             for visits in (self, *smaller):
                 visits.publish(producer, until)
             producer.flush()
