@@ -113,7 +113,7 @@ class DevSession:
         while not _has_page(port, page):
             if not self._keeps_running():
                 return settings
-        self._start_command(["export", "tables", "--to", str(home / "analytics"), "--every", "5s"], variables)
+        self._start_command(["export", "tables", "--to", str(home / "analytics"), "--every", "10s"], variables)
         self.show(f"Publish to  {broker}")
         self.show(f"Open        {pages_url}{page}")
         self.show(f"Flag files  {flags} (reloaded when edited)")
