@@ -44,6 +44,7 @@ _FOREIGN_VARIABLES: Final = (PREFIX, "APPRISE_", "FEATBIT_", "FLAGS_", "PAGES_UR
 """The variables that configure a real deployment. The session's processes do not inherit them."""
 
 _QUICK_SETTINGS: Final = {"checkpoint_interval": "1s", "web_port": "0", "log_level": "WARNING"}
+_LOWEST_PRIORITY: Final = 19
 _QUICK_RESPONSES: Final = ("--no-readouts", "--verify-for", "10s", "--check-every", "5s")
 _SAMPLE_PLAN: Final = {"canary": "20%", "canaryTime": "20s", "test": "1d", "automatic": ["canary", "ab", "expand"]}
 _SAMPLE_FLAG: Final = StarterFlag("answer", "gpt-4o", "gpt-4.1", plan=_SAMPLE_PLAN, window="5s")
@@ -113,7 +114,8 @@ class DevSession:
         while not _has_page(port, page):
             if not self._keeps_running():
                 return settings
-        self._start_command(["export", "tables", "--to", str(home / "analytics"), "--every", "10s"], variables)
+        export = self._start_command(["export", "tables", "--to", str(home / "analytics"), "--every", "10s"], variables)
+        os.setpriority(os.PRIO_PROCESS, export, _LOWEST_PRIORITY)  # its frequent rounds must not delay a rollback
         self.show(f"Publish to  {broker}")
         self.show(f"Open        {pages_url}{page}")
         self.show(f"Flag files  {flags} (reloaded when edited)")
@@ -165,8 +167,8 @@ class DevSession:
         # Use a daemon thread. After Ctrl-C has stopped the broker, unsent messages would otherwise block the exit.
         threading.Thread(target=publish, args=(settings.librdkafka(), topics, messages), daemon=True).start()
 
-    def _start_command(self, arguments: Sequence[str], variables: dict[str, str]) -> None:
-        """Start an `evidence` command as a child process, show its output, and kill it when the session ends."""
+    def _start_command(self, arguments: Sequence[str], variables: dict[str, str]) -> int:
+        """Start an `evidence` command, show its output, and kill it when the session ends. Return its process ID."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(_FOREIGN_VARIABLES)}
         child = child_process(
             [sys.executable, "-P", "-m", "evidence_pipeline", *arguments],
@@ -178,6 +180,7 @@ class DevSession:
         )
         process = self._cleanup.enter_context(child)
         self._outputs[arguments[0]] = self._threads.submit(self._forward_output, arguments[0], process.stdout or ())
+        return process.pid
 
     def _forward_output(self, command: str, lines: Iterable[str]) -> None:
         """Show each line of a child process, prefixed with its command, unless the session is stopping."""
