@@ -68,8 +68,8 @@ def test_the_documented_command_makes_a_valid_resource_of_the_alerts(checkout: P
     made = subprocess.run(["sh", "-c", command], cwd=checkout, capture_output=True, text=True, check=True)  # noqa: S607
     (rules,) = documents(made.stdout)
     assert_valid(rules)
-    monitor, _ = documents((checkout / "deploy" / "kubernetes" / "monitoring.yaml").read_text())
-    assert rules["metadata"]["labels"] == monitor["metadata"]["labels"]  # by which Prometheus selects both
+    monitors = documents((checkout / "deploy" / "kubernetes" / "monitoring.yaml").read_text())
+    assert [monitor["metadata"]["labels"] for monitor in monitors] == [rules["metadata"]["labels"]] * 3  # the selector
     assert rules["spec"] == yaml.safe_load((checkout / "monitoring" / "prometheus" / "alerts.yml").read_text())
 
 
