@@ -87,12 +87,19 @@ def _is_idle(responder):
     return cpu_of_children(responder.pid) - before < 0.1
 
 
-def cpu_of_children(pid):
+def children_of(pid: int) -> list[int]:
+    return [int(child) for file in Path(f"/proc/{pid}").glob("task/*/children") for child in file.read_text().split()]
+
+
+def cpu_with_children(pid: int) -> float:
+    return cpu_seconds(pid) + cpu_of_children(pid)
+
+
+def cpu_of_children(pid: int) -> float:
     """Return the CPU seconds of a process's running and finished children."""
-    folder = Path(f"/proc/{pid}")
-    running = [child for file in folder.glob("task/*/children") for child in file.read_text().split()]
-    fields = (folder / "stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK") + sum(map(cpu_seconds, running))
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    finished = sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
+    return finished + sum(map(cpu_seconds, children_of(pid)))
 
 
 def read_usage(processes, minio):
@@ -104,7 +111,7 @@ def read_usage(processes, minio):
         usage["dollars"] += float(count) * sum(price for kind, price in PRICES.items() if api.startswith(kind))
     usage["bytes"] = float(re.search(r"^minio_s3_traffic_sent_bytes.* (\S+)$", page, re.MULTILINE)[1])
     for name, process in processes.running.items():
-        usage[name] = cpu_seconds(process.pid) + cpu_of_children(process.pid)
+        usage[name] = cpu_with_children(process.pid)
     return usage
 
 

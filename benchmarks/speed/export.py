@@ -20,7 +20,7 @@ from typing import Final
 import duckdb
 
 from benchmarks.harness.testbed import Run, child_of, cpu_seconds, resident_bytes, run_evidence, running, start_testbed
-from benchmarks.speed.deployment import cpu_of_children, read_usage
+from benchmarks.speed.deployment import children_of, cpu_with_children, read_usage
 from benchmarks.speed.third_day import Visits
 from benchmarks.workloads.first_release import FLAG_KEY, flag_file
 from benchmarks.workloads.stream import PLAIN, Stream
@@ -115,19 +115,19 @@ def _watch(programs: Run, visits: list[Visits], minutes: float) -> Iterator[tupl
     first, *others = visits
     export = child_of(programs.processes[1].pid)
     log = open_storage(programs.settings["EVIDENCE_LAKE"])
-    own_before, all_before = cpu_seconds(export), _cpu_with_children(export)
+    own_before, all_before = cpu_seconds(export), cpu_with_children(export)
     memory = age = 0
     end = time.time() + 60 * minutes
     while time.time() < end:
         first.go_on(_SAMPLE_S, *others)
         with suppress(FileNotFoundError, ProcessLookupError):  # a child has just ended
-            memory = max(memory, sum(map(resident_bytes, [export, *_children(export)])))
+            memory = max(memory, sum(map(resident_bytes, [export, *children_of(export)])))
         if "://" not in programs.settings["EVIDENCE_LAKE"]:  # its requests would count as the export's
             age = max(age, time.time_ns() // 1_000 - _newest_event(read_exports(log)[0].place))
 
     yield (
         "a running export",
-        f"{(_cpu_with_children(export) - all_before) / 60 / minutes:.1%} of a core, {memory / 1e6:,.0f} MB",
+        f"{(cpu_with_children(export) - all_before) / 60 / minutes:.1%} of a core, {memory / 1e6:,.0f} MB",
     )
     yield "the same without its comparisons", f"{(cpu_seconds(export) - own_before) / 60 / minutes:.1%} of a core"
     if age:
@@ -138,14 +138,6 @@ def _newest_event(place: str) -> int:
     newest_file = max(Path(place).glob("events_once/*/*.parquet"))
     with duckdb.connect() as connection:
         return connection.read_parquet(str(newest_file)).aggregate("epoch_us(max(event_time))").fetchall()[0][0]
-
-
-def _children(pid: int) -> list[int]:
-    return [int(child) for file in Path(f"/proc/{pid}").glob("task/*/children") for child in file.read_text().split()]
-
-
-def _cpu_with_children(pid: int) -> float:
-    return cpu_seconds(pid) + cpu_of_children(pid)
 
 
 def _count_requests(minio: Minio) -> float:

@@ -173,7 +173,6 @@ groups:
           summary: Readouts fail, so nobody is notified of next steps.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencereadoutsfailing'
 
-      # Both alerts follow the same judgement as `evidence status`. The responder sees all links, a worker only two.
       - alert: EvidenceTablesBehind
         expr: >-
           max without (part) (evidence_export_delay_seconds) > 900 or up{job="evidence-export"} == 0
@@ -184,6 +183,7 @@ groups:
           summary: The analysts' tables are not updated.
           runbook_url: '{{ or $externalLabels.evidence_url "http://localhost:8080" }}/docs/alerts.md#evidencetablesbehind'
 
+      # Both alerts follow the same judgement as `evidence status`. The responder sees all links, a worker only two.
       - alert: EvidenceUnguarded
         expr: max by (link) (evidence_responder_late_links{link!~"rules|service"} or evidence_late_links{link!="rules"})
         for: 30s

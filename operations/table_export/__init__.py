@@ -7,7 +7,7 @@ export and a deleted file need no recovery of their own.
 | module | job |
 |---|---|
 | `export`, `process`, `metrics` | one export; the process that repeats it; that process's metrics |
-| `events`, `event_index`, `event_digests` | `events_once`, with a file per hour |
+| `events`, `event_index`, `event_digests`, `event_rows` | `events_once`, with a file per hour |
 | `comparisons`, `experiments`, `comparison_files` | `units`, `unit_metrics` and `results`, computed per experiment |
 | `destination`, `table`, `parquet_table`, `delta_table` | the folder, and its two formats |
 """

@@ -97,7 +97,7 @@ class ComparisonTask:
     def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:
         path = self.directory / f"{spec.name}-{self.experiment.file_key}.parquet"
         complete = _with_texts(pieces, flag_key=self.experiment.flag_key, experiment_key=self.experiment.key)
-        write_file(path, spec, digest, (rows.select(spec.schema.names).cast(spec.schema) for rows in complete))
+        write_file(path, spec, digest, complete)
         return path
 
 

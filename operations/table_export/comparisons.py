@@ -143,8 +143,9 @@ class ComparisonsExport:
             if key in survey.experiments and survey.experiments[key].is_current(survey.exported[key]):
                 survey.current.add(key)
 
-        unknown = {key for key, record in records.items() if record.flag_key in survey.unreadable}
-        survey.obsolete = {*records, *(key for listed in files for key in listed)} - survey.experiments.keys() - unknown
+        in_tables = set(records).union(*files)
+        of_unreadable_flags = {key for key, record in records.items() if record.flag_key in survey.unreadable}
+        survey.obsolete = in_tables - survey.experiments.keys() - of_unreadable_flags
         return survey
 
     def _read_experiments(self, survey: _Survey) -> Iterator[Experiment]:
@@ -182,7 +183,10 @@ class ComparisonsExport:
         return exported, files
 
     def _publish(self, survey: _Survey, computed: Mapping[str, tuple[ExportedExperiment, ComparisonFiles]]) -> None:
-        """Publish the units first, and `results` last: an export that is killed between them computes them again."""
+        """Publish the units first, and `results` last: an export that is killed between them computes them again.
+
+        It reads the tables anew, since another lane or export may have changed them after the survey.
+        """
         results = ResultsFile.read(self._destination.tables[RESULTS.name])
         erasures = {key: record.erasure for key, record in results.experiments.items()}
         may_have_forgotten = any(erasures.get(key, "") != record.erasure for key, (record, _) in computed.items())

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -16,7 +16,7 @@ from deltalake.transaction import AddAction, RemoveAction
 from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
 from operations.table_export.table import FILE_KEY, TableFile, TableSpec, describe_file
-from sinks.maintenance.delta_log import STORAGE_OPTIONS
+from sinks.maintenance.delta_log import create_log, find_log
 from sinks.storage import Storage, parallel_map, summarize_store_error
 
 _NAME: Final = re.compile(rf"(?P<key>{FILE_KEY.pattern})\.(?P<digest>[0-9a-f]*)\.[0-9a-f]+\.parquet")
@@ -57,12 +57,6 @@ class DeltaFiles:
         self._log_versions: Mapping[str, str] = {}
         """The files of the log when `_listed` was read. One listing then shows whether the log has changed."""
 
-    @staticmethod
-    def key_of(name: str) -> str | None:
-        """Return the key of a file, given its name within the table; None if no export writes such a name."""
-        match = _NAME.fullmatch(name)
-        return match["key"] if match else None
-
     def files(self) -> dict[str, TableFile]:
         """See `Table.files`. A file that the log lists but the storage lacks has no digest, so it is written again."""
         versions = self._storage.versions(self.spec.name)
@@ -75,6 +69,9 @@ class DeltaFiles:
         return {
             key or name: file if self._path(name) in versions else TableFile("", 0) for name, key, file in self._listed
         }
+
+    def foreign(self, names: Iterable[str]) -> list[str]:
+        return [name for name in names if not _NAME.fullmatch(name)]
 
     def read(self, key: str) -> bytes | None:
         for listed in self._listed:
@@ -102,7 +99,7 @@ class DeltaFiles:
             unused = {*log.vacuum(full=True)}  # only lists them
             if at_once:
                 unused.update(log.vacuum(0, enforce_retention_duration=False))
-        if own := {self._path(name) for name in unused if self.key_of(name)}:
+        if own := {self._path(name) for name in unused if _NAME.fullmatch(name)}:
             self._storage.delete(*own.intersection(self._storage.list(self.spec.name)))
 
     def _commit(self, added: list[AddAction], replaced: set[str]) -> None:
@@ -132,16 +129,7 @@ class DeltaFiles:
 
     def _open_log(self) -> DeltaTable:
         """Return the newest version of the log. Create the log if there is none."""
-        if not DeltaTable.is_deltatable(self._location, STORAGE_OPTIONS):
-            with suppress(DeltaError):  # another export was faster
-                return DeltaTable.create(
-                    self._location,
-                    self._schema,
-                    partition_by=self._partition_by,
-                    configuration=_PROPERTIES,
-                    storage_options=STORAGE_OPTIONS,
-                )
-        return DeltaTable(self._location, storage_options=STORAGE_OPTIONS)
+        return find_log(self._location) or create_log(self._location, self._schema, self._partition_by, _PROPERTIES)
 
     def _path(self, name: str) -> str:
         return f"{self.spec.name}/{name}"

@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
+from urllib.parse import unquote
 
 import msgspec
 
@@ -17,7 +18,7 @@ from operations.table_export.place import top_names
 from operations.table_export.table import TABLES, Table, TableSpec, write_file
 from sinks.exports import TableFormat
 from sinks.extras import install_hint
-from sinks.storage import is_bucket
+from sinks.storage import LocalStorage, is_bucket
 from sinks.storage.temporary import process_directory
 
 MARKER: Final = "_evidence.json"
@@ -41,19 +42,21 @@ class TableDestination:
         clock: Callable[[], Instant],
         new_id: Callable[[], str],
     ) -> None:
-        """Read and write nothing yet. Raises SettingsError if support for the format is missing."""
+        """Read and write nothing yet. Raises SettingsError if the format cannot be used."""
         self.place = place
         self.format = table_format
-        self.storage = place.storage
+        # Polars fails on a table's folder that has a half-written file, even a hidden one.
+        directory = Path(place.place)
+        self.storage = place.storage if is_bucket(place.place) else LocalStorage(directory, drafts=directory)
         self._own_names = {MARKER}
-        self._key_of = ParquetTable.key_of
         self.tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
         if table_format == "delta":
             try:
                 from operations.table_export.delta_table import DeltaFiles  # noqa: PLC0415 - an extra
             except ModuleNotFoundError as missing:
                 raise SettingsError(f"support for Delta is not installed; {install_hint('delta')}") from missing
-            self._key_of = DeltaFiles.key_of
+            if unquote(place.place) != place.place:
+                raise self._error("has an escape such as %20 in its path, which Delta misreads", "name another folder")
             self.tables = {spec.name: DeltaFiles(self.storage, spec, place.place, clock, new_id) for spec in TABLES}
 
     def claim(self, lake_id: str) -> None:
@@ -76,11 +79,13 @@ class TableDestination:
 
     def check_tables(self) -> None:
         """Raise SettingsError if a table's folder has other files, whose rows readers would take for the table's."""
-        for name in self.storage.list(*self.tables):
-            _, _, inside = name.partition("/")
-            is_hidden = inside.startswith("_") or inside.endswith("$folder$")  # readers skip these
-            if not is_hidden and self._key_of(inside) is None:
-                raise self._error(f"has a file that no export has written, {name}", "move it out of the table's folder")
+        for folder, table in self.tables.items():
+            names = (name.removeprefix(f"{folder}/") for name in self.storage.list(folder))
+            for name in table.foreign(names):
+                is_hidden = name.startswith("_") or name.endswith("$folder$")  # readers skip these
+                if not is_hidden:
+                    problem = f"has a file that no export has written, {folder}/{name}"
+                    raise self._error(problem, "move it out of the table's folder")
 
     def update(
         self, spec: TableSpec, existing: Collection[str], new: Mapping[str, Path], kept: Collection[str]
@@ -104,9 +109,9 @@ class TableDestination:
         self.tables[spec.name].delete_unused(at_once=at_once)
         if is_bucket(self.place.place):
             return
-        folder = Path(self.place.place, spec.name)
-        half_written = (path for path in folder.rglob(".*.parquet.*") if path.suffix != ".crc")
-        for path in (*half_written, *folder.glob("dt=*")):
+        directory = Path(self.place.place)
+        half_written = directory.glob(".*.parquet." + 16 * "[0-9a-f]")
+        for path in (*half_written, *directory.glob(f"{spec.name}/dt=*")):
             with suppress(OSError):  # such as for a folder that is not empty
                 if path.stat().st_mtime < time.time() - _ABANDONED_S:
                     remove = path.rmdir if path.is_dir() else path.unlink

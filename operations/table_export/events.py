@@ -5,13 +5,10 @@ a whole day.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
 from dataclasses import dataclass, replace
-from itertools import groupby
 from pathlib import Path
 from typing import Final
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
@@ -23,29 +20,22 @@ from operations.table_export.destination import TableDestination, scratch_direct
 from operations.table_export.digests import digest_of
 from operations.table_export.event_digests import EventHours
 from operations.table_export.event_index import EventIndex
+from operations.table_export.event_rows import read_hours
 from operations.table_export.table import EVENTS, write_file
 from sinks.committing.cached_files import drop_unlisted
 from sinks.committing.lineage import read_lake_id
-from sinks.committing.manifest import FileRef, SegmentRef, merge_ranges
-from sinks.formats.arrays import is_run_start, to_microseconds
+from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
-from sinks.formats.parquet import ROW_GROUP_ROWS
-from sinks.query_streams import stream_batches
 from sinks.snapshot import LakeSnapshot, longest_window_of, take_snapshot
-from sinks.sql_text import quote_identifier
 from sinks.storage import open_storage
 from sinks.time_selection import event_times_of
-from unit_metrics.files.session import limit_memory
-from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
 from unit_metrics.lake.retries import retry_on_compaction
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import LakePart
-from unit_metrics.views.surplus_copies import create_surplus_copies
 
 RECORDS_PER_QUERY: Final = 2_000_000
 """Hours are read together up to this size, because each query searches all of its files for copies."""
 
-_MEMORY_MB: Final = 400
 _ERASED: Final = "_evidence_erased"
 """A file with the last `evidence forget` whose units are in no replaced file of the table."""
 
@@ -150,50 +140,25 @@ class EventsExport:
 
     def _write_hours(self, plan: _Plan, hours: Sequence[int], scratch: Path) -> dict[str, Path]:
         """Write a temporary file for each of these hours. An hour that has only surplus copies gets an empty file."""
-        paths = {hour: scratch / f"{hour}.parquet" for hour in hours}
-
-        def write(hour: int, pieces: Iterable[pa.Table]) -> None:
-            for damage in plan.damage:
-                if hour in damage.hours:
-                    pieces = self._with_earlier_rows(pieces, hour, damage)
-            write_file(paths[hour], EVENTS, plan.digests[hour], pieces)
-
+        paths = {}
         snapshot = _with_only(plan.snapshot, plan.hours.files_for(hours))
-        for hour, pieces in groupby(_read_hours(LakePart(self._lake, snapshot), hours), key=lambda piece: piece[0]):
-            write(hour, (rows for _, rows in pieces))
-        for hour, path in paths.items():
-            if not path.exists():
-                write(hour, ())
-        return {_key_of(hour): path for hour, path in paths.items()}
+        with read_hours(LakePart(self._lake, snapshot), hours, scratch) as rows_of:
+            for hour in hours:
+                pieces = rows_of(hour)
+                for damage in plan.damage:
+                    if hour in damage.hours:
+                        pieces = self._with_earlier_rows(pieces, hour, damage)
+                path = paths[_key_of(hour)] = scratch / f"{hour}.parquet"
+                write_file(path, EVENTS, plan.digests[hour], pieces)
+        return paths
 
     def _with_earlier_rows(self, pieces: Iterable[pa.Table], hour: int, damage: _Damage) -> Iterator[pa.Table]:
         """Yield an hour's rows. Those of the flags with a damaged file come from the table instead of the lake."""
         for rows in pieces:
-            yield rows.filter(pc.invert(damage.affects(rows))).cast(EVENTS.schema)
+            yield rows.filter(pc.invert(damage.affects(rows)))
         if content := self._table.read(_key_of(hour)):
-            earlier = pq.read_table(pa.BufferReader(content)).cast(EVENTS.schema)
+            earlier = pq.read_table(pa.BufferReader(content))
             yield earlier.filter(damage.affects(earlier))
-
-
-def _read_hours(lake: LakePart, hours: Sequence[int]) -> Iterator[tuple[int, pa.Table]]:
-    """Yield the view's rows of some hours in pieces, each with its hour. Within an hour, a flag's rows are adjacent."""
-    spans = merge_ranges((hour * HOUR, (hour + 1) * HOUR) for hour in hours)
-    is_in_span = "event_time >= make_timestamptz({}) AND event_time < make_timestamptz({})".format
-    query = f"""
-        SELECT {", ".join(map(quote_identifier, EVENTS.schema.names))}
-        FROM events_once
-        WHERE {is_in_span(spans[0][0], spans[-1][1])} AND ({" OR ".join(is_in_span(*span) for span in spans)})
-        ORDER BY epoch_us(event_time) // {HOUR}, flag_key, kind, event_time
-    """  # noqa: S608 - our own names, and numbers
-
-    with translated_errors(lake.location), closing(connect_to_snapshot(lake)) as connection:
-        limit_memory(connection, _MEMORY_MB)
-        create_surplus_copies(connection, lake, no_progress)
-        for batch in stream_batches(connection.sql(query), ROW_GROUP_ROWS):
-            hour_of_row = to_microseconds(batch["event_time"]) // HOUR
-            starts = np.flatnonzero(is_run_start(hour_of_row)).tolist()
-            for start, end in zip(starts, [*starts[1:], len(batch)], strict=True):
-                yield int(hour_of_row[start]), pa.table(batch[start:end])
 
 
 def _group_hours(due: Iterable[int], hours: EventHours) -> Iterator[list[int]]:

@@ -1,6 +1,6 @@
 """A table of plain Parquet files. A file's name is its key, so replacing it is one atomic step."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -25,26 +25,15 @@ class ParquetTable:
         self._place = place
         self.spec = spec
         self._storage = storage
-        self._by_version: dict[tuple[str, str], TableFile] = {}
-
-    @staticmethod
-    def key_of(name: str) -> str | None:
-        """Return the key of a file, given its name within the table; None if no export writes such a name."""
-        key = name.removesuffix(_EXTENSION)
-        return key if key != name and FILE_KEY.fullmatch(key) else None
+        self._by_version: dict[tuple[str, str], TableFile | None] = {}
 
     def files(self) -> dict[str, TableFile]:
-        versions = {}
-        for name, version in self._storage.versions(self.spec.name).items():
-            if key := self.key_of(name.removeprefix(f"{self.spec.name}/")):
-                versions[key] = version
+        return {key: file for key, file in self._describe_all().items() if file is not None}
 
-        known = self._by_version
-        unread = [key for key, version in versions.items() if (key, version) not in known]
-        read = dict(zip(unread, parallel_map(self._describe, unread), strict=True))
-        files = {key: read.get(key) or known[key, version] for key, version in versions.items()}
-        self._by_version = {(key, versions[key]): file for key, file in files.items()}
-        return files
+    def foreign(self, names: Iterable[str]) -> list[str]:
+        """See `Table.foreign`. A name alone proves nothing: `snapshot-202606011230` could be an experiment's key."""
+        foreign_keys = {key for key, file in self._describe_all().items() if file is None}
+        return [name for name in names if _key_of(name) in {None, *foreign_keys}]
 
     def read(self, key: str) -> bytes | None:
         with suppress(FileNotFoundError):
@@ -58,16 +47,40 @@ class ParquetTable:
     def delete_unused(self, *, at_once: bool = False) -> None:
         """Do nothing: a replaced file is gone at once."""
 
-    def _describe(self, key: str) -> TableFile:
-        """Return a file's digest and rows. A file that is gone or damaged has no digest, so it is written again."""
+    def _describe_all(self) -> dict[str, TableFile | None]:
+        versions = {}
+        for name, version in self._storage.versions(self.spec.name).items():
+            if key := _key_of(name.removeprefix(f"{self.spec.name}/")):
+                versions[key] = version
+
+        known = self._by_version
+        unread = [item for item in versions.items() if item not in known]
+        known = known | dict(zip(unread, parallel_map(self._describe, [key for key, _ in unread]), strict=True))
+        self._by_version = {item: known[item] for item in versions.items()}
+        return {key: known[key, version] for key, version in versions.items()}
+
+    def _describe(self, key: str) -> TableFile | None:
+        """Return a file's digest and rows; None for another program's file.
+
+        A file that is gone or damaged has no digest, so it is written again.
+        """
         name = self._name(key)
-        with suppress(OSError, pa.ArrowInvalid):
+        try:
             tail = read_tail(self._place, name, _TAIL_BYTES)
             needed = int.from_bytes(tail[-8:-4], "little") + 8  # a file ends with its metadata, their size, and "PAR1"
             if needed > len(tail):
                 tail = read_tail(self._place, name, needed)
             return describe_file(pq.read_metadata(pa.BufferReader(tail)))
-        return TableFile("", 0)
+        except KeyError:
+            return None
+        except (OSError, pa.ArrowInvalid):
+            return TableFile("", 0)
 
     def _name(self, key: str) -> str:
         return f"{self.spec.name}/{key}{_EXTENSION}"
+
+
+def _key_of(name: str) -> str | None:
+    """Return the key of a file, given its name within the table; None if no export writes such a name."""
+    key = name.removesuffix(_EXTENSION)
+    return key if key != name and FILE_KEY.fullmatch(key) else None

@@ -37,6 +37,8 @@ class TableSpec:
     """The columns of its files."""
     is_daily: bool = False
     """Whether it also has the column `dt`, which is stored only in the names of its folders."""
+    order: tuple[str, ...] = ()
+    """The columns by which each row group is sorted, so that it compresses well."""
 
     @property
     def empty_key(self) -> str:
@@ -59,6 +61,9 @@ class Table(Protocol):
     def files(self) -> dict[str, TableFile]:
         """Return the files that readers see now."""
 
+    def foreign(self, names: Iterable[str]) -> list[str]:
+        """Return the files that no export has written, given names within the table."""
+
     def read(self, key: str) -> bytes | None:
         """Return the content of a file that `files` has listed; None if it is gone."""
 
@@ -70,10 +75,12 @@ class Table(Protocol):
 
 
 def write_file(path: Path, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> None:
-    """Write rows to a temporary Parquet file. It uses only encodings that all warehouses read."""
+    """Write the table's columns of some rows to a temporary Parquet file, with encodings that all warehouses read."""
+    stored = (rows.select(spec.schema.names).cast(spec.schema) for rows in pieces)
     with open_file(path, spec, digest) as writer:
-        for rows in coalesce_tables(pieces, ROW_GROUP_ROWS, _MAX_GROUP_BYTES):
-            writer.write_table(rows.cast(spec.schema), ROW_GROUP_ROWS)
+        for rows in coalesce_tables(stored, ROW_GROUP_ROWS, _MAX_GROUP_BYTES):
+            ordered = rows.sort_by([(name, "ascending") for name in spec.order]) if spec.order else rows
+            writer.write_table(ordered, ROW_GROUP_ROWS)
 
 
 @contextmanager
@@ -92,7 +99,8 @@ def open_file(path: Path, spec: TableSpec, digest: str) -> Iterator[pq.ParquetWr
 
 
 def describe_file(metadata: pq.FileMetaData) -> TableFile:
-    return TableFile((metadata.metadata or {}).get(DIGEST_KEY, b"").decode(), metadata.num_rows)
+    """Raise KeyError if no export has written the file."""
+    return TableFile((metadata.metadata or {})[DIGEST_KEY].decode(), metadata.num_rows)
 
 
 def _event_columns(names: str) -> dict[str, pa.DataType]:
@@ -113,6 +121,7 @@ EVENTS: Final = TableSpec(
         | {"generation": pa.int32(), "topic": pa.string(), "partition": pa.int32(), "offset": pa.int64()}
     ),
     is_daily=True,
+    order=("flag_key", "kind", "event_time"),
 )
 
 UNITS: Final = TableSpec("units", pa.schema(_texts("flag_key", "experiment_key", "state") | UNIT_COLUMNS))

@@ -60,14 +60,29 @@ def update_logs(lake: str, now: Instant) -> list[LogChange]:
         ) from error
 
 
+def find_log(location: str) -> DeltaTable | None:
+    """Return the newest version of the Delta log at a path or URL; None if there is no log."""
+    if not DeltaTable.is_deltatable(location, STORAGE_OPTIONS):
+        return None
+    return DeltaTable(location, storage_options=STORAGE_OPTIONS)
+
+
+def create_log(location: str, schema: Schema, partition_by: list[str], properties: Mapping[str, str]) -> DeltaTable:
+    """Create a Delta log. If another process was faster, return that process's log."""
+    try:
+        return DeltaTable.create(
+            location, schema, partition_by=partition_by, configuration=properties, storage_options=STORAGE_OPTIONS
+        )
+    except DeltaError:
+        if log := find_log(location):
+            return log
+        raise
+
+
 def _update_tables(lake: str, storage: Storage, now: Instant) -> Iterator[LogChange]:
     locations = {table: f"{lake}/tables/{table}" for table in TABLES}
     # Read the Delta logs before the manifests. Otherwise outdated manifests could undo another process's newer update.
-    logs = {
-        table: DeltaTable(location, storage_options=STORAGE_OPTIONS)
-        for table, location in locations.items()
-        if DeltaTable.is_deltatable(location, STORAGE_OPTIONS)
-    }
+    logs = {table: log for table, location in locations.items() if (log := find_log(location))}
     manifests = newest_manifests(storage)
     files = [file for manifest in manifests for file in table_files(storage, manifest)]
     for table, location in locations.items():
@@ -75,13 +90,7 @@ def _update_tables(lake: str, storage: Storage, now: Instant) -> Iterator[LogCha
             file.name.removeprefix(f"{Folder.TABLES}/{table}/"): file for file in files if file.table == table
         }
         if files_by_path and table not in logs:
-            logs[table] = DeltaTable.create(
-                location,
-                _schema(table),
-                partition_by=["dt"],
-                storage_options=STORAGE_OPTIONS,
-                configuration=_TABLE_PROPERTIES,
-            )
+            logs[table] = create_log(location, _schema(table), ["dt"], _TABLE_PROPERTIES)
         if table in logs:
             yield _update(table, logs[table], files_by_path, now // 1_000)
             note_export(storage, table, manifests, now)

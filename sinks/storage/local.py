@@ -54,9 +54,10 @@ class LocalStorage:
     Without this wait, 3 of 1,400 listings were wrong in a directory of 1,500 files under constant replacement.
     """
 
-    def __init__(self, root: Path) -> None:
-        """Read and write nothing yet."""
+    def __init__(self, root: Path, drafts: Path | None = None) -> None:
+        """Read and write nothing yet. Half-written files are in the directory `drafts`, or else beside their place."""
         self.root = root.absolute()
+        self._drafts = drafts
 
     def create_once(self, name: str, data: bytes) -> bool:
         """See `Storage.create_once`: a synced temporary file gets the name as a hard link."""
@@ -71,9 +72,9 @@ class LocalStorage:
 
     @contextmanager
     def _temporary(self, path: Path, data: bytes | Path) -> Iterator[Path]:
-        """Yield a synced file beside `path`; sync the directory after the block."""
+        """Yield a synced, hidden file; sync the directory of `path` after the block."""
         self._prepare_write(path)
-        temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
+        temporary = (self._drafts or path.parent) / f".{path.name}.{secrets.token_hex(8)}"
         try:
             with _translate_errors("write", temporary):
                 file = temporary.open("xb", buffering=0)

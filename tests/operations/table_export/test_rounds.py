@@ -5,10 +5,12 @@ import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from contracts.durations import DAY, HOUR, MINUTE, SECOND
-from contracts.errors import EvidenceError, StorageUnavailable
+from contracts.errors import EvidenceError, SettingsError, StorageUnavailable
 from contracts.flags import load_contract
 from contracts.wire.markers import VERSION_MARKER
 from operations.readouts.freshness import MAX_QUICK_COST
@@ -200,11 +202,49 @@ def test_an_export_that_fails_at_any_write_leaves_readable_tables(exported, monk
 
 
 def test_a_half_written_file_of_a_killed_export_is_deleted(exported):
-    old, recent = (exported.folder / "units" / f".first.parquet.{name}" for name in ("a", "b"))
+    old, recent = (exported.folder / f".first.parquet.{16 * digit}" for digit in "ab")
     old.touch(), recent.touch()
     os.utime(old, (0, 0))
     exported.run()
     assert (old.exists(), recent.exists()) == (False, True)
+
+
+@BOTH_FORMATS
+def test_no_half_written_file_is_in_a_tables_folder(exported, monkeypatch):
+    """Polars would refuse to read that folder."""
+    hidden = set()
+    monkeypatch.setattr(os, "fsync", lambda _: hidden.update(exported.folder.rglob(".*")))
+    exported.play.call(2.1, "dan", "candidate")
+    exported.play.work()
+    exported.run()
+    assert {path.parent for path in hidden} == {exported.folder}
+
+
+@pytest.mark.parametrize("name", ["units/snapshot-202606011230", "events_once/dt=2020-01-01/00"])
+def test_another_programs_file_with_a_name_like_ours_is_never_deleted(exported, name):
+    file = exported.folder / f"{name}.parquet"
+    file.parent.mkdir(exist_ok=True)
+    pq.write_table(pa.table({"mine": [1]}), file)
+
+    exported.export.update_events()  # as in a process that has started earlier
+    assert Lanes(exported, 0).round() == []
+    with pytest.raises(SettingsError, match=f"has a file that no export has written, {name}"):
+        exported.run()
+    assert file.exists()
+
+
+@pytest.mark.parametrize("table_format", ["delta"])
+def test_a_directory_that_delta_would_misread_is_refused(exported, tmp_path):
+    with pytest.raises(SettingsError, match="has an escape such as %20 in its path"):
+        exported.anew(tmp_path / "a%20b")
+
+
+@pytest.mark.parametrize(("table_format", "name"), [("parquet", "a%20b"), ("delta", "Größe #1 (50%)")])
+def test_a_directory_may_have_an_unusual_name(exported, tmp_path, name):
+    elsewhere = exported.anew(tmp_path / "parent" / name)
+    elsewhere.run()
+    assert (elsewhere.run(), elsewhere.result.rows["events_once"]) == ([], 6)
+    assert [path.name for path in (tmp_path / "parent").iterdir()] == [name]
 
 
 @BOTH_FORMATS
@@ -299,7 +339,7 @@ def test_a_damaged_file_of_the_lake_holds_only_the_events_of_its_flags(exported)
 def test_a_lake_that_has_vanished_empties_no_table(exported, tmp_path):
     exported.play.root.rename(tmp_path / "unmounted")
     for update in (exported.export.update_events, lambda: exported.export.update_comparisons(ComparisonLane("any", 0))):
-        with pytest.raises(EvidenceError, match="no lake here"):
+        with pytest.raises(EvidenceError, match=r"lake\.json is missing"):
             update()
     assert exported.ask(COUNTS) == [(6, 3, 2)]
 

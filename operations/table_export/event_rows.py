@@ -1,0 +1,75 @@
+"""Reads some hours of the view `events_once` in one query, and hands out their rows hour by hour.
+
+The rows wait in a temporary file. `ORDER BY` would do the same, but DuckDB's sort of a million such rows needs over
+400 MB even when it spills.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.durations import HOUR
+from operations.table_export.table import EVENTS
+from sinks.committing.manifest import merge_ranges
+from sinks.formats.arrays import is_run_start, to_microseconds
+from sinks.formats.parquet import ROW_GROUP_ROWS
+from sinks.query_streams import stream_batches
+from sinks.sql_text import quote_identifier
+from sinks.storage.temporary import translate_temporary_file_errors
+from unit_metrics.files.session import configure_for_entries
+from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
+from unit_metrics.tasks.progress import no_progress
+from unit_metrics.tasks.reader import LakePart
+from unit_metrics.views.surplus_copies import create_surplus_copies
+
+_BATCH_ROWS: Final = ROW_GROUP_ROWS // 4
+_COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False)
+
+
+@contextmanager
+def read_hours(lake: LakePart, hours: Sequence[int], scratch: Path) -> Iterator[Callable[[int], Iterator[pa.Table]]]:
+    """Yield a function that returns the rows of one of these hours, in pieces."""
+    pieces_of_hour = defaultdict[int, list[int]](list)
+    path = str(scratch / "hours.arrow")
+    with (
+        _query(lake, hours) as batches,
+        translate_temporary_file_errors(),
+        pa.ipc.new_file(path, EVENTS.schema, options=_COMPRESSED) as writer,
+    ):
+        pieces = (piece for batch in batches for piece in _split_by_hour(batch))
+        for number, (hour, rows) in enumerate(pieces):
+            writer.write_batch(rows.cast(EVENTS.schema))
+            pieces_of_hour[hour].append(number)
+
+    with pa.OSFile(path) as file:
+        stored = pa.ipc.open_file(file)
+        yield lambda hour: (pa.table(stored.get_batch(number)) for number in pieces_of_hour[hour])
+
+
+@contextmanager
+def _query(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatchReader]:
+    spans = merge_ranges((hour * HOUR, (hour + 1) * HOUR) for hour in hours)
+    is_in_span = "event_time >= make_timestamptz({}) AND event_time < make_timestamptz({})".format
+    query = f"""
+        SELECT {", ".join(map(quote_identifier, EVENTS.schema.names))}
+        FROM events_once
+        WHERE {is_in_span(spans[0][0], spans[-1][1])} AND ({" OR ".join(is_in_span(*span) for span in spans)})
+    """  # noqa: S608 - our own names, and numbers
+
+    with translated_errors(lake.location), closing(connect_to_snapshot(lake)) as connection:
+        connection.execute("SET threads = 1")  # each thread has buffers of its own
+        configure_for_entries(connection, connections=1)
+        create_surplus_copies(connection, lake, no_progress)
+        yield stream_batches(connection.sql(query), _BATCH_ROWS)
+
+
+def _split_by_hour(batch: pa.RecordBatch) -> Iterator[tuple[int, pa.RecordBatch]]:
+    hours = to_microseconds(batch["event_time"]) // HOUR
+    order = np.argsort(hours, kind="stable")
+    for rows in np.split(order, np.flatnonzero(is_run_start(hours[order])))[1:]:
+        yield int(hours[rows[0]]), batch.take(rows)
