@@ -39,7 +39,8 @@ from tests.support.waiting import until
 def test_a_record_counts_once_after_a_kill(relayed):
     topic = relayed.source("calls", CALLS)
     relayed.publish(topic, [*map(call, range(400)), {"type": "view"}], **{"transactional.id": topic})
-    with running(environment(relayed.settings), "relay", log=relayed.deployment.home / "relay.log"):
+    soon_replaced = relayed.deployment.with_settings(session_timeout="6s").settings
+    with running(environment(soon_replaced), "relay", log=relayed.deployment.home / "relay.log"):
         until(relayed.units)
     relayed.relay_to_end()
     RelayRetry(relayed.settings).since(0)  # wherever the kill came, each record is now published at least twice

@@ -12,11 +12,11 @@ from typing import Final
 import pytest
 from pydantic import SecretStr
 
-from cli.main import main
+from cli.main import COMMANDS, main
 from contracts.durations import parse_duration
 from pipeline.runtime.settings import PREFIX, Settings, describe_settings
 from tests.support import ROOT
-from tests.support.forked_workers import run_forked
+from tests.support.forked_commands import run_forked
 from tests.support.lake.declared_folders import watching_lake
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
@@ -34,9 +34,9 @@ def environment(settings: Settings) -> dict[str, str]:
 def run(
     variables: Mapping[str, str], *arguments: str, timeout_s: float = TIMEOUT_S
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command and wait until it ends. The most frequent command is forked, which is safe only on Linux."""
+    """Run a command and wait until it ends. It is forked, which is safe only on Linux."""
     with watching_lake(variables):
-        if arguments[:2] == ("worker", "--stop-at-end") and sys.platform == "linux":
+        if arguments and arguments[0] in COMMANDS and sys.platform == "linux":
             return run_forked(arguments, _inherited() | dict(variables), timeout_s)
         return subprocess.run(
             [*EVIDENCE, *arguments],

@@ -132,7 +132,10 @@ FAULTS: dict[str, tuple[str, Fault]] = {
     "a clock stands still": ("clock_skew", to("exposure", lambda s: s.with_body(timestamp=format_time(BEGIN)))),
     "segments have another name": ("ignored_fields", to("exposure", lambda s: s.with_body(segments=..., segment="a"))),
     "a version is a date": ("ignored_fields", to("outcome", lambda s: s.with_body(**{VERSION_MARKER: "2026-06-07"}))),
-    "a version has no ID": ("ignored_fields", to("outcome", lambda s: s.with_body(eventId=..., **{VERSION_MARKER: 1}))),
+    "a version has neither an ID nor a time": (
+        "ignored_fields",
+        to("outcome", lambda s: s.with_body(eventId=..., timestamp=..., **{VERSION_MARKER: 1})),
+    ),
     "a metric has another name": ("metrics_without_values", renamed("resolvedWithoutEscalation", "Resolved")),
     "all exposures are of one variation": ("uneven_split", to("", lost, "candidate")),
     "one variation loses units": ("uneven_split", to("", lost, "candidate", share=0.4)),

@@ -1,4 +1,4 @@
-"""Runs `evidence worker` in a fork of a process that has already imported it. That saves 1 s of CPU time per run.
+"""Runs a command in a fork of a process that has already imported it. That saves 1 s of CPU time per run.
 
 The parent imports only what the command itself imports. The fork gets its own environment, directory and output, and
 exits as the command does.
@@ -11,6 +11,8 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -18,44 +20,54 @@ from cli.main import command, load_command
 from operations.libraries import trim_libraries
 from tests.support import ROOT
 
-_idle_parents: list[subprocess.Popen[str]] = []
+_idle_parents = defaultdict[str, list[subprocess.Popen[str]]](list)
+"""By the name of their command."""
+
+_fork_seconds: list[float] = []
+
+
+def cpu_seconds() -> float:
+    """Return the CPU time of all forks so far. They are no children of this process."""
+    return sum(_fork_seconds)
 
 
 def run_forked(
     arguments: Sequence[str], environment: Mapping[str, str], timeout_s: float
 ) -> subprocess.CompletedProcess[str]:
     """Run the command as `subprocess.run` would, and return its exit code and output."""
+    name = arguments[0]
     try:
-        parent = _idle_parents.pop()
+        parent = _idle_parents[name].pop()
     except IndexError:
-        parent = _start_parent()
+        parent = _start_parent(name)
 
     with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as err:
         request = [arguments, environment, str(Path.cwd()), [os.devnull, out.name, err.name], timeout_s]
         print(json.dumps(request), file=parent.stdin, flush=True)
-        code = int(parent.stdout.readline())
-        _idle_parents.append(parent)
+        code, seconds = json.loads(parent.stdout.readline())
+        _fork_seconds.append(seconds)
+        _idle_parents[name].append(parent)
 
         if code == -signal.SIGALRM:
             raise subprocess.TimeoutExpired(arguments, timeout_s, out.read(), err.read())
         return subprocess.CompletedProcess(arguments, code, out.read(), err.read())
 
 
-def _start_parent() -> subprocess.Popen[str]:
-    program = [sys.executable, "-m", __name__]
+def _start_parent(name: str) -> subprocess.Popen[str]:
+    program = [sys.executable, "-m", __name__, name]
     parent = subprocess.Popen(program, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     atexit.register(parent.communicate)  # it exits at the end of its input
     return parent
 
 
-def _serve() -> None:
-    """Fork for each line of input, and answer with the fork's exit code."""
+def _serve(name: str) -> None:
+    """Fork for each line of input, and answer with the fork's exit code and CPU time."""
     trim_libraries()
-    load_command("worker")
+    load_command(name)
     for request in sys.stdin:
         if child := os.fork():
-            _, status = os.waitpid(child, 0)
-            print(os.waitstatus_to_exitcode(status), flush=True)  # noqa: T201
+            _, status, usage = os.wait4(child, 0)
+            print([os.waitstatus_to_exitcode(status), usage.ru_utime + usage.ru_stime], flush=True)  # noqa: T201
         else:
             _run_and_exit(*json.loads(request))
 
@@ -70,6 +82,7 @@ def _run_and_exit(
     os.environ.clear()
     os.environ.update(environment)
     tempfile.tempdir = None  # read TMPDIR again
+    time.tzset()
     sys.argv[1:] = arguments
 
     signal.setitimer(signal.ITIMER_REAL, timeout_s)
@@ -77,4 +90,4 @@ def _run_and_exit(
 
 
 if __name__ == "__main__":
-    _serve()
+    _serve(sys.argv[1])

@@ -32,7 +32,7 @@ class Relayed:
     """A deployment with source topics."""
 
     def __init__(self, deployment):
-        self.deployment = deployment.with_settings(sources=deployment.home / "sources", session_timeout="6s")
+        self.deployment = deployment.with_settings(sources=deployment.home / "sources", session_timeout="45s")
         self.settings = self.deployment.settings
         self.settings.sources.mkdir()
         self.admin = await_brokers(self.settings.librdkafka())
