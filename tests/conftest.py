@@ -34,13 +34,17 @@ LONG_FILES = (
     "tests/operations/audit/test_verify.py",
     "tests/operations/dev/test_tutorial.py",
     "tests/responder/release/test_whole_releases.py",
+    "tests/operations/table_export/test_histories.py",
     "tests/operations/topics/test_random_changes.py",
     "tests/readout/test_on_dask.py",
     "tests/readout/test_slices.py",
     "tests/test_demo.py",
     "tests/test_guarded.py",
 )
-"""These files start first, so that none of them runs alone at the end. `pytest --durations 20` lists such files."""
+"""These files start early, so that none of them runs alone at the end. `pytest --durations 20` lists such files."""
+
+LONG_FILE_SPACING = 6
+"""So many other files start between two long files. Several of these together would starve each other's processes."""
 
 UNTIMED = hypothesis.settings(deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
 hypothesis.settings.register_profile("dev", UNTIMED, max_examples=50)
@@ -70,7 +74,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark tests by their fixtures and their part. Long files run first, then tests with a broker, which wait."""
+    """Mark tests by their fixtures and their part. Files with a broker run first, since they wait."""
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         if {"apache", "own_apache", "bootstrap"} & {*fixtures}:
@@ -84,7 +88,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         item.add_marker(pytest.mark.part(name=part.value))
         if part is not Part.QUICK:
             item.add_marker(pytest.mark.slow)
-    items.sort(key=lambda item: (not item.nodeid.startswith(LONG_FILES), not uses_broker(item)))
+
+    items.sort(key=lambda item: not uses_broker(item))
+    files = dict.fromkeys(_file_of(item) for item in items)
+    ranks = {file: rank for rank, file in enumerate(files)}
+    ranks |= {file: number * LONG_FILE_SPACING - 0.5 for number, file in enumerate(LONG_FILES)}
+    items.sort(key=lambda item: ranks[_file_of(item)])
+
+
+def _file_of(item: pytest.Item) -> str:
+    return item.nodeid.partition("::")[0]
 
 
 @pytest.fixture(autouse=True)

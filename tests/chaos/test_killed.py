@@ -3,6 +3,8 @@
 import random
 from collections.abc import Callable
 
+import pytest
+
 from tests.support.chaos.fleet import fleet_of
 from tests.support.chaos.forms import IS_LONG
 from tests.support.chaos.load import Load
@@ -15,6 +17,7 @@ WORKERS = 3
 SEED = 1
 
 
+@pytest.mark.timeout(600)  # on busy cores the load lasts longer, and the audit then has more to read
 def test_facts_stay_correct_when_workers_are_killed_at_every_step(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:

@@ -90,6 +90,7 @@ def broker(composition: Composition, tmp_path: Path) -> Iterator[ApacheKafka]:
         kafka.kill()
 
 
+@pytest.mark.timeout(600)  # it starts seven services in turn, each with a deadline of its own
 @pytest.mark.usefixtures("apache")  # skipped without it
 def test_the_compose_services_work_together(composition: Composition, broker: ApacheKafka, tmp_path: Path) -> None:
     """An empty broker gets topics and traffic, the worker reads exposures into the lake, and the readouts start."""
