@@ -1,17 +1,38 @@
 """Reduces the inputs of a file to a short text that is the same in every process."""
 
+import dataclasses
 import hashlib
+from collections.abc import Mapping
 from importlib.metadata import version
 
 import msgspec
+from pydantic import BaseModel
 
 from operations.readouts.stored import code_version
+
+_SOFTWARE = version("evidence-pipeline").encode() + code_version()
 
 
 def digest_of(inputs: object) -> str:
     """Return a digest of some inputs and of this software, since another version may compute other rows."""
-    content = msgspec.json.encode(inputs, order="deterministic", enc_hook=repr)
-    return hashlib.sha256(_SOFTWARE + content).hexdigest()[:20]
+    return hashlib.sha256(_SOFTWARE + _describe(inputs).encode()).hexdigest()[:20]
 
 
-_SOFTWARE = version("evidence-pipeline").encode() + code_version()
+def _describe(value: object) -> str:
+    """Return a value as text. Unlike `repr`, it does not depend on the order in any set or mapping."""
+    match value:
+        case Mapping():
+            parts = sorted(map(_describe, value.items()))
+        case set() | frozenset():
+            parts = sorted(map(_describe, value))
+        case list() | tuple():
+            parts = [*map(_describe, value)]
+        case msgspec.Struct():
+            return _describe(msgspec.structs.astuple(value))
+        case BaseModel():
+            return _describe([*value])
+        case _ if dataclasses.is_dataclass(value):
+            return _describe([getattr(value, field.name) for field in dataclasses.fields(value)])
+        case _:
+            return repr(value)
+    return f"({', '.join(parts)})"

@@ -19,14 +19,17 @@ from operations.table_export.comparison_files import ComparisonTask
 from operations.table_export.comparisons import ComparisonLane
 from operations.table_export.delta_table import DeltaFiles
 from operations.table_export.export import PUBLISH_AFTER
+from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
 from sinks.exports import read_exports, record_results_export
+from sinks.relay_losses import RelayLosses, write_relay_losses
 from sinks.storage import LocalStorage
 from sinks.worker_reports import write_report
 from tests.support.exported_tables import Exported, expire, forget
 from tests.support.pipeline.reports import worker_report
 from tests.support.readout.releases import Play, at
+from tests.support.signals.example import SIGNAL
 
 pytestmark = pytest.mark.slow
 
@@ -138,6 +141,15 @@ def test_a_finished_experiment_follows_a_much_later_version_of_its_row(tmp_path)
     send_version(9, 2)
     exported.run()
     assert exported.ask("SELECT value FROM unit_metrics WHERE unit_id = 'ada' AND metric = 'cost'") == [(2,)]
+
+
+def test_a_running_experiment_follows_its_signals_and_the_relays_losses(exported):
+    storage = exported.play.storage
+    write_relay_losses(storage, RelayLosses(ends={0: 5}, sources=frozenset("ab")))
+    assert tables_of(exported.run()) == ["results", "unit_metrics", "units"]
+    SignalStore(storage).add(SIGNAL.model_copy(update={"flag_key": "route"}))
+    assert tables_of(exported.run()) == ["results", "unit_metrics", "units"]
+    assert (exported.anew().run(), exported.result.problems) == ([], [])
 
 
 def test_results_are_complete_through_the_time_of_the_slowest_partition(exported):
