@@ -23,13 +23,15 @@ MAX_DELAY: Final = 15 * MINUTE
 """Tables are behind once a round is overdue by this time. The alert has the same limit."""
 
 
-class ResultsExport(msgspec.Struct, frozen=True, tag="results"):
+class ResultsExport(msgspec.Struct, frozen=True, omit_defaults=True, tag="results"):
     """A destination of `evidence export results`."""
 
     place: str
     """An absolute path or a URL."""
     calls: Mapping[str, str | None] = {}
-    """The last `--calls` of each exported flag. Empty if only a version up to 0.12.0 has exported there."""
+    """The last `--calls` of each exported flag."""
+    has_old_files: bool = False
+    """Whether files of a version up to 0.12.0 may remain. Their flags and options are not known."""
 
 
 class TablesExport(msgspec.Struct, frozen=True, tag="tables"):
@@ -71,14 +73,20 @@ def record_results_export(storage: Storage, place: str, flags: Collection[str], 
 def read_exports(storage: Storage) -> list[ResultsExport | TablesExport]:
     """Return the record of each destination, sorted."""
     exports: dict[tuple[str, str], ResultsExport | TablesExport] = {}
+    old_places = []
     for name in storage.list(Folder.EXPORTS):
         with suppress(FileNotFoundError, msgspec.DecodeError):
             if name.endswith(".txt"):  # versions up to 0.12.0 stored only the place
-                old = ResultsExport(storage.read(name).decode(errors="replace"))
-                exports.setdefault(_key_of(old), old)
+                old_places.append(storage.read(name).decode(errors="replace"))
             else:
                 export = _DECODER.decode(storage.read(name))
                 exports[_key_of(export)] = export
+
+    for place in old_places:
+        key = _key_of(ResultsExport(place))
+        newer = exports.get(key)
+        calls = newer.calls if isinstance(newer, ResultsExport) else {}
+        exports[key] = ResultsExport(place, calls, has_old_files=ALL_FLAGS not in calls)
     return [exports[key] for key in sorted(exports)]
 
 

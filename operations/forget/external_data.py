@@ -124,7 +124,10 @@ def copies_outside(
         remedy = "ask their owners to delete them; until then, a relay would copy them into any new lake"
         yield ExternalCopy(f"records in the source topics {', '.join(sources)}", remedy)
     for export in read_exports(storage):
-        yield _describe_tables(export) if isinstance(export, TablesExport) else _describe_results(export)
+        if isinstance(export, TablesExport):
+            yield _describe_tables(export)
+        else:
+            yield from _describe_results(export)
     if any("/_delta_log/" in name for name in storage.list(Folder.TABLES)):
         yield ExternalCopy(
             "the Delta log", "run: evidence export delta; delete the units where its tables were copied to"
@@ -155,7 +158,7 @@ def _describe_tables(export: TablesExport) -> ExternalCopy:
     return ExternalCopy(f"the tables in {export.place}", remedy)
 
 
-def _describe_results(export: ResultsExport) -> ExternalCopy:
+def _describe_results(export: ResultsExport) -> Iterator[ExternalCopy]:
     """Repeat the export with its own options, since others could export more personal data than before."""
     command = ["evidence", "export", "results", "--to", export.place]
     commands = []
@@ -163,8 +166,13 @@ def _describe_results(export: ResultsExport) -> ExternalCopy:
         flag_option = [] if flag == ALL_FLAGS else ["--flag", flag]
         calls_option = ["--calls", calls] if calls else []
         commands.append(shlex.join([*command, *flag_option, *calls_option]))
-    remedy = " && ".join(commands) or f"{shlex.join(command)}, with the same --flag and --calls as before"
-    return ExternalCopy(f"the results in {export.place}", f"run: {remedy}")
+
+    place = f"the results in {export.place}"
+    if commands:
+        yield ExternalCopy(place, f"run: {' && '.join(commands)}")
+        place += ", if it has other flags"
+    if export.has_old_files:
+        yield ExternalCopy(place, f"run: {shlex.join(command)}, with the same --flag and --calls as before")
 
 
 def _describe_expiry(names: Sequence[str], topics: Mapping[str, TopicDescription]) -> str:
