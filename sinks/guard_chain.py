@@ -132,9 +132,13 @@ def relay_links(relay: RelayReport, worker_delay: Duration) -> Iterator[Link]:
     yield Link(worker_delay + _RELAY_ALLOWANCE, problem)
 
     if relay.invalid_files:  # late at once, since waiting repairs no file
-        title = f"The relay cannot use {safe_text(', '.join(relay.invalid_files))}"
-        fix = "Correct or remove each invalid source file: evidence contracts check and the relay's log name the error."
-        yield Link(0, PipelineProblem("stuck", to_datetime(relay.invalid_since), title, fix, "relay"))
+        yield Link(0, invalid_files_problem(relay.invalid_files, relay.invalid_since))
+
+
+def invalid_files_problem(files: Sequence[str], since: Instant) -> PipelineProblem:
+    title = f"The relay cannot use {safe_text(', '.join(files))}"
+    fix = "Correct or remove each invalid source file: evidence contracts check and the relay's log name the error."
+    return PipelineProblem("stuck", to_datetime(since), title, fix, "relay")
 
 
 def rules_link(rules: RulesReport, worker_delay: Duration) -> Link:

@@ -14,7 +14,7 @@ from responder.notifications.notifier import Notification, Notifier
 from responder.notifications.outbox import CLAIM_TIME, Outbox
 from sinks.committing.step_store import log_id
 from sinks.folders import Folder
-from sinks.guard_chain import unreported_workers
+from sinks.guard_chain import invalid_files_problem, unreported_workers
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineProblem
 from sinks.storage import Storage
@@ -76,9 +76,9 @@ class PipelineWatch:
         if untold := [problem for problem in lasting if _outage_name(problem) in due]:
             self._tell([problem for problem in untold if self._group_of(problem) == self._group_of(untold[0])], now)
 
-    def _group_of(self, problem: PipelineProblem) -> tuple[str, str]:
-        """Return what the problems of one notification share: their link and their audience."""
-        return problem.link, self._outbox.notifier.audience_of(_flag_at_fault(problem))
+    def _group_of(self, problem: PipelineProblem) -> tuple[str, bool, str]:
+        """Return what the problems of one notification share: their link, their consequences and their audience."""
+        return problem.link, problem.holds_releases, self._outbox.notifier.audience_of(_flag_at_fault(problem))
 
     def _warn(self, now: Instant) -> None:
         """Tell people once of each silence that is only a guess, without waking them."""
@@ -99,12 +99,20 @@ class PipelineWatch:
         self._outbox.resolve(_WARNINGS, warnings, now)
 
     def _problems(self, now: Instant, patience: Duration = 0) -> Sequence[PipelineProblem]:
-        """Return the problems. A responder always expects a worker, even if none has ever reported."""
+        """Return the problems, with one per invalid source file. A worker is expected even if none has reported."""
         health = self._health.judge(now, patience=patience)
         has_waited = now - patience > self._started_at + self._health.records.max_delay
         if health.status == "unknown" and has_waited:
             return [unreported_workers(self._started_at)]
-        return health.problems
+
+        problems = []
+        relay = self._health.records.relay
+        for problem in health.problems:
+            if problem.holds_releases:
+                problems.append(problem)
+            elif relay:
+                problems += [invalid_files_problem([file], relay.invalid_since) for file in relay.invalid_files]
+        return problems
 
     def _tell(self, problems: Sequence[PipelineProblem], now: Instant) -> None:
         """Send one notification about one link. A hung worker may stop the rules of many flags at once."""
@@ -114,6 +122,8 @@ class PipelineWatch:
         if other_flags := {str(problem.flag_key) for problem in problems} - {str(first.flag_key)}:
             named = f"{count_of(len(other_flags), 'other flag')}: {join_names(sorted(other_flags))}"
             lines.append(f"The same applies to {named}. This alert ends when all have recovered.")
+        if not first.holds_releases:
+            lines += [f"{problem.title} either." for problem in problems[1:]]
 
         subject = _outage_name(first)
         notification = Notification(
@@ -126,7 +136,8 @@ class PipelineWatch:
 def tell_of_refusal(error: KafkaError, outbox: Outbox, pages_url: str, now: Instant) -> None:
     """Tell people that the responder ends because of its credentials, and wait for the delivery.
 
-    They hear of it once, however often it restarts. The `PipelineWatch` of the next working responder resolves it.
+    They hear of it once if the lake can record that, and otherwise at each restart, as before a worker's first start.
+    The `PipelineWatch` of the next working responder resolves a recorded notification.
     """
     lines = [
         "No signal causes a rollback or a notification until a responder works again.",
@@ -162,8 +173,8 @@ def _outage_name(problem: PipelineProblem) -> str:
     match problem.link:
         case "worker" | "lake":
             return _MAIN_OUTAGE
-        case "relay" if problem.status == "stuck":  # an invalid file must not hide that the relay stops later
-            return f"{_DIRECTORY}/source-files"
+        case "relay" if problem.status == "stuck":  # an invalid file must hide neither another nor a stopped relay
+            return f"{_DIRECTORY}/source-file-{log_id(problem.title)}"
         case "relay" | "responder":
             return f"{_DIRECTORY}/{problem.link}"
         case "service" | "rules":

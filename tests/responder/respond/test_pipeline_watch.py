@@ -59,6 +59,25 @@ def test_an_invalid_source_file_is_announced_and_hides_no_later_outage_of_the_re
     assert not inbox.alerts
 
 
+def relay_with(*invalid_files):
+    return lambda now: RelayReport("tickets", now, invalid_files=invalid_files, invalid_since=NOON)
+
+
+def test_each_invalid_source_file_has_its_own_alert():
+    inbox = Inbox()
+    follow(MemoryStorage(), inbox, [relay_with("a.yaml"), *[relay_with("a.yaml", "b.yaml")] * 2, relay_with("b.yaml")])
+    first, second = "The relay cannot use a.yaml", "The relay cannot use b.yaml"
+    assert [sent.title for sent in inbox] == [first, second, f"Resolved: {first}"]
+    assert [*inbox.alerts.values()] == [second]
+
+
+def test_source_files_that_become_invalid_together_share_an_alert_until_all_are_valid():
+    inbox = Inbox()
+    follow(MemoryStorage(), inbox, [*[relay_with("a.yaml", "b.yaml")] * 2, relay_with("b.yaml")])
+    [sent] = inbox
+    assert (sent.title, sent.lines[-1]) == ("The relay cannot use a.yaml", "The relay cannot use b.yaml either.")
+
+
 def test_a_refused_login_is_announced_once_despite_a_failed_delivery_and_resolved_by_the_next_responder():
     storage, failing, inbox = MemoryStorage(), Inbox(), Inbox()
     error = LoginRefused("Kafka refuses the login")
