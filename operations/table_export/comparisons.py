@@ -41,7 +41,9 @@ class ComparisonLane:
     compute: Callable[[ComparisonTask], ComparisonFiles]
     """Raises EvidenceError."""
     problems: dict[str, str] = field(default_factory=dict)
-    """Why the last comparison of a flag has failed, by flag key."""
+    """Why the last comparison of a flag has failed, by flag key. A problem stays until a round ends without it."""
+    new_problems: dict[str, str] = field(default_factory=dict)
+    """The problems of the present round."""
     tried: set[str] = field(default_factory=set)
     """The experiments that the present round has computed, by the key of their files."""
 
@@ -83,7 +85,7 @@ class ComparisonsExport:
         with self._lock, sharing_reads(reads):
             survey = self._survey()
         if not tried:
-            lane.problems = {} if lane.speed == "slow" else dict(survey.unreadable)
+            lane.new_problems = {} if lane.speed == "slow" else dict(survey.unreadable)
         costs = {key: each.cost(survey.exported.get(key)) for key, each in survey.experiments.items()}
         untried = sorted(costs.keys() - tried - survey.current, key=lambda key: (costs[key], key))
         due = [key for key in untried if _is_due(key, survey, lane.speed, costs[key])]
@@ -100,12 +102,16 @@ class ComparisonsExport:
                         computed[key] = self._compute(lane, experiment, survey.state, Path(scratch))
                 except EvidenceError as error:
                     problem = f"{experiment.key} of {experiment.flag_key} keeps its earlier rows: {error}"
-                    lane.problems[experiment.flag_key] = problem
+                    lane.new_problems[experiment.flag_key] = problem
+                    lane.problems = lane.problems | lane.new_problems
             if computed or lane.speed != "slow":
                 with self._lock:
                     self._publish(survey, computed)
 
-        if not tried.issuperset(due):
+        if tried.issuperset(due):
+            lane.problems = dict(lane.new_problems)
+        else:
+            lane.problems = lane.problems | lane.new_problems
             lane.tried = tried
         return not lane.tried
 

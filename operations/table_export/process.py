@@ -83,6 +83,7 @@ class ExportProcess:
         self._erasures: dict[str, Instant] = {}
         """When each `LakeState.erasure` was last seen to be the newest."""
         self._recorded_at: Instant | None = None
+        self._recorded_problem = ""
         self._tidied_at = self._began
         self.complete_through: Instant | None = None
         self.polled_at = self._began
@@ -123,6 +124,10 @@ class ExportProcess:
     @property
     def problems(self) -> list[str]:
         return [problem for lane in self.lanes.values() for problem in self._problems_of(lane)]
+
+    @property
+    def _first_problem(self) -> str:
+        return next(iter(self.problems), "")
 
     @property
     def _poll_interval(self) -> Duration:
@@ -188,7 +193,8 @@ class ExportProcess:
     def _poll(self) -> None:
         """Wake all lanes after a deletion, enforce its deadline, and tell the lake that this export runs."""
         now = self.polled_at = self.clock.mono()
-        if self._recorded_at is None or now - self._recorded_at >= _RECORD_INTERVAL - POLL_INTERVAL // 2:
+        is_due = self._recorded_at is None or now - self._recorded_at >= _RECORD_INTERVAL - POLL_INTERVAL // 2
+        if is_due or self._first_problem != self._recorded_problem:
             self._recorded_at = now
             self._record()
 
@@ -211,12 +217,13 @@ class ExportProcess:
         return self.clock.mono() - self._erasures.get(erasure, self._began) > ERASURE_DEADLINE
 
     def _record(self, *, has_stopped: bool = False) -> None:
+        self._recorded_problem = self._first_problem
         self._export.record(
             every=self._every,
             complete_through=self.complete_through,
             has_stopped=has_stopped,
             delay=max(map(self.delay_of, self.lanes.values())),
-            problem=next(iter(self.problems), ""),
+            problem=self._recorded_problem,
         )
 
 

@@ -121,7 +121,12 @@ def test_forget_repeats_the_options_of_an_export_of_results(play, tmp_path):
     assert advice(play) == [f"run: {command}, with the same --flag and --calls as before"]
 
     export(play, "--to", tmp_path / "my results", "--flag", "route", "--calls", "none", command="results")
+    others = f"run: {command}, with the same --flag and --calls as before"
+    assert advice(play) == [f"run: {command} --flag route --calls none", others]
+    play.storage.delete("exports/old.txt")
     assert advice(play) == [f"run: {command} --flag route --calls none"]
+
+    play.storage.replace("exports/old.txt", bytes(tmp_path / "my results"))
     export(play, "--to", tmp_path / "my results", command="results")
     assert advice(play) == [f"run: {command}"]
 
@@ -198,8 +203,9 @@ def test_a_failing_comparison_is_reported_and_keeps_no_forgotten_unit_beyond_the
     forget(play, "ada_77")
     with process_of(exported, monkeypatch, fail) as process:
         until(lambda: process.problems and len(exported.files_with("ada_77")) == 2)
-        exported.clock.ahead += ERASURE_DEADLINE - 1
         until(lambda: "no memory" in read_exports(play.storage)[0].problem)
+        exported.clock.ahead += ERASURE_DEADLINE - 1
+        until(lambda: read_exports(play.storage)[0].seen_at == exported.clock.now())
         assert exported.ask("SELECT count(*) FROM units") == [(3,)]
 
         exported.clock.ahead += DAY

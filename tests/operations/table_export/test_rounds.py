@@ -448,6 +448,23 @@ def test_a_quick_comparison_follows_each_new_record(exported):
     assert [lanes.after_a_call(), lanes.after_a_call(), lanes.round()] == [["quick"], ["quick"], []]
 
 
+def test_a_failure_is_a_problem_during_its_retry_and_until_one_succeeds(exported):
+    known_problems = []
+
+    def compute(task):
+        known_problems.append(len(lane.problems))
+        if len(known_problems) < 3:
+            raise EvidenceError("no memory")
+        return task()
+
+    lane = ComparisonLane("quick", compute)
+    exported.play.call(exported.play.now, "cy_99", "control")
+    exported.play.work(close=False)
+    for _ in range(3):
+        assert exported.export.update_comparisons(lane)
+    assert (known_problems, lane.problems) == ([0, 1, 1], {})
+
+
 def test_a_slow_comparison_pauses_as_the_responders_do_but_not_after_a_deletion(exported):
     lanes = Lanes(exported, MAX_QUICK_COST + 1)
     assert [lanes.after_a_call(), lanes.after_a_call()] == [["quick"], []]
