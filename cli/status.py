@@ -183,6 +183,12 @@ def _describe_waits(status: PipelineStatus) -> str:
     return f"{subject} for partition {awaited}, which may have misplaced records"
 
 
+def _describe_unconfirmed_time(status: PipelineStatus) -> str:
+    if not status.unconfirmed_time:
+        return ""
+    return f"{duration(status.unconfirmed_time)} of a pause or a fast clock; retention and idle windows wait"
+
+
 def _describe_relay(status: PipelineStatus) -> str:
     lines = [f"{source.waiting:,} waiting in {safe_text(source.topic)}" for source in status.sources]
     lines += [f"paused: {safe_text(source.trouble)}" for source in status.sources if source.trouble][:1]
@@ -200,6 +206,8 @@ def _describe_exports(status: PipelineStatus) -> str:
         age = "age unknown" if through is None else f"events up to {duration(status.now - through)} ago"
         activity = "" if export.is_running(status.now) else ", no export runs"
         lines.append(f"{safe_text(export.place)}: {age}{activity}")
+        if export.problem:
+            lines.append(f"failed: {safe_text(export.problem)}")
     return "\n".join(lines)
 
 
@@ -243,6 +251,7 @@ def _progress_table(status: PipelineStatus) -> Table:
         "last checkpoint": "" if committed is None else f"{duration(status.now - committed)} ago",
         "windows closed": "" if closed is None else f"up to {format_time(closed)[:16].replace('T', ' ')} UTC",
         "next close": _describe_waits(status),
+        "unconfirmed time": _describe_unconfirmed_time(status),
         "flags guarded through": "nothing guards the flags" if status.is_batch else _describe_guards(status),
         "delays": _describe_links(status),
         "facts": f"{status.totals.get('facts', 0):,}",

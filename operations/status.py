@@ -195,6 +195,8 @@ class PipelineStatus:
     rejected_shares: Sequence[RejectedShare] = ()
     exports: Sequence[TablesExport] = ()
     """Each destination of `evidence export tables`, the most recently active first."""
+    unconfirmed_time: Duration = 0
+    """How far retention and idle windows lag behind the last worker's clock, if by more than a day."""
 
     @property
     def fine(self) -> bool:
@@ -252,6 +254,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
     exports = [export for export in read_exports(storage) if isinstance(export, TablesExport)]
     exports.sort(key=lambda export: -export.seen_at)
 
+    confirmed = read_confirmed_time(storage)
     totals = sum((Counter(manifest.totals) for manifest in manifests.values()), Counter[str]())
     return PipelineStatus(
         now=now,
@@ -266,7 +269,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
             *kafka.unreachable,
             *damage,
             *disk_blockers(settings.lake),
-            *future_blockers(manifests.values(), now, settings.max_future),
+            *future_blockers(manifests.values(), now, settings.watermark_lead),
             *blockers(worker_problems, kafka.required_topics, kafka.topics, flags.errors),
             *health_blockers(blocking_health, partitions),
             *transaction_blockers(kafka.held_partitions, kafka.topics),
@@ -285,12 +288,13 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
         overdue_facts=overdue,
         is_batch=is_batch,
         exports=exports,
+        unconfirmed_time=unconfirmed_time(confirmed),
         risks=[
-            *clock_risks(read_confirmed_time(storage)),
             *(() if is_overdue_problem else overdue_blockers),
             *export_risks(exports, now),
             *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
             *(_setting_blocker(problem) for problem in kafka.lossy_settings if problem.severity != "error"),
+            *clock_risks(confirmed, now),
         ],
     )
 
@@ -527,9 +531,9 @@ def disk_blockers(lake: str) -> Iterator[PipelineBlocker]:
         )
 
 
-def future_blockers(manifests: Iterable[Manifest], now: Instant, max_future: Duration) -> Iterator[PipelineBlocker]:
+def future_blockers(manifests: Iterable[Manifest], now: Instant, lead: Duration) -> Iterator[PipelineBlocker]:
     """Yield a blocker if a wrong clock has moved the watermark or a retention cutoff of partitions into the future."""
-    ahead = [manifest for manifest in manifests if needs_rewind(manifest, now, max_future)]
+    ahead = [manifest for manifest in manifests if needs_rewind(manifest, now, lead)]
     if not ahead:
         return
     cutoff = max(map(retention_cutoff, ahead))
@@ -544,14 +548,19 @@ def future_blockers(manifests: Iterable[Manifest], now: Instant, max_future: Dur
     )
 
 
-def clock_risks(confirmed: ConfirmedTime | None) -> Iterator[PipelineBlocker]:
-    """Yield a risk if nothing has confirmed the last worker's clock."""
-    if confirmed and confirmed.reading - confirmed.time > MAX_CLOCK_ERROR:
+def clock_risks(confirmed: ConfirmedTime | None, now: Instant) -> Iterator[PipelineBlocker]:
+    """Yield a risk if the last worker's clock contradicts this machine's."""
+    if confirmed and is_future(confirmed.reading, now):
         yield PipelineBlocker(
-            f"A worker's clock is {duration(confirmed.reading - confirmed.time)} beyond the time that events confirm, "
-            "so retention and idle windows wait.",
-            "check the workers' clocks; after a long pause, the next event confirms them",
+            f"The last worker's clock was {duration(confirmed.reading - now)} ahead of this machine's.",
+            "correct the wrong clock, and check that a worker runs",
         )
+
+
+def unconfirmed_time(confirmed: ConfirmedTime | None) -> Duration:
+    """Return how much of the last worker's clock is not confirmed. That is no fault: any long pause causes it."""
+    unconfirmed = confirmed.reading - confirmed.time if confirmed else 0
+    return unconfirmed if unconfirmed > MAX_CLOCK_ERROR else 0
 
 
 def export_risks(exports: Iterable[TablesExport], now: Instant) -> Iterator[PipelineBlocker]:

@@ -27,7 +27,7 @@ class ConfirmedTime(msgspec.Struct, frozen=True):
 
     time: Instant
     reading: Instant
-    """The time that its clock has shown, without the jumps since its start."""
+    """The time that its clock has shown, without the jumps ahead since its start."""
 
     def after_running(self, elapsed: Duration) -> Self:
         """Return the state after `elapsed` µs by the monotonic clock."""
@@ -42,6 +42,12 @@ class ConfirmedTime(msgspec.Struct, frozen=True):
         previous_reading = self.reading if self.time <= self.reading <= now else self.time
         pause = now - previous_reading
         return type(self)(min(previous_reading, self.time + pause) + min(pause, MAX_CLOCK_ERROR), now)
+
+    def after_correction(self, now: Instant) -> Self:
+        """Return the state if the clock was set back to `now`. It may be slow now, so `time` loses a day at most."""
+        step = max(self.reading - now, 0)
+        excess = max(self.time - now, 0)
+        return type(self)(self.time - min(excess, step, MAX_CLOCK_ERROR), self.reading - step)
 
     def after_event(self, event_time: Instant) -> Self:
         return type(self)(max(self.time, event_time), max(self.reading, event_time))

@@ -9,6 +9,7 @@ from pipeline.runtime.clock import Clock
 from sinks.committing.lineage import newest_manifests
 from sinks.confirmed_time import ConfirmedTime, read_confirmed_time, write_confirmed_time
 from sinks.storage import Storage
+from sinks.worker_reports import read_reports
 
 log = logging.getLogger(__name__)
 
@@ -19,20 +20,17 @@ class ConfirmedClock:
     """Continues the lake's confirmed time, and records it for retention and for the next worker."""
 
     def __init__(self, storage: Storage, clock: Clock) -> None:
-        """Read and record the time, before this worker commits anything. Raises the errors of the lake.
+        """Read and record the time, before this worker commits or reports anything. Raises the errors of the lake.
 
         In a new lake, nothing contradicts the clock.
         """
         self._storage = storage
         self._clock = clock
         now = clock.now()
-        previous = read_confirmed_time(storage)
-        if previous is None:
-            last_commit = max((manifest.committed_at for manifest in newest_manifests(storage)), default=now)
-            previous = ConfirmedTime(last_commit, last_commit)
+        previous = read_confirmed_time(storage) or _last_sign_of_life(storage, now)
 
         self._known = previous.after_pause(now), clock.mono()  # one attribute, since `record` runs in a thread
-        self._recorded_time = 0
+        self._recorded = ConfirmedTime(0, 0)
         self.record()
 
     def now(self) -> Instant:
@@ -46,14 +44,24 @@ class ConfirmedClock:
     def record(self) -> None:
         """Write the confirmed time to the lake, unless it has hardly moved. A failure stops no checkpoint."""
         current = self._current()
-        if current.time - self._recorded_time < _RECORD_INTERVAL:
+        change = max(current.time - self._recorded.time, self._recorded.reading - current.reading)
+        if change < _RECORD_INTERVAL:
             return
         try:
             write_confirmed_time(self._storage, current)
-            self._recorded_time = current.time
+            self._recorded = current
         except StorageUnavailable as error:
             log.warning("retention may be late: %s", error)
 
     def _current(self) -> ConfirmedTime:
         confirmed, mono = self._known
-        return confirmed.after_running(self._clock.mono() - mono)
+        elapsed = self._clock.mono() - mono
+        return confirmed.after_correction(self._clock.now() - elapsed).after_running(elapsed)
+
+
+def _last_sign_of_life(storage: Storage, now: Instant) -> ConfirmedTime:
+    """Return the time of the last commit or report of a worker up to 0.12.0. In idle topics, a worker only reports."""
+    times = [manifest.committed_at for manifest in newest_manifests(storage)]
+    times += [report.seen_at for report in read_reports(storage)]
+    last = min(max(times, default=now), now)
+    return ConfirmedTime(last, last)

@@ -18,6 +18,7 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.fetch import PartitionFetch
 from pipeline.schedule.triggers import BufferLimits
 from pipeline.telemetry.metrics import WorkerMetrics
+from sinks.maintenance.rewinding import is_future
 
 WAIT_S: Final = 0.2
 """How often to check whether checkpoints have freed memory."""
@@ -132,14 +133,18 @@ class FetchIntake:
         return f"an open transaction holds back {count_of(sum(held.values()), 'record')} of {', '.join(held)}"
 
     def _mark_end_of_input(self) -> None:
-        """Mark all topics as fully read, and advance the partitions' watermarks to the latest of all watermarks."""
+        """Mark all topics as fully read, and advance the partitions' watermarks to the latest of all watermarks.
+
+        A watermark that a wrong clock has put in the future is left out, or it would undo another partition's rewind.
+        """
         partitions = self.partitions.owned.values()
         mono = self.clock.mono()
         for owned in partitions:
             owned.partition.mark_end(self._end_offsets(owned), mono)
 
+        now, lead = self.clock.now(), self.partitions.settings.watermark_lead
         watermarks = (owned.partition.advance(mono) for owned in partitions)
-        latest = max((time for time in watermarks if time is not None), default=None)
+        latest = max((time for time in watermarks if time is not None and not is_future(time, now, lead)), default=None)
         if latest is not None:
             for owned in partitions:
                 if not self._held_topics(owned):

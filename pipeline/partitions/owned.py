@@ -184,14 +184,13 @@ class OwnedPartitions:
     clock: Clock
     new_id: Callable[[], str]
     """Returns a new writer ID, like `CheckpointWriter.new_id`."""
+    confirmed_clock: ConfirmedClock
     owned: dict[int, OwnedPartition] = field(default_factory=dict)
     """The owned partitions, by partition number."""
     has_assignment: bool = False
     """Whether Kafka has sent an assignment yet, even an empty one."""
     taking_over_since: Instant | None = None
     """When the current takeover began, by the monotonic clock; None if no takeover is running."""
-    confirmed_clock: ConfirmedClock = field(init=False)
-    """Exists from the first takeover on."""
     _relay_progress: RelayProgress | None = None
     _generation: int | None = None
     _tombstones: TombstoneStore | None = None
@@ -250,8 +249,6 @@ class OwnedPartitions:
                     "make sure that all workers of the group run this software"
                 )
             await self.refresh_tombstones()
-            if not self.has_assignment:
-                self.confirmed_clock = await asyncio.to_thread(ConfirmedClock, self.storage, self.clock)
             missing = sorted(numbers)
             while missing:
                 recoveries = [self._resume_partition(number, states) for number in missing]
@@ -397,7 +394,7 @@ class OwnedPartitions:
         mono = self.clock.mono()
         now = self.clock.now()
         reader.relay_limit.follow(self._relay_progress)
-        reader.resume_idle(manifest, now, mono, self._idle_limit(manifest))
+        reader.resume_idle(manifest, now, mono, self.idle_limit(manifest))
 
         is_upgrading = any(map(lacks_columns, manifest.files))
         self.owned[number] = OwnedPartition(
@@ -410,14 +407,14 @@ class OwnedPartitions:
         )
         log.info("partition %d: continuing from checkpoint %d", number, manifest.seq)
 
-    def _idle_limit(self, manifest: Manifest) -> Instant:
+    def idle_limit(self, manifest: Manifest) -> Instant:
         """Return how far idle time may move a watermark, so that a fast clock makes no future event late.
 
-        That is one fact window and the allowed lateness beyond the time that has certainly come, but at most a day.
+        Windows close up to one fact window, but at most a day, beyond the time that has certainly come.
         """
         window = min((horizon.longest_window for horizon in manifest.horizons.values()), default=0)
         certain = self.confirmed_clock.now() - MAX_CLOCK_ERROR
-        return certain + min(window + self.settings.allowed_lateness, MAX_CLOCK_ERROR)
+        return certain + min(window, MAX_CLOCK_ERROR) + self.settings.allowed_lateness
 
     def _any_manifest(self) -> Manifest | None:
         return next(filter(None, (lineage.newest() for lineage in lineages(self.storage))), None)

@@ -282,6 +282,11 @@ class Settings(BaseModel):
         return self.exposures_topic, self.outcomes_topic, self.guardrails_topic
 
     @property
+    def watermark_lead(self) -> Duration:
+        """How far a watermark may lead a worker's clock: by an early event, or to close a window that has ended."""
+        return max(self.max_future, self.allowed_lateness)
+
+    @property
     def encrypted(self) -> bool:
         """Whether connections to the brokers are TLS."""
         return self.kafka_security_protocol in {"SSL", "SASL_SSL"}

@@ -255,7 +255,7 @@ class CheckpointScheduler:
         self.partitions.confirmed_clock.observe(newest)
 
         now = self.clock.now()
-        if abs(now - newest) > MAX_CLOCK_ERROR or not needs_rewind(owned.base, now, self.settings.max_future):
+        if abs(now - newest) > MAX_CLOCK_ERROR or not needs_rewind(owned.base, now, self.settings.watermark_lead):
             return
         storage = self.partitions.storage
         rewriter = PartitionRewriter(storage, "rewind", self.clock.now, self.partitions.new_id, lambda _: None)

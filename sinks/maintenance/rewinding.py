@@ -19,9 +19,9 @@ from sinks.maintenance.rewriting import NewFiles, PartitionRewriter
 from sinks.storage import Storage
 
 
-def is_future(time: Instant | None, now: Instant, max_future: Duration = 0) -> bool:
-    """Return whether a stored time is so far ahead that some clock was wrong. Events may be `max_future` ahead."""
-    return time is not None and time > now + max_future + MAX_CLOCK_ERROR
+def is_future(time: Instant | None, now: Instant, lead: Duration = 0) -> bool:
+    """Return whether a stored time is so far ahead that some clock was wrong. It may be `lead` ahead anyway."""
+    return time is not None and time > now + lead + MAX_CLOCK_ERROR
 
 
 def retention_cutoff(manifest: Manifest) -> Instant:
@@ -30,8 +30,8 @@ def retention_cutoff(manifest: Manifest) -> Instant:
     return max([manifest.expired_before, *cutoffs])
 
 
-def needs_rewind(manifest: Manifest, now: Instant, max_future: Duration) -> bool:
-    return is_future(manifest.watermark, now, max_future) or is_future(retention_cutoff(manifest), now)
+def needs_rewind(manifest: Manifest, now: Instant, watermark_lead: Duration) -> bool:
+    return is_future(manifest.watermark, now, watermark_lead) or is_future(retention_cutoff(manifest), now)
 
 
 def rewind(

@@ -27,6 +27,7 @@ from operations.status import (
     health_blockers,
     partition_states,
     read_status,
+    unconfirmed_time,
 )
 from pipeline.read.continuity import check_continuity
 from pipeline.runtime.settings import Settings
@@ -376,10 +377,15 @@ def test_times_in_the_future_are_a_problem(manifest: Manifest) -> None:
     assert problems(expired_before=NOON + 72 * HOUR)[0].startswith("The retention cutoff of 1 partition is 3 days in")
 
 
-def test_an_unconfirmed_clock_is_a_risk() -> None:
-    assert [*clock_risks(None), *clock_risks(ConfirmedTime(NOON, NOON + 24 * HOUR))] == []
-    [risk] = clock_risks(ConfirmedTime(NOON, NOON + 72 * HOUR))
-    assert risk.text.startswith("A worker's clock is 3 days beyond the time that events confirm")
+def test_an_unconfirmed_clock_is_shown_and_is_a_risk_only_if_this_machine_contradicts_it(manifest) -> None:
+    assert unconfirmed_time(None) == unconfirmed_time(ConfirmedTime(NOON, NOON + 24 * HOUR)) == 0
+    confirmed = ConfirmedTime(NOON, NOON + 72 * HOUR)
+    lines = shown(status(state(manifest), unconfirmed_time=unconfirmed_time(confirmed)))
+    assert any("3 days of a pause or a fast clock" in line for line in lines)
+
+    assert [*clock_risks(None, NOON), *clock_risks(confirmed, NOON + 48 * HOUR)] == []
+    [risk] = clock_risks(confirmed, NOON)
+    assert risk.text == "The last worker's clock was 3 days ahead of this machine's."
 
 
 @pytest.mark.parametrize(
@@ -400,5 +406,6 @@ def test_an_export_has_a_line_and_warns_only_if_it_should_be_current(manifest, c
     lines = [" ".join(line.split()) for line in shown(found)]
 
     assert f"tables /bi: events up to 2 minutes ago{activity}" in lines
+    assert (f"failed: {export.problem}" in lines) == bool(export.problem)
     assert [line for line in lines if line.startswith("!")] == ([f"! The export to /bi {warning}"] if warning else [])
     assert found.fine

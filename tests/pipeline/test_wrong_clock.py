@@ -7,11 +7,15 @@ import pytest
 
 from contracts.durations import DAY, HOUR
 from pipeline.partitions.confirmed_clock import ConfirmedClock
+from pipeline.partitions.owned import OwnedPartitions
+from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import open_lake
-from sinks.confirmed_time import ConfirmedTime
+from sinks.committing.manifest import Horizon
+from sinks.confirmed_time import ConfirmedTime, read_confirmed_time, write_confirmed_time
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
 from sinks.maintenance.rewinding import needs_rewind, rewind
 from sinks.maintenance.rewriting import PartitionRewriter
+from sinks.worker_reports import write_report
 from tests.support.lake.auditing import audited
 from tests.support.lake.memory_storage import MemoryStorage
 from tests.support.pipeline.lab import NOON, Lab, exposure, outcome
@@ -62,6 +66,52 @@ def test_a_running_worker_follows_the_monotonic_clock_until_an_event_confirms_a_
     assert confirmed.now() == clock.now()
 
 
+@pytest.mark.parametrize(
+    ("at_start", "later", "time", "reading"),
+    [
+        pytest.param(365, 0, 30, 30, id="a fast clock is corrected"),
+        pytest.param(365, 365, 61, 395, id="it stays fast"),
+        pytest.param(372, 7, 37, 37, id="it is corrected after a pause"),
+        pytest.param(0, -365, 29, -335, id="a right clock becomes slow"),
+    ],
+)
+def test_a_running_worker_follows_a_clock_that_is_set_back(at_start, later, time, reading):
+    storage, clock = MemoryStorage(), SetClock(NOON + at_start * DAY)
+    write_confirmed_time(storage, ConfirmedTime(NOON, NOON))
+    confirmed = ConfirmedClock(storage, clock)
+    clock.wall = NOON + later * DAY
+    confirmed.record()
+    assert read_confirmed_time(storage).reading == clock.now()
+
+    for day in range(31):
+        clock.elapsed = day * DAY
+        confirmed.observe(NOON - 2 * YEAR)
+        confirmed.record()
+    assert read_confirmed_time(storage) == ConfirmedTime(NOON + time * DAY, NOON + reading * DAY)
+
+
+@pytest.mark.parametrize(("reported", "now", "confirmed"), [(60, 60, 60), (60, 425, 61), (425, 60, 60)])
+def test_the_reports_of_an_earlier_version_confirm_its_idle_days(reported, now, confirmed):
+    lab, _ = lab_with_a_fact()
+    write_report(lab.storage, worker_report(NOON + reported * DAY))
+    ConfirmedClock(lab.storage, SetClock(NOON + now * DAY))
+    assert read_confirmed_time(lab.storage).time == NOON + confirmed * DAY
+
+
+@pytest.mark.parametrize("pause", [7 * DAY, YEAR])
+@pytest.mark.parametrize(("window", "closed"), [(HOUR, HOUR), (DAY, DAY), (3 * DAY, DAY)])
+def test_a_pause_closes_the_last_runs_windows_of_up_to_a_day(window, closed, pause):
+    lab, writer = lab_with_a_fact()
+    write_confirmed_time(lab.storage, ConfirmedTime(NOON, NOON))
+    settings = Settings()
+    partitions = OwnedPartitions(settings, *[None] * 8, ConfirmedClock(lab.storage, SetClock(NOON + pause)))
+    manifest = writer.base.model_copy(update={"horizons": {"route": Horizon(longest_window=window)}})
+
+    limit = partitions.idle_limit(manifest)
+    assert limit - settings.allowed_lateness == NOON + closed
+    assert not needs_rewind(manifest.model_copy(update={"watermark": limit}), NOON, settings.watermark_lead)
+
+
 def lab_with_a_fact():
     lab = Lab()
     lab.publish("exposures", exposure("earlier", 0))
@@ -101,11 +151,11 @@ def test_idle_time_moves_the_watermark_only_to_its_limit():
 
 
 def take_back(lab, writer):
-    assert needs_rewind(writer.base, lab.now, max_future=0)
+    assert needs_rewind(writer.base, lab.now, watermark_lead=0)
     rewriter = PartitionRewriter(lab.storage, "rewind", lab.clock, lab.new_id, lambda _: None)
     writer.base = rewind(lab.storage, rewriter, writer.base, lab.now, lab.lateness)
     writer.partition.follow_rewind(writer.base)
-    assert not needs_rewind(writer.base, lab.now, max_future=0)
+    assert not needs_rewind(writer.base, lab.now, watermark_lead=0)
 
 
 def test_a_cutoff_in_the_future_discards_no_new_event():

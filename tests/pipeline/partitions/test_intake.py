@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from contracts.durations import HOUR
+from contracts.durations import DAY, HOUR
 from contracts.flags import ContractBook
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions.intake import DECODE_WAIT, FetchIntake
@@ -26,7 +26,7 @@ def intake_of(lab: Lab) -> tuple[FetchIntake, OwnedPartition]:
     fetches = {topic: TopicFetches(end=0, fetched_at=0) for topic in TOPICS}
     owned = OwnedPartition(writer.partition, writer.base, fetches, closed_at=0, chores_at=0)
     unused: Any = None  # by reading: what takes partitions over
-    partitions = OwnedPartitions(Settings(), *(unused,) * 8, owned={0: owned}, has_assignment=True)
+    partitions = OwnedPartitions(Settings(), *(unused,) * 9, owned={0: owned}, has_assignment=True)
     return FetchIntake(
         partitions, BufferLimits(99, 9999), asyncio.Lock(), WorkerMetrics(tuple(TOPICS), worker), Clock()
     ), owned
@@ -120,3 +120,20 @@ async def test_an_idle_partition_catches_up_with_the_others_at_the_end_of_input(
     assert await intake.is_at_end(lambda: None, lambda *_: None)
     mono = intake.clock.mono()
     assert quiet.partition.advance(mono) == busy.partition.advance(mono) > NOON + 12 * HOUR
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("ahead", "is_copied"), [(DAY + HOUR, True), (DAY + HOUR + 1, False), (365 * DAY, False)])
+async def test_no_partition_catches_up_with_a_watermark_in_the_future(ahead: int, *, is_copied: bool) -> None:
+    intake, fast = intake_of(Lab())
+    _, rewound = intake_of(Lab())
+    intake.partitions.owned[1] = rewound
+    intake.clock.now = lambda: NOON
+    fast.partition.catch_up(NOON + ahead)
+    rewound.partition.catch_up(NOON - DAY)
+    for number in (0, 1):
+        for topic in TOPICS:
+            await intake.read_fetch(topic, number, fetch(topic))
+
+    assert await intake.is_at_end(lambda: None, lambda *_: None)
+    assert rewound.partition.advance(intake.clock.mono()) == (NOON + ahead if is_copied else NOON - DAY)

@@ -12,6 +12,7 @@ from contracts.flags import ContractBook
 from contracts.records import TopicOffsets
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.partitions import owned as owned_partitions
+from pipeline.partitions.confirmed_clock import ConfirmedClock
 from pipeline.partitions.owned import OwnedPartitions
 from pipeline.partitions.reader import PartitionOptions
 from pipeline.runtime.clock import Clock
@@ -36,6 +37,7 @@ def partitions_in(storage: MemoryStorage) -> OwnedPartitions:
         unused,
         Clock(),
         lambda: "1",
+        ConfirmedClock(MemoryStorage(), Clock()),
     )
 
 
