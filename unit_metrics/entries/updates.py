@@ -58,10 +58,14 @@ def select_updates(
         min_age = column.metric.min_event_age
         length = np.clip(grows_until - entered_at, *column.metric.window)
         is_only_own = _is_between(age, min_age, length) & ~_is_between(original_age, min_age, length)
-        rows = np.flatnonzero(is_only_own)
+        in_window = np.flatnonzero(is_only_own)
+
+        sort_keys = [key[in_window] for key in precedence]
+        first_of_each_event = first_rows(event[in_window], len(event), *sort_keys)
+        highest_versions = in_window[first_of_each_event]
 
         is_read = np.zeros(len(redated), bool)
-        is_read[rows[first_rows(event[rows], len(event), *(key[rows] for key in precedence))]] = True
+        is_read[highest_versions] = True
         columns[column.name] = pc.if_else(is_read, redated[column.name], None)
         is_update |= is_set(columns[column.name].is_valid())
 
