@@ -143,6 +143,30 @@ def test_only_the_events_of_the_test_show_whether_a_service_sent_answers(tmp_pat
     assert "calm begins" not in said(result)
 
 
+def test_a_field_begins_with_its_deploy_and_not_with_a_stray_answer(tmp_path):
+    added = {
+        "tried": happened(trial={"not": True}),
+        "real": happened(synthetic={"not": True}),
+        "served": happened(code={"not": 429}),
+    }
+    play = Play(tmp_path)
+    for number in range(400):
+        day, unit, variation = number / 100, f"u{number}", ("control", "candidate")[number % 2]
+        if day == 3:
+            play.edit(metrics={"solved": SOLVED} | added, guardrailMetrics=[])
+        fields = {"trial": number % 4 == 1} if day >= 2 or number == 2 else {}
+        if number % 100 == 1:
+            fields |= {"synthetic": True, "code": 429}
+        if number >= 395:
+            fields |= {"synthetic": False, "code": 503}
+        play.call(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, variation, event="closed", **fields)
+
+    result = play.read()
+    assert row(result, "tried").value == pytest.approx(0.5, abs=0.02)
+    assert said(result).count("begins with the units") == 1
+
+
 def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_path):
     play = Play(tmp_path, attributes=["plan"])
     serve(play, 0, attributes={"reopened": "true"})

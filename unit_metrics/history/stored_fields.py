@@ -10,15 +10,16 @@ boolean or for `null`: an earlier `"error": 429` was stored, but "timeout" was n
 open or unjoined events, which still have the attributes that `experiment.attributes` does not list.
 
 `escalated: {not: true}` takes an absent field for a no. That is right for a mark that only some events have. But if the
-service has begun to send an *answer*, a value that meets the condition such as `false`, the earlier events are unknown.
+service has begun to send the field, with *answers* that meet the condition such as `false`, earlier events are unknown.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from contracts.durations import Instant
+import numpy as np
+
+from contracts.durations import MINUTE, Instant
 from contracts.flags import Contract, Metric
 from contracts.metrics.added_fields import AddedField, find_added_fields
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, is_negligible
@@ -43,16 +44,16 @@ _FORMS: Final = """
         WHEN is_number THEN 'number'
         WHEN is_text THEN 'text'
         ELSE 'absent'
-    END, min(time) FILTER (is_answer)
+    END, bool_or(is_answer)
     FROM forms
     GROUP BY ALL
 """
 
-_ANSWERS: Final = """
-    SELECT time < $split, count(*), count_if(is_answer), max(time)
+_MINUTES: Final = """
+    SELECT max(time), count(*), count(*) FILTER (is_number), count(*) FILTER (is_answer)
     FROM forms
     WHERE time >= $since
-    GROUP BY ALL
+    GROUP BY time // $minute
 """
 
 
@@ -117,28 +118,33 @@ def _check_field(
     needs_texts = "text" in forms and (condition.has_null or "number" not in forms)
     is_stored = "attribute" in forms or (is_number and not needs_texts)
 
-    first_answer = min((time for _, time in rows if time is not None), default=None)
-    if field.is_absence_known and first_answer:
+    if field.is_absence_known and any(has_answers for _, has_answers in rows):
         since = min(span.since for span in used.values())
-        for split in first_answer, until:  # a trial of the service may have sent a few answers long before the edit
-            if unsent_until := _find_unsent_until(reader, events, since, split):
-                return UnstoredField(max(until, unsent_until), name)
+        if unsent_until := _find_unsent_until(reader, events, since):
+            return UnstoredField(max(until, unsent_until), name)
     return None if is_stored else UnstoredField(until, name)
 
 
-def _find_unsent_until(reader: SnapshotReader, events: str, since: Instant, split: Instant) -> Instant | None:
-    """Return the end of the events from `since` to `split`; None unless they lack the answers that later events have.
+def _find_unsent_until(reader: SnapshotReader, events: str, since: Instant) -> Instant | None:
+    """Return when the service began to send a field with answers; None if it did not begin after `since`.
 
-    For example, half of the later events have `escalated: false`. So 100 earlier events should have had 50.
+    It began at a time if the later events have many answers, and the earlier events lack the field in any form. For
+    example, half of the later events have `escalated: false`, so 100 earlier events should have had 50. A few events
+    of a trial are negligible. Of all such times, the result is the one up to which the field is most overdue.
     """
-    rows = reader.query(events + _ANSWERS, {"since": since, "split": split})
-    counts, answers = Counter[bool](), Counter[bool]()  # by whether the events are earlier
-    for is_earlier, count, answer_count, _ in rows:
-        counts[is_earlier] += count
-        answers[is_earlier] += answer_count or 0
-
-    expected = counts[True] * answers[False] / max(counts[False], 1)
-    if expected < MIN_EXPECTED_HITS or not is_negligible(answers[True], expected):
+    minutes = np.array(sorted(reader.query(events + _MINUTES, {"since": since, "minute": MINUTE})), np.int64)
+    if not len(minutes):
         return None
-    last_time: Instant = max(time for is_earlier, *_, time in rows if is_earlier)
-    return last_time + 1
+    last_times, counts = minutes[:, 0], minutes[:, 1:]
+    earlier_events, earlier_fields, _ = earlier = counts.cumsum(axis=0).T
+    later_events, later_fields, later_answers = earlier[:, -1:] - earlier
+
+    earlier_per_later = earlier_events / np.maximum(later_events, 1)
+    has_many_answers = np.minimum(later_answers, later_answers * earlier_per_later) >= MIN_EXPECTED_HITS
+    is_start = has_many_answers & is_negligible(earlier_fields, later_fields * earlier_per_later)
+    if not is_start.any():
+        return None
+
+    field_share = earlier_fields[-1] / earlier_events[-1]
+    overdue_fields = earlier_events * field_share - earlier_fields
+    return int(last_times[is_start][overdue_fields[is_start].argmax()]) + 1
