@@ -111,6 +111,9 @@ class RecordNames(NamedTuple):
     variation: str | None = None
     unit: str | None = None
     event_time: Instant | None = None
+    event: str | None = None
+    event_id: str | None = None
+    event_version: float | None = None
 
 
 @dataclass(slots=True)

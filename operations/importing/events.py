@@ -16,6 +16,7 @@ from pydantic import ValidationError
 
 from contracts.events import MODELS, Event, Exposure, Outcome
 from contracts.flags import ContractBook
+from contracts.records import Record
 from contracts.times import MIN_TIME, to_datetime
 from contracts.wire.columns import Kind
 from contracts.wire.forms import FIELDS_KEPT_AS_VALUES, standardize
@@ -26,6 +27,7 @@ from operations.importing.starter import FieldProfile, FlagProfile
 from operations.source_files.conversions import as_text
 from operations.source_files.mapping import SourceMapping, mark_unreadable
 from operations.source_files.record_paths import Fields
+from pipeline.decode.validator import extract_names
 from unit_metrics.files.delimited import BadRow
 from unit_metrics.files.json_rows import is_json, read_objects
 from unit_metrics.files.listing import DataFile
@@ -108,16 +110,20 @@ class EventReader:
                 if fields["timestamp"].timestamp() == 0:
                     del fields["timestamp"]
                 value = msgspec.json.encode(fields)
-                yield self._accept(file, line, kind, msgspec.json.decode(value), value)
+                yield self._accept(file, line, kind, msgspec.json.decode(value), value, is_mapped=True)
 
-    def _accept(self, file: str, line: int, kind: Kind, fields: Mapping[str, Any], value: bytes) -> SpooledEvent | None:
+    def _accept(  # noqa: PLR0913 - the row's place and content
+        self, file: str, line: int, kind: Kind, fields: Mapping[str, Any], value: bytes, *, is_mapped: bool = False
+    ) -> SpooledEvent | None:
         """Validate an event, add it to its flag's profile, and return it for the spool; None if it is skipped."""
         try:
             event = _validate(kind, fields)
         except ValueError as error:
             texts = {name: as_text(text) for name, text in standardize(kind, fields)[0].items()}
             flag = texts.get("flagKey") or self._flag_of.get(texts.get("experimentKey") or "")
-            self._skip(SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation")), flag)
+            skipped = SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation"))
+            # The ID of a mapped record may come from its file's content, which a correction changes.
+            self._skip(skipped if is_mapped else _with_identity(skipped, value), flag)
             return None
 
         self._add_to_profile(event)
@@ -139,6 +145,14 @@ class EventReader:
                 if not name.startswith(MARKER_PREFIX) and canonical_field("outcome", name) not in FIELDS_KEPT_AS_VALUES:
                     field_profile = profile.fields.setdefault((event.event, name), FieldProfile())
                     field_profile.is_binary &= number in {0, 1}
+
+
+def _with_identity(skipped: SkippedRow, value: bytes) -> SkippedRow:
+    """Add an event's unit and ID, if it has an ID. With the unit alone, any other event would clear the row."""
+    names = extract_names(Record(0, 0, 0, None, value))
+    if names.event_id is None:
+        return skipped
+    return skipped._replace(unit_id=names.unit, event_id=names.event_id, event_version=names.event_version)
 
 
 def _validate(kind: Kind, fields: Mapping[str, Any]) -> Event:

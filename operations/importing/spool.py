@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 from contracts.durations import Duration, Instant
 from contracts.times import MAX_TIME, MIN_TIME, format_time
 from contracts.wire.columns import KINDS, Kind
+from contracts.wire.markers import VERSION_MARKER
 from sinks.query_streams import stream_batches
 from unit_metrics.files.delimited import BadRow
 
@@ -60,15 +61,23 @@ class SkippedRow(NamedTuple):
     variation: str | None = None
     unit_id: str | None = None
     time: Instant | None = None
+    event_id: str | None = None
+    event_version: float | None = None
 
     def placeholder(self, flag_key: str) -> SpooledEvent:
-        """Return an invalid record for this row. Workers refuse it, so the readout counts the row as missing data."""
+        """Return an invalid record for this row. Workers refuse it, since it has no event name.
+
+        The readout then counts the row as missing data.
+        """
         file, line, _ = self.row
         # A row without a unit gets an ID from its file and line, which is the same in every import.
         unit_id = self.unit_id or f"skipped-row-{zlib.crc32(Path(file).name.encode(errors='replace')):08x}-{line}"
         time = self.time if self.time and MIN_TIME <= self.time <= MAX_TIME else None
         timestamp = format_time(time, "microseconds") if time else None
+        fields: dict[str, object]
         fields = {"flagKey": flag_key, "variation": self.variation, "unitId": unit_id, "timestamp": timestamp}
+        if self.event_id:
+            fields |= {"eventId": self.event_id, VERSION_MARKER: self.event_version}
         return SpooledEvent(file, line, self.kind, flag_key, None, unit_id, time, None, msgspec.json.encode(fields))
 
 

@@ -5,7 +5,7 @@ from contracts.durations import Instant
 from contracts.records import Record
 from contracts.wire.columns import Kind
 from pipeline.decode.shapes import MAX_SHAPES, read_shape
-from pipeline.decode.validator import RecordValidator, ValidRecord, extract_names
+from pipeline.decode.validator import RecordValidator, ValidRecord, extract_names, stated_version
 
 
 class CachingValidator:
@@ -28,7 +28,12 @@ class CachingValidator:
             if first_refusal.reason == "future_timestamp":  # the only fault that depends on the exact time
                 fault = validator.check_clock(record, shaped.time or 0, now_us)
             if fault:
-                names = RecordNames(names.flag, names.variation, shaped.unit, shaped.stated_time)
+                names = names._replace(
+                    unit=shaped.unit,
+                    event_time=shaped.stated_time,
+                    event_id=shaped.event_id,
+                    event_version=stated_version(shaped.fields),
+                )
                 return RecordRefusal(fault.reason, fault.stage, fault.message, fault.details, record, names)
 
         verdict = validator.validate(kind, record, now_us)

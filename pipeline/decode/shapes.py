@@ -19,11 +19,11 @@ from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.times import MAX_TIME, MIN_TIME, parse_time
 from contracts.wire.columns import Kind
-from contracts.wire.forms import FIELD_READERS, Json, as_text, is_number, is_other_kind
+from contracts.wire.forms import FIELD_READERS, Json, as_text, is_number, is_other_kind, standardize
 from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.wire.spellings import canonical_field
 from pipeline.decode.envelopes import EnvelopeContent, InvalidRecord, open_envelope
-from pipeline.decode.validator import implied_time
+from pipeline.decode.validator import choose_event_id, implied_time
 
 MAX_SHAPES: Final = 1_000
 """How many shapes a cache may keep."""
@@ -50,6 +50,7 @@ class ShapedRecord(NamedTuple):
     """The time in the field `timestamp`, if it is valid."""
     time: Instant | None
     """The event time; None if it cannot be read."""
+    event_id: str | None
 
 
 class _FieldNames(NamedTuple):
@@ -100,7 +101,10 @@ def read_shape(kind: Kind, record: Record, book: ContractBook) -> ShapedRecord |
 
     if not isinstance(unit, str):
         unit = (record.key or b"").decode(errors="replace")
-    return ShapedRecord(shape, fields, unit[:MAX_UNIT_ID_LENGTH] or None, stated_time, time)
+    if is_number(varying.get("eventId")):  # its meaning depends on its value and on the field's spelling
+        event_id = standardize(kind, fields)[0].get("eventId")
+    event_id = choose_event_id(event_id, envelope)
+    return ShapedRecord(shape, fields, unit[:MAX_UNIT_ID_LENGTH] or None, stated_time, time, event_id)
 
 
 @lru_cache(maxsize=MAX_SHAPES)

@@ -3,12 +3,13 @@
 This module defines what a valid record is. `BatchDecoder` reads whole batches and is ten times as fast, but passes
 every record that it cannot accept to this module. So the result for a record never depends on the rest of its batch.
 
-It also extracts the flag, variation and unit of a refused record, by which dead letters are counted and searched.
+It also extracts the names and IDs of a refused record, by which dead letters are counted and searched.
 """
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from math import isfinite
 from typing import Any, Final, NamedTuple
 
 from pydantic import ValidationError
@@ -21,8 +22,10 @@ from contracts.flags import Contract, ContractBook, variations_serving
 from contracts.records import Headers, Record, TruncatedValue
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
 from contracts.wire.columns import KINDS, Kind
-from contracts.wire.forms import OddField, read_event, standardize
-from contracts.wire.limits import MAX_UNIT_ID_LENGTH
+from contracts.wire.forms import OddField, as_number, read_event, standardize
+from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
+from contracts.wire.markers import VERSION_MARKER
+from contracts.wire.numeric_ids import is_guessed_id
 from contracts.wire.surrogates import replace_half_pairs
 from pipeline.decode.envelopes import NO_FLAGS, EnvelopeContent, InvalidRecord, invalid_field, open_envelope
 
@@ -161,11 +164,12 @@ def _parse_time_or_zero(text: str) -> Instant:
 
 
 def extract_names(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
-    """Extract the flag, variation, unit and time from a record that may be invalid. Raises nothing.
+    """Extract the identifying fields from a record that may be invalid. Raises nothing.
 
     If the value has no readable unit ID, the record's key is used. An experiment in `book` stands for its flag.
     """
-    body = extract_fields(record, book)
+    sent, envelope = _open_leniently(record, book)
+    body, _ = standardize("exposure", sent)
     flag = body.get("flagKey")
     experiment = body.get("experimentKey")
     contract = book.experiments.get(experiment) if isinstance(experiment, str) else None
@@ -177,23 +181,47 @@ def extract_names(record: Record, book: ContractBook = NO_FLAGS) -> RecordNames:
         variation=_truncate_name(variation),
         unit=unit[:MAX_UNIT_ID_LENGTH] or None,
         event_time=_stated_time(body.get("timestamp")),
+        event=_valid_name(body.get("event")),
+        event_id=choose_event_id(body.get("eventId"), envelope),
+        event_version=stated_version(sent),
     )
+
+
+def choose_event_id(own_id: object, envelope: EnvelopeContent | None) -> str | None:
+    """Return the ID that a record would have if it were valid, given its standardized `eventId`."""
+    event_id = _valid_name(own_id)
+    if envelope and envelope.event_id and (event_id is None or is_guessed_id(event_id)):
+        return envelope.event_id
+    return event_id
+
+
+def stated_version(sent: Mapping[str, Any]) -> float | None:
+    """Return the `evidence.version` among the fields of a record; None unless it is a number."""
+    version = as_number(sent.get(VERSION_MARKER))
+    return float(version) if isinstance(version, float | bool) and isfinite(version) else None
 
 
 def extract_fields(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str, Any]:
     """Return the fields of a record that may be invalid, spelt and typed as workers read them. Raises nothing."""
+    sent, _ = _open_leniently(record, book)
+    fields, _ = standardize("exposure", sent)  # exposures have all the identifying fields
+    return fields
+
+
+def _open_leniently(record: Record, book: ContractBook) -> tuple[Mapping[str, Any], EnvelopeContent | None]:
+    """Return the fields of a record's event as they were sent, and the content of its envelope."""
     value = record.value
     if value is None or len(value) > _MAX_PARSED_BYTES:
-        return {}
+        return {}, None
     body = _parse_object(value)
     # The record may be an envelope. Its topic is unknown here, so try each kind of event.
-    for kind in KINDS if body.keys().isdisjoint(_IDENTIFYING_FIELDS) else ():
+    for kind in KINDS:
         with suppress(InvalidRecord):
-            if envelope := open_envelope(kind, value, record.headers, book):
+            envelope = open_envelope(kind, value, record.headers, book)
+            if envelope and body.keys().isdisjoint(_IDENTIFYING_FIELDS):
                 body = _parse_object(envelope.text)
-            break
-    fields, _ = standardize("exposure", body)  # exposures have all the identifying fields
-    return fields
+            return body, envelope
+    return body, None
 
 
 def _stated_time(timestamp: object) -> Instant | None:
@@ -216,3 +244,8 @@ def _parse_object(text: bytes) -> Mapping[str, Any]:
 
 def _truncate_name(value: object) -> str | None:
     return value[:_MAX_NAME_LENGTH] if isinstance(value, str) else None
+
+
+def _valid_name(value: object) -> str | None:
+    """Return a text that a valid event could have as its name or ID. A truncated text would match no event."""
+    return value if isinstance(value, str) and 0 < len(value) <= MAX_NAME_LENGTH else None

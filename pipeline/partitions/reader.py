@@ -373,9 +373,9 @@ class PartitionReader:
             self._note_suppressed("forget", topic, [record.offset])
             return
         # The unit was forgotten, and a record without an event time may be a copy of an old record. So do not store its
-        # unit ID.
+        # unit ID, or the texts that may contain it.
         if cutoff != NOT_FORGOTTEN and names.event_time is None:
-            names = names._replace(unit=None)
+            names = names._replace(unit=None, event=None, event_id=None)
 
         field_name = wrong_field(refusal.details)
         refused = RefusedRecord(refusal.reason, refusal.stage, topic, record.offset, time, *names, field_name)

@@ -23,6 +23,9 @@ class RefusedRecord(NamedTuple):
     variation: str | None
     unit_id: str | None
     event_time: Instant | None = None
+    event: str | None = None
+    event_id: str | None = None
+    event_version: float | None = None
     field: str | None = None
 
 

@@ -106,7 +106,8 @@ REFUSED: Final = pa.schema(
         *(pa.field(name, _text) for name in ("flag_key", "variation", "unit_id")),
         pa.field("event_time", TIMESTAMP),
         _GENERATION,
-        pa.field("field", _text),
+        *(pa.field(name, _text) for name in ("field", "event", "event_id")),
+        pa.field("event_version", pa.float64()),
     ]
 )
 

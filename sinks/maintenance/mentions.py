@@ -135,8 +135,8 @@ class MentionEraser:
             ],
             "value": lambda value: _as_text(value, self._erase_json),
         }
-        if "stage" in row:  # a refused record is not validated, so even its flag key or variation may contain an ID
-            erasers |= {"flag_key": self.erase, "variation": self.erase}
+        if "stage" in row:  # a refused record is not validated, so even its names may contain an ID
+            erasers |= dict.fromkeys(("flag_key", "variation", "event"), self.erase)
         return row | {column: erase(row[column]) for column, erase in erasers.items() if row.get(column)}
 
     def erase(self, text: str, pattern: str = _BETWEEN_WORDS) -> str:

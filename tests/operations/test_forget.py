@@ -61,6 +61,9 @@ def publish_in_every_role(world: World, identifier: str, hour: int, rng: random.
     world.publish(exposure(spelled, hour), outcome(spelled, hour), unit_event(spelled, hour))
     world.publish(b"{", key=identifier.encode())
     world.publish(json.dumps({"unit_id": spelled}).encode(), outcome("invalid", hour, flagKey=identifier), key=b"k")
+    for unit in ("invalid", spelled):
+        names = {"event": f"paid {identifier}", "eventId": f"{identifier}/1"}
+        world.publish(json.dumps(json.loads(outcome(unit, hour, variation="wrong")) | names).encode())
 
 
 IDS = st.one_of(
@@ -159,6 +162,17 @@ def test_old_events_of_a_forgotten_unit_are_dropped_and_new_events_accepted(tmp_
     world.publish(exposure("chat_1", 0), exposure("chat_1", 5))
     world.work()
     assert world.query("SELECT hour(event_time) FROM all_events") == [(5,)]
+
+
+def test_an_undated_rejected_record_of_a_forgotten_unit_is_stored_without_its_ids(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("chat_1", 0))
+    world.work()
+    forget(world, "chat_1")
+    for unit in ("chat_1", "chat_2"):
+        world.publish(outcome(unit, 0, timestamp="noon", eventId=f"{unit}/1"))
+    world.work()
+    assert world.query("SELECT unit_id, event_id FROM refused ORDER BY ALL") == [("chat_2", "chat_2/1"), (None, None)]
 
 
 def test_keep_facts_warns_that_metrics_from_tables_change(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from contracts.text.formatting import count_of
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain
 from readout.observe.data_quality.late_lake import find_time_before_lake
-from readout.observe.data_quality.refused import RefusedCounts, read_refused
+from readout.observe.data_quality.refused import MissingLetters, RefusedCounts
 from readout.observed import RecordLosses
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.population import ExperimentPopulation
@@ -70,7 +70,7 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
         yield f"Not counted: {places}."
 
     reasons = Counter[str]()
-    for (_, reason), letters in read_refused(population.reader, population, [ALL_TIME]).items():
+    for (_, reason), letters in MissingLetters(population).count(population.reader, [ALL_TIME]).items():
         reasons[reason] += letters.records
     if reasons:
         counts = join_names(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
@@ -146,16 +146,17 @@ def _count_dead_letters(population: ExperimentPopulation) -> RecordLosses:
 def _read_refused_of_phase(
     population: ExperimentPopulation, spans: Sequence[TimeSpan]
 ) -> dict[tuple[str | None, str], RefusedCounts]:
-    """Like `read_refused`. If outcomes seem to lack their exposure, also search the weeks before the experiment."""
+    """Count the missing dead letters. If outcomes seem to lack their exposure, also search the preceding weeks."""
     contract = population.history.contract
     since, until = population.history.covered
-    counts = read_refused(population.reader, population, spans)
+    letters = MissingLetters(population)
+    counts = letters.count(population.reader, spans)
     if since == ALL_TIME.since or all(reason != "no_exposure" for _, reason in counts):
         return counts
 
     with_earlier_weeks = TimeSelection([(since - look_back(contract), until)])
     with population.reader.reopen(with_earlier_weeks) as reader:
-        return read_refused(reader, population, spans)
+        return letters.count(reader, spans)
 
 
 def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:

@@ -33,7 +33,7 @@ def test_any_value_of_any_field_gets_the_validators_verdict(kind):
     caching = CachingValidator(validator)
 
     repeated = 0
-    for name in [*FIELD_READERS[kind], "unit_id", "TimeStamp", "custom"]:
+    for name in [*FIELD_READERS[kind], "unit_id", "event_id", "TimeStamp", "evidence.version", "custom"]:
         for fault in FAULTS:
             for value in VALUES * 2:
                 fields = json.loads(VALID[kind]) | fault | {name: value}

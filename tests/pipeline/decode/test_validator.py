@@ -18,7 +18,7 @@ from pipeline.decode.decoder import BatchDecoder, DecodedBatch
 from pipeline.decode.validator import RecordNames, RecordValidator, extract_names
 from tests.support.pipeline.decoding import MAX_FUTURE, check
 from tests.support.pipeline.envelope_forms import FORMS, Headers, insight, record_of
-from tests.support.pipeline.lab import outcome
+from tests.support.pipeline.lab import contract, outcome
 from tests.support.pipeline.records import BOOK, NOON, VALID, a_record, value_of
 
 MOST: Final = 1 << 16
@@ -275,7 +275,18 @@ def test_flag_variation_and_unit_are_extracted_from_an_invalid_event() -> None:
 @pytest.mark.parametrize("form", FORMS)
 def test_flag_variation_and_unit_are_extracted_from_an_envelope(form: str) -> None:
     value, headers = FORMS[form](outcome("u1", 1))
-    assert names(value, headers) == RecordNames("route", "control", "u1")
+    assert names(value, headers)[:3] == ("route", "control", "u1")
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("own_id", [{}, {"eventId": 7}, {"eventId": 0}, {"event_id": "a"}, {"event_id": 7}])
+def test_a_record_has_the_name_and_id_that_it_would_have_as_an_event(form: str, own_id) -> None:
+    value, headers = FORMS[form](outcome("u1", 1, **own_id))
+    record = a_record(value, headers=headers)
+    decoder = BatchDecoder(ContractBook([contract()]), MOST, MAX_FUTURE)
+    [event] = decoder.decode("outcome", "outcomes", [record], NOON).events.to_pylist()
+    found = extract_names(record)
+    assert (found.event, found.event_id) == (event["event"], event["event_id"])
 
 
 @pytest.mark.parametrize("value", [None, b"", b"\0", b"{}", b"[" * 9_999, b"\xff", b'"text"'])
@@ -293,7 +304,7 @@ def test_the_unit_defaults_to_the_record_key(value: bytes | None) -> None:
 
 
 def test_long_names_are_cut() -> None:
-    subject = names(json.dumps({"flagKey": "x" * 10_000}).encode())
+    subject = names(json.dumps(dict.fromkeys(("flagKey", "event", "eventId"), "x" * 10_000)).encode())
     assert subject == RecordNames("x" * 200)
 
 
