@@ -167,6 +167,19 @@ def test_a_field_begins_with_its_deploy_and_not_with_a_stray_answer(tmp_path):
     assert said(result).count("begins with the units") == 1
 
 
+def test_the_error_codes_of_a_past_outage_begin_no_field(tmp_path):
+    play = Play(tmp_path)
+    for number in range(200):
+        day, unit, variation = number / 100, f"u{number}", ("control", "candidate")[number % 2]
+        if number == 180:
+            play.edit(metrics={"solved": SOLVED, "served": happened(code={"not": 429})}, guardrailMetrics=[])
+        fields = {"code": 503 if number % 4 else 429} if 100 <= number < 140 else {}
+        play.call(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, variation, event="closed", **fields)
+
+    assert "begins with the units" not in said(play.read())
+
+
 def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_path):
     play = Play(tmp_path, attributes=["plan"])
     serve(play, 0, attributes={"reopened": "true"})

@@ -22,6 +22,7 @@ import numpy as np
 from contracts.durations import MINUTE, Instant
 from contracts.flags import Contract, Metric
 from contracts.metrics.added_fields import AddedField, find_added_fields
+from sinks.formats.arrays import Integers
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, is_negligible
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.conditions import conditions_sql, in_entries, number_sql
@@ -128,23 +129,36 @@ def _check_field(
 def _find_unsent_until(reader: SnapshotReader, events: str, since: Instant) -> Instant | None:
     """Return when the service began to send a field with answers; None if it did not begin after `since`.
 
-    It began at a time if the later events have many answers, and the earlier events lack the field in any form. For
-    example, half of the later events have `escalated: false`, so 100 earlier events should have had 50. A few events
-    of a trial are negligible. Of all such times, the result is the one up to which the field is most overdue.
+    Of all possible starts, the result is the one up to which the field is most overdue. A field that has stopped again
+    is a mark, such as the error code of an outage.
     """
     minutes = np.array(sorted(reader.query(events + _MINUTES, {"since": since, "minute": MINUTE})), np.int64)
     if not len(minutes):
         return None
     last_times, counts = minutes[:, 0], minutes[:, 1:]
+    starts = _find_starts(counts)
+    if not len(starts):
+        return None
+
+    earlier_events, earlier_fields, _ = counts.cumsum(axis=0).T
+    field_share = earlier_fields[-1] / earlier_events[-1]
+    overdue_fields = earlier_events * field_share - earlier_fields
+    start = starts[overdue_fields[starts].argmax()]
+
+    has_stopped = len(_find_starts(np.flipud(counts[start + 1 :]))) > 0
+    return None if has_stopped else int(last_times[start]) + 1
+
+
+def _find_starts(counts: Integers) -> Integers:
+    """Return the minutes after which a field may have begun, given each minute's events, fields and answers.
+
+    The later events then have many answers, and the earlier events lack the field in any form. For example, half of the
+    later events have `escalated: false`, so 100 earlier events should have had 50. A few events of a trial are
+    negligible.
+    """
     earlier_events, earlier_fields, _ = earlier = counts.cumsum(axis=0).T
     later_events, later_fields, later_answers = earlier[:, -1:] - earlier
 
     earlier_per_later = earlier_events / np.maximum(later_events, 1)
     has_many_answers = np.minimum(later_answers, later_answers * earlier_per_later) >= MIN_EXPECTED_HITS
-    is_start = has_many_answers & is_negligible(earlier_fields, later_fields * earlier_per_later)
-    if not is_start.any():
-        return None
-
-    field_share = earlier_fields[-1] / earlier_events[-1]
-    overdue_fields = earlier_events * field_share - earlier_fields
-    return int(last_times[is_start][overdue_fields[is_start].argmax()]) + 1
+    return np.flatnonzero(has_many_answers & is_negligible(earlier_fields, later_fields * earlier_per_later))
