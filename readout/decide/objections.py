@@ -24,8 +24,8 @@ class CauseWording(NamedTuple):
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
 _REPLAY_FIX: Final = (
     "They are missing until evidence dlq replay sends them, even if they are dismissed. Your service may publish them "
-    "again instead, with the same eventId, or else the same valid timestamp. If it has published copies with neither, "
-    "do not replay them, but {restart}."
+    "again instead, with the same eventId, or, if they have none, the same valid timestamp. If it has published other "
+    "copies, do not replay them, but {restart}."
 )
 _OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
 

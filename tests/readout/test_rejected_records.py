@@ -106,7 +106,7 @@ def test_a_team_that_publishes_undated_records_without_ids_again_is_told_how_to_
     play.publish_again()
     result = play.read()
     assert result.next_step == "pause"
-    assert "copies with neither, do not replay them, but add the state offline" in said(result)
+    assert "other copies, do not replay them, but add the state offline" in said(result)
 
 
 def test_a_few_rejected_records_hold_no_healthy_test(tmp_path):
@@ -172,6 +172,7 @@ COPIES = {
     # What is rejected twice, a valid event that was published before, and how many records are then missing.
     "same ID": (UNDATED | {"eventId": 7}, {"eventId": "7"}, 0),
     "other ID": ({"eventId": "a"}, {"eventId": "b"}, 1),
+    "same ID, other name": (UNDATED | {"eventId": "a"}, {"eventId": "a", "event": "opened"}, 1),
     "same time": ({}, {}, 0),
     "other time": ({}, {"day": 1.01}, 1),
     "same name": (BAD_ID, {}, 0),

@@ -13,6 +13,8 @@ rejected AS MATERIALIZED (
     -- A time in the future does not say when the event happened, so such a record is undated too.
     SELECT
         reason, flag_key, variation, unit_id, kind, event, event_id, event_time,
+        -- An ID that was made of a number has a hash of the content, so a valid copy has another ID.
+        coalesce(event_id = source.sent_id(event_id), false) AS has_own_id,
         if(kind = 'outcome', event_version, NULL) AS version,
         event_time IS NULL OR reason = 'future_timestamp' AS is_undated,
         epoch_us(if(is_undated, record_time, event_time)) AS time,
@@ -40,21 +42,28 @@ arrived AS MATERIALIZED (
     FROM unit_events
     WHERE unit_id IN (SELECT unit_id FROM rejected)
 ),
+matches AS (
+    -- A row is a rejected record and a valid event that its ID or time points to. One join with alternatives would
+    -- compare all records of a unit with each other.
+    SELECT rejected.*, arrived.event AS valid_event, arrived.version AS valid_version
+    FROM rejected JOIN arrived USING (unit_id, kind, event_id)
+    WHERE has_own_id
+    UNION ALL
+    SELECT rejected.*, arrived.event, arrived.version
+    FROM rejected JOIN arrived USING (unit_id, kind, event_time)
+    WHERE NOT has_own_id
+    UNION ALL
+    -- An import has no replays, so any event of the unit stands for a row without a time.
+    SELECT rejected.*, arrived.event, arrived.version
+    FROM rejected JOIN arrived USING (unit_id, kind)
+    WHERE $is_import AND NOT has_own_id AND rejected.event_time IS NULL
+),
 missing AS MATERIALIZED (
     -- A row is a rejected record without a valid copy. An original is no copy of its correction.
     FROM rejected
-    WHERE NOT EXISTS (
-        FROM arrived
-        WHERE arrived.unit_id = rejected.unit_id AND arrived.kind = rejected.kind
-            AND (rejected.version IS NULL OR arrived.version >= rejected.version)
-            AND CASE
-                -- An ID that was made of a number has a hash of the content, so a valid copy has another ID.
-                WHEN rejected.event_id = source.sent_id(rejected.event_id) THEN arrived.event_id = rejected.event_id
-                -- An import has no replays, so any event of the unit stands for a row without a time.
-                ELSE coalesce(arrived.event_time = rejected.event_time, $is_import)
-                    AND coalesce(arrived.event = rejected.event, true)
-            END
-    )
+    ANTI JOIN (
+        FROM matches WHERE coalesce(valid_event = event, true) AND (version IS NULL OR valid_version >= version)
+    ) USING (position)
 ),
 exposures AS MATERIALIZED (
     -- A row is an exposure of a unit with a missing record. That unit may be an attribute, such as a customer.
@@ -108,7 +117,7 @@ letters AS (
     QUALIFY 1 = row_number() OVER (
         PARTITION BY unit_id, kind, CASE
             WHEN unit_id IS NULL THEN position
-            WHEN event_id IS NOT NULL THEN 'id ' || event_id
+            WHEN event_id IS NOT NULL THEN concat('id ', event_id, ' ', event)
             WHEN event_time IS NOT NULL OR $is_import THEN concat('time ', epoch_us(event_time), ' ', event)
             ELSE position
         END
