@@ -24,13 +24,13 @@ from pipeline.write.partition_buffer import PartitionBuffer
 from sinks.committing.archives import ranges_by_log, read_ranges
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
-from sinks.committing.manifest import Manifest
+from sinks.committing.manifest import LOCAL_TOPIC_ID, Manifest
 from sinks.maintenance.takeover import take_over
 from sinks.maintenance.tombstones import TombstoneStore
 from sinks.storage import Storage
 
-NO_TOPIC: Final = TopicOffsets("local-import", 1, {0: 0}, {0: 0})
-"""The placeholder for each topic in the manifests. Its ID marks a lake as written without Kafka."""
+NO_TOPIC: Final = TopicOffsets(LOCAL_TOPIC_ID, 1, {0: 0}, {0: 0})
+"""The placeholder for each topic in the manifests."""
 
 
 def _new_id() -> str:

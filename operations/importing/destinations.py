@@ -14,7 +14,7 @@ from contracts.flags import ContractBook
 from contracts.records import Record
 from contracts.wire.columns import KINDS, Kind
 from operations.importing.spool import EventSpool, ImportOverlap
-from operations.local_worker import NO_TOPIC, LocalWorker
+from operations.local_worker import LocalWorker
 from operations.publishing import SyntheticMessage, publish
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.flags.in_use import FlagsInUse
@@ -97,7 +97,7 @@ class LocalLake:
         manifests = newest_manifests(self.storage) if self.storage.exists(LAKE_FILE) else []
         self.is_empty = not manifests
         # Imports write a placeholder as the topic ID, so any other ID comes from a worker.
-        if any(topic.topic_id != NO_TOPIC.topic_id for manifest in manifests for topic in manifest.topics.values()):
+        if not all(manifest.is_local for manifest in manifests):
             fix = "leave out --local, or set EVIDENCE_LAKE to a new folder"
             raise WrongLake(f"the lake {settings.lake} is written from Kafka; {fix}")
 

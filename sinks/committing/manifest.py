@@ -23,6 +23,9 @@ RETIRED_FILE_GRACE: Final[Duration] = 600_000_000
 SCHEMA_VERSION: Final = 9
 """The lake format that this software writes; it refuses later ones. See `sinks.maintenance.takeover`."""
 
+LOCAL_TOPIC_ID: Final = "local-import"
+"""The topic ID in a lake that was written without Kafka."""
+
 NO_TOPIC_ID: Final = "A" * 22
 """The ID that brokers report for a topic that has no ID. Topics from before Kafka 2.8 get an ID in an upgrade."""
 
@@ -307,6 +310,11 @@ class Manifest(_Part):
     """Retention has deleted the records of days before this time."""
     removals: tuple[Removal, ...] = ()
     """All removals of the partition, oldest first; older removals are archived."""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether imports have written the partition without Kafka. No worker owns it then."""
+        return {topic.topic_id for topic in self.topics.values()} == {LOCAL_TOPIC_ID}
 
     @property
     def open_events(self) -> int:

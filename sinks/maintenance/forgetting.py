@@ -45,6 +45,7 @@ from sinks.formats.segments import RESIDUE, SEGMENT, open_segment, rewrite_state
 from sinks.formats.tables import TABLES, edit_count, read_table_file, replacement_name
 from sinks.maintenance.mentions import IdMention, MentionEraser
 from sinks.maintenance.rewriting import NewFiles, PartitionRewriter, RemovedRows
+from sinks.maintenance.takeover import take_over
 from sinks.storage import ChecksummedWriter, Storage, StoredFile, parallel_map
 from sinks.storage.file_cache import FileCache
 
@@ -172,6 +173,10 @@ class UnitRemover:
 
     def _attempt(self, partition: int) -> UnitMatches:
         base = recover_partition(self.storage, partition)
+        if base and base.is_local:  # an upgrade would stop an older worker, but this lake has no worker
+            base = take_over(
+                self.storage, partition, version=base.pipeline_version, clock=self.clock, new_id=self.new_id
+            )
         if base is None:
             return UnitMatches()
         if base.schema_version != SCHEMA_VERSION:

@@ -214,7 +214,7 @@ def test_a_record_without_a_flag_is_missing_only_if_a_metric_could_have_counted_
     assert count_missing(play) == {"candidate": 2}
 
 
-def test_an_undated_record_belongs_to_its_units_test_until_the_next_experiment_begins(tmp_path):
+def test_an_undated_record_belongs_to_its_units_test_until_a_later_call_or_experiment(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 2)])
     for variation in ("control", "candidate"):
         play.call(1, variation, variation)
@@ -222,6 +222,8 @@ def test_an_undated_record_belongs_to_its_units_test_until_the_next_experiment_b
     reject(play, 3, "candidate", **UNDATED)
     reject(play, 3, "candidate", event="done", timestamp="2062-06-08T12:00:00Z")
     reject(play, 3, "newcomer", "control", **UNDATED)
+    play.call(3.2, "control", "control")
+    reject(play, 3.3, "control", "control", **UNDATED)  # of that later call
     play.now = 4
     play.edit(key="second", states=[("ab", 4)])
     for variation in ("control", "candidate"):

@@ -82,14 +82,22 @@ entries AS (
     JOIN spans ON time >= since AND time < until
     GROUP BY ALL
 ),
+followed AS (
+    -- A row is an entry, with the time of its unit's first call after the spans, or else of the next experiment.
+    SELECT entries.*, least(min(later.time), $next_experiment) AS followed_until
+    FROM entries
+    LEFT JOIN exposures AS later
+        ON later.unit_id = entries.unit_id AND later.attribute IS NOT DISTINCT FROM entries.attribute AND later.time > last_call
+    GROUP BY ALL
+),
 placed AS (
     -- A row is a missing record with an entry of its unit. An undated record may be published after the spans, as by a
-    -- judge. It then belongs to its unit's entry, until the next experiment begins.
+    -- judge. It then belongs to its unit's entry, until the unit calls again or the next experiment begins.
     SELECT *,
         EXISTS (FROM spans WHERE time >= since AND time < until)
-            OR (is_undated AND kind <> 'exposure' AND time >= first_call - $earliness AND time < $next_experiment) AS is_in_spans
+            OR (is_undated AND kind <> 'exposure' AND time >= first_call - $earliness AND time < followed_until) AS is_in_spans
     FROM missing
-    LEFT JOIN entries USING (unit_id)
+    LEFT JOIN followed USING (unit_id)
 ),
 with_flag AS (
     -- A row is a missing record of the flag. If no version of the flag file has its variation, it gets that of its unit.
