@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import sys
-import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from operations.demo.broker import embedded_broker
 from pipeline.runtime.settings import PREFIX, Settings
 from tests.support import ROOT
 from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
+from tests.support.kafka.own_topics import delete_own_topics, new_suffix
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
 from tests.support.parts import Part, is_slow_file, part_of, uses_broker
 from tests.support.requirements import CI, missing
@@ -119,9 +119,18 @@ def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         missing(str(absent))
 
 
+@pytest.fixture(scope="module")
+def apache(shared_apache: ApacheKafka) -> Iterator[ApacheKafka]:
+    """Give an Apache Kafka that other tests use too: leave it running. A file's topics are deleted after its tests."""
+    yield shared_apache
+    delete_own_topics(shared_apache.bootstrap)
+
+
 @pytest.fixture(scope="session")
-def apache(tmp_path_factory: pytest.TempPathFactory, start_apache: Callable[[], ApacheKafka]) -> Iterator[ApacheKafka]:
-    """Give Apache Kafka, one for the whole run, also if several processes run it: leave it running."""
+def shared_apache(
+    tmp_path_factory: pytest.TempPathFactory, start_apache: Callable[[], ApacheKafka]
+) -> Iterator[ApacheKafka]:
+    """Give one Apache Kafka for the whole run, also if several processes run it."""
     own = tmp_path_factory.getbasetemp()
     with shared_broker(own.parent if "PYTEST_XDIST_WORKER" in os.environ else own, start_apache) as broker:
         yield broker
@@ -173,7 +182,7 @@ def settings_for(tmp_path: Path) -> Callable[..., Settings]:
 
     Keyword arguments are further settings by field name.
     """
-    suffix = uuid.uuid4().hex[:12]
+    suffix = new_suffix()
 
     def make(bootstrap: str, **more: Any) -> Settings:  # any field of Settings
         fields: dict[str, Any] = {

@@ -34,9 +34,10 @@ def environment(settings: Settings) -> dict[str, str]:
 def run(
     variables: Mapping[str, str], *arguments: str, timeout_s: float = TIMEOUT_S
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command and wait until it ends. It is forked, which is safe only on Linux."""
+    """Run a command and wait until it ends. It is forked where that is safe, which is only on Linux."""
+    configures_interpreter = any(name.startswith("PYTHON") for name in variables)
     with watching_lake(variables):
-        if arguments and arguments[0] in COMMANDS and sys.platform == "linux":
+        if arguments and arguments[0] in COMMANDS and not configures_interpreter and sys.platform == "linux":
             return run_forked(arguments, _inherited() | dict(variables), timeout_s)
         return subprocess.run(
             [*EVIDENCE, *arguments],

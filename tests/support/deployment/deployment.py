@@ -27,6 +27,7 @@ from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.storage import open_storage
 from tests.support.commands import environment, run, running
+from tests.support.kafka.own_topics import new_suffix
 from tests.support.pipeline import lab
 from tests.support.waiting import until
 
@@ -111,7 +112,7 @@ class Deployment:
         **more: Any,  # any field of Settings
     ) -> "Deployment":
         """Create the flag file and the topics; further keywords are settings."""
-        suffix = uuid.uuid4().hex[:12]
+        suffix = new_suffix()
         (home / "flags").mkdir(parents=True)
         (home / "flags" / "route.yaml").write_text(flag)
         fields: dict[str, Any] = {
