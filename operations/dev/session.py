@@ -44,7 +44,7 @@ _FOREIGN_VARIABLES: Final = (PREFIX, "APPRISE_", "FEATBIT_", "FLAGS_", "PAGES_UR
 """The variables that configure a real deployment. The session's processes do not inherit them."""
 
 _QUICK_SETTINGS: Final = {"checkpoint_interval": "1s", "web_port": "0", "log_level": "WARNING"}
-_LOWEST_PRIORITY: Final = 19
+_LOW_PRIORITY: Final = 10  # at the lowest, the tables would stay empty on a busy machine
 _QUICK_RESPONSES: Final = ("--no-readouts", "--verify-for", "10s", "--check-every", "5s")
 _SAMPLE_PLAN: Final = {"canary": "20%", "canaryTime": "20s", "test": "1d", "automatic": ["canary", "ab", "expand"]}
 _SAMPLE_FLAG: Final = StarterFlag("answer", "gpt-4o", "gpt-4.1", plan=_SAMPLE_PLAN, window="5s")
@@ -115,7 +115,7 @@ class DevSession:
             if not self._keeps_running():
                 return settings
         export = self._start_command(["export", "tables", "--to", str(home / "analytics"), "--every", "10s"], variables)
-        os.setpriority(os.PRIO_PROCESS, export, _LOWEST_PRIORITY)  # its frequent rounds must not delay a rollback
+        os.setpriority(os.PRIO_PROCESS, export, _LOW_PRIORITY)  # its frequent rounds must not delay a rollback
         self.show(f"Publish to  {broker}")
         self.show(f"Open        {pages_url}{page}")
         self.show(f"Flag files  {flags} (reloaded when edited)")
