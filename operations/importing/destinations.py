@@ -96,7 +96,6 @@ class LocalLake:
         self.storage = open_storage(settings.lake)
         manifests = newest_manifests(self.storage) if self.storage.exists(LAKE_FILE) else []
         self.is_empty = not manifests
-        # Imports write a placeholder as the topic ID, so any other ID comes from a worker.
         if not all(manifest.is_local for manifest in manifests):
             fix = "leave out --local, or set EVIDENCE_LAKE to a new folder"
             raise WrongLake(f"the lake {settings.lake} is written from Kafka; {fix}")

@@ -33,7 +33,7 @@ class ParquetTable:
     def foreign(self, names: Iterable[str]) -> list[str]:
         """See `Table.foreign`. A name alone proves nothing: `snapshot-202606011230` could be an experiment's key."""
         foreign_keys = {key for key, file in self._describe_all().items() if file is None}
-        return [name for name in names if _key_of(name) in {None, *foreign_keys}]
+        return [name for name in names if (key := _key_of(name)) is None or key in foreign_keys]
 
     def read(self, key: str) -> bytes | None:
         with suppress(FileNotFoundError):

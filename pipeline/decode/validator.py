@@ -198,7 +198,9 @@ def choose_event_id(own_id: object, envelope: EnvelopeContent | None) -> str | N
 def stated_version(sent: Mapping[str, Any]) -> float | None:
     """Return the `evidence.version` among the fields of a record; None unless it is a number."""
     version = as_number(sent.get(VERSION_MARKER))
-    return float(version) if isinstance(version, float | bool) and isfinite(version) else None
+    if not isinstance(version, float | bool):  # `as_number` has turned integers into floats
+        return None
+    return float(version) if isfinite(version) else None
 
 
 def extract_fields(record: Record, book: ContractBook = NO_FLAGS) -> Mapping[str, Any]:

@@ -144,7 +144,8 @@ class FetchIntake:
 
         now, lead = self.clock.now(), self.partitions.settings.watermark_lead
         watermarks = (owned.partition.advance(mono) for owned in partitions)
-        latest = max((time for time in watermarks if time is not None and not is_future(time, now, lead)), default=None)
+        plausible = [time for time in watermarks if time is not None and not is_future(time, now, lead)]
+        latest = max(plausible, default=None)
         if latest is not None:
             for owned in partitions:
                 if not self._held_topics(owned):

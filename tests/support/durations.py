@@ -1,7 +1,7 @@
 """A pytest plugin that records the CPU time of each test, if pytest is given `--durations`.
 
 On busy cores, wall time mostly shows what else was running. A test's CPU time includes its fixtures and child
-processes, but no broker that all tests share.
+processes. A broker that tests share counts for the test after which it ends.
 """
 
 import os
