@@ -139,10 +139,13 @@ def epochs(contracts: Iterable[Contract], first_used: Mapping[str, int]) -> dict
 
 @lru_cache(maxsize=4_096)
 def epoch_key(contract: Contract) -> str:
-    """Return a key that two contracts of a flag share if and only if their facts may be read together."""
-    defining_fields = [
-        (path, value) for path, value in sorted(_fields(contract).items()) if effect_of(path) != "additive"
-    ]
+    """Return a key that two contracts of a flag share if and only if their facts may be read together.
+
+    It also orders epochs that began together or have no fact yet, so a new formula would renumber them.
+    """
+    fields = _fields(contract)
+    del fields["flag", "key"]
+    defining_fields = [(path, value) for path, value in sorted(fields.items()) if effect_of(path) != "additive"]
     return hashlib.sha256(json.dumps(defining_fields, default=str).encode()).hexdigest()
 
 

@@ -159,6 +159,11 @@ def test_contracts_share_an_epoch_if_all_changes_are_additive(
     assert (epoch_key(before) == epoch_key(after)) is not parted
 
 
+def test_the_key_of_an_epoch_is_that_of_earlier_releases() -> None:
+    """Otherwise an upgrade could swap the numbers of two epochs that began together."""
+    assert epoch_key(load_contract(STRING, "flag.yaml")).startswith("c0f6693bd1897247")
+
+
 def test_changes_come_worst_first() -> None:
     new = edited(
         ("owner: ai_platform", "owner: x"), ("[locale, plan]", "[plan]"), ("support_model_b", "support_model_c")
