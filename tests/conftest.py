@@ -245,7 +245,7 @@ def node():
     client = ROOT / "client-ts"
     with (client / "package.json").open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (client / "node_modules").exists():
+        if not (client / "node_modules" / ".package-lock.json").exists():  # npm writes it last
             subprocess.run([shutil.which("npm"), "ci"], cwd=client, check=True)
 
 
