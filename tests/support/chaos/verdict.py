@@ -6,9 +6,11 @@ from typing import Any, Final
 from sinks.committing.archives import table_files
 from sinks.storage import open_storage
 from tests.support.chaos.load import Expected, Fact
+from tests.support.commands import environment, run
 from tests.support.deployment.deployment import Deployment, Place
 
 COPIES: Final = ("late", "duplicate", "rerouted")  # how often a copy is sent depends on which workers died
+AUDIT_S: Final = 300.0  # the load runs as long as the scenario, so a busy machine also has more records to audit
 
 
 def judge(deployment: Deployment, expected: Expected) -> None:
@@ -33,7 +35,7 @@ def judge(deployment: Deployment, expected: Expected) -> None:
     assert found_fates["duplicate"] >= fates["duplicate"]
     _dead_letters_were_sent(deployment)
     _tables_are_what_manifests_name(deployment)
-    audit = deployment.evidence("verify")
+    audit = run(environment(deployment.settings), "verify", timeout_s=AUDIT_S)
     assert audit.returncode == 0, audit.stdout + audit.stderr
 
 
