@@ -27,7 +27,7 @@ from operations.publishing import SyntheticMessage, publish
 from pipeline.runtime.clock import Clock
 from responder.release.approvals import new_step
 from sinks.committing.contract_store import ContractStore
-from sinks.committing.lineage import newest_manifests
+from sinks.committing.lineage import newest_manifests, open_lake
 from sinks.maintenance.compaction import TableCompactor
 from sinks.storage import open_storage
 from tests.support.commands import run
@@ -58,6 +58,7 @@ class AgingFlag:
         self._file.write_text(re.sub(r"test: \w+", "test: 4d", self._file.read_text()))
         self._run("topics", "create", "--partitions", "12")
         self.keep_old_records()
+        open_lake(open_storage(self.settings["EVIDENCE_LAKE"]), lambda: "lake")  # the first steps precede the worker
 
         now = time.time()
         for week in range(weeks):
