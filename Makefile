@@ -92,14 +92,14 @@ site: build/site/venv/has-site ## build the manual's site in build/site/html; a 
 	build/site/venv/bin/zensical build --clean --strict
 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
+	$(BIN)/python -m benchmarks.speed.third_day 50 --partitions 3 --hours 26 --minutes 10
 	$(BIN)/python -m benchmarks.speed.third_day
-	$(BIN)/python -m benchmarks.speed.fourth_week
-	$(BIN)/python -m benchmarks.speed.export
-	$(BIN)/python -m benchmarks.speed.export --hours 648 --partitions 3
-	$(BIN)/python -m benchmarks.speed.export 200
-	$(BIN)/python -m benchmarks.speed.export --bucket
-	$(BIN)/python -m benchmarks.speed.neighbours --minutes 10
-	$(BIN)/python -m benchmarks.speed.neighbours 50 --hours 72 --partitions 12
+	$(BIN)/python -m benchmarks.speed.fourth_week 7 --partitions 1
+	$(BIN)/python -m benchmarks.speed.export --minutes 15
+	$(BIN)/python -m benchmarks.speed.export --minutes 15 --hours 648 --partitions 3
+	$(BIN)/python -m benchmarks.speed.export 200 --minutes 15
+	$(BIN)/python -m benchmarks.speed.export 1 --bucket --minutes 10
+	$(BIN)/python -m benchmarks.speed.neighbours 500 --hours 1 --partitions 12
 	$(BIN)/python -m benchmarks.speed.closes
 	$(BIN)/python -m benchmarks.speed.live 200 2000
 	$(BIN)/python -m benchmarks.speed.outages
@@ -111,9 +111,8 @@ bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an id
 	$(BIN)/python -m benchmarks.speed.importing 200000
 	$(BIN)/python -m benchmarks.speed.bad_deploy
 	$(BIN)/python -m benchmarks.speed.deployment --events 50000 --minutes 3
-	$(BIN)/python -m benchmarks.speed.readout_size 300-users 30000-users 300000-users
-	$(BIN)/python -m benchmarks.speed.flag_age
-	$(BIN)/python -m benchmarks.speed.flag_age --finished --weeks 2 27 --users 2000
+	$(BIN)/python -m benchmarks.speed.readout_size 300-users 30000-users
+	$(BIN)/python -m benchmarks.speed.flag_age --weeks 2 13 --minutes 2
 	$(BIN)/python -m benchmarks.speed.many_flags
 	$(BIN)/python -m benchmarks.speed.planned_flags
 
@@ -129,6 +128,7 @@ bench-small: venv ## check in a few minutes that the main benchmarks still run; 
 	$(BIN)/python -m benchmarks.speed.importing 5000
 	$(BIN)/python -m benchmarks.speed.bad_deploy --records 5000
 	$(BIN)/python -m benchmarks.speed.readout_size 300-users
+	$(BIN)/python -m benchmarks.speed.flag_age --weeks 2 --users 200 --minutes 0
 
 broker: venv ## run Apache Kafka at localhost:9092 until Ctrl-C
 	$(BIN)/python -m tests.support.kafka.brokers run
