@@ -15,10 +15,11 @@ from benchmarks.error_rates.canaries.scenarios import HARMS
 from benchmarks.error_rates.canaries.traffic import Service
 from cli.status import render_status
 from contracts.durations import HOUR, MINUTE, SECOND
+from contracts.times import to_datetime
 from readout.show.headline import headline
 from readout.show.live_words import describe_protection
 from sinks.folders import Folder
-from sinks.responder_presence import retire_responders
+from sinks.responder_presence import read_presences, retire_responders
 from tests.support.guarded_deployment import FAULTS, PARTS, STEP, GuardedDeployment, SimulatedWorker
 
 pytestmark = pytest.mark.slow
@@ -306,6 +307,20 @@ def test_a_retired_responder_is_no_link(deployment):
     retire_responders(deployment.storage)
     assert deployment.status().fine
     assert deployment.readout().protection.rules
+
+
+def test_a_responder_records_its_presence_as_soon_as_it_can_write(deployment, caplog):
+    """Its first writes fail if it starts before the worker that creates the lake."""
+    retire_responders(deployment.storage)
+    deployment.deny_folder(Folder.RESPONDERS, reads=False)
+    deployment.responder = deployment.new_responder()
+    deployment.run(3 * STEP)
+    assert (read_presences(deployment.storage), caplog.text.count("AccessDenied")) == ([], 1)
+
+    deployment.repair()
+    deployment.run(STEP)
+    [presence] = read_presences(deployment.storage)
+    assert presence.seen_at == to_datetime(deployment.time)
 
 
 def run_unnoticed(deployment, duration):

@@ -1,12 +1,10 @@
 """Connects the parts of one `evidence respond`, and runs them."""
 
-import logging
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from contracts.durations import MINUTE, Duration, Instant
-from contracts.errors import EvidenceError
 from contracts.flags import ContractBook
 from contracts.times import to_datetime
 from operations.readouts.compute import ComputedReadout
@@ -31,12 +29,11 @@ from responder.respond.team_checks import TeamChecks
 from responder.rollbacks.reports import RollbackReports
 from responder.rollbacks.signal_feed import SignalFeed
 from responder.rollbacks.traffic_watch import TrafficWatch
+from signals.failures import Failures
 from signals.signal import Signal
 from sinks.health_reader import HealthReader
 from sinks.responder_presence import ResponderMode, ResponderPresence, read_presences, write_presence
 from sinks.storage import Storage
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,6 +112,7 @@ class ResponderProcess:
         self.notifier.owner_of = self._owner_of
         self._team_checks = TeamChecks(storage, world.notifier, policy, self.clock())
         self._last_presence: object = None
+        self._failures = Failures()
 
     @property
     def _book(self) -> ContractBook:
@@ -186,17 +184,15 @@ class ResponderProcess:
         if not self.succeeded_at or state == self._last_presence:
             return
 
-        self._last_presence = state
         policy = self._witnesses.policy
         mode: ResponderMode = "rolls_back" if policy.apply else "notifies"
         seen_at = to_datetime(self.succeeded_at)
         presence = ResponderPresence(seen_at, mode, access, policy.splits is not None, variations, policy.project)
-        try:
+        with self._failures.attempt("tell the status and the pages that the responder is working"):
             if policy.project:  # before the write, which replaces the other responder's presence
                 self._team_checks.check_responders(read_presences(self._witnesses.storage), self.clock())
             write_presence(self._witnesses.storage, presence)
-        except EvidenceError as error:
-            log.warning("the status and the pages will say that no responder is working: %s", error)
+            self._last_presence = state
         self.health.variations = variations  # only now, since readouts learn of a silence from the lake
 
     def _has_rollback_since(self, readout: BaseReadout) -> bool:
