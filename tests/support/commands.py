@@ -12,11 +12,11 @@ from typing import Final
 import pytest
 from pydantic import SecretStr
 
-from cli.main import COMMANDS, main
+from cli.main import main
 from contracts.durations import parse_duration
 from pipeline.runtime.settings import PREFIX, Settings, describe_settings
 from tests.support import ROOT
-from tests.support.forked_commands import run_forked
+from tests.support.forked_commands import can_fork, run_forked
 from tests.support.lake.declared_folders import watching_lake
 
 EVIDENCE: Final = (sys.executable, "-c", "from cli.main import command; command()")
@@ -34,10 +34,9 @@ def environment(settings: Settings) -> dict[str, str]:
 def run(
     variables: Mapping[str, str], *arguments: str, timeout_s: float = TIMEOUT_S
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command and wait until it ends. It is forked where that is safe, which is only on Linux."""
-    configures_interpreter = any(name.startswith("PYTHON") for name in variables)
+    """Run a command and wait until it ends. It is forked where that is safe."""
     with watching_lake(variables):
-        if arguments and arguments[0] in COMMANDS and not configures_interpreter and sys.platform == "linux":
+        if can_fork(arguments, variables):
             return run_forked(arguments, _inherited() | dict(variables), timeout_s)
         return subprocess.run(
             [*EVIDENCE, *arguments],

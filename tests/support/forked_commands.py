@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from cli.main import command, load_command
+from cli.main import COMMANDS, command, load_command
 from operations.libraries import trim_libraries
 from tests.support import ROOT
 
@@ -31,8 +31,19 @@ def cpu_seconds() -> float:
     return sum(_fork_seconds)
 
 
+def can_fork(arguments: Sequence[str], variables: Mapping[str, str]) -> bool:
+    """Return whether a fork behaves as a new process with these variables would. Forking is safe only on Linux."""
+    configures_interpreter = any(name.startswith("PYTHON") for name in variables)
+    return bool(arguments) and arguments[0] in COMMANDS and not configures_interpreter and sys.platform == "linux"
+
+
 def run_forked(
-    arguments: Sequence[str], environment: Mapping[str, str], timeout_s: float
+    arguments: Sequence[str],
+    environment: Mapping[str, str],
+    timeout_s: float,
+    directory: Path = Path(),
+    *,
+    merges_errors: bool = False,
 ) -> subprocess.CompletedProcess[str]:
     """Run the command as `subprocess.run` would, and return its exit code and output."""
     name = arguments[0]
@@ -42,7 +53,8 @@ def run_forked(
         parent = _start_parent(name)
 
     with tempfile.NamedTemporaryFile("r") as out, tempfile.NamedTemporaryFile("r") as err:
-        request = [arguments, environment, str(Path.cwd()), [os.devnull, out.name, err.name], timeout_s]
+        streams = [os.devnull, out.name, out.name if merges_errors else err.name]
+        request = [arguments, environment, str(directory.absolute()), streams, timeout_s]
         print(json.dumps(request), file=parent.stdin, flush=True)
         code, seconds = json.loads(parent.stdout.readline())
         _fork_seconds.append(seconds)
@@ -76,7 +88,7 @@ def _run_and_exit(
     arguments: list[str], environment: dict[str, str], directory: str, streams: list[str], timeout_s: float
 ) -> None:
     for descriptor, path in enumerate(streams):
-        with Path(path).open("r+b") as stream:
+        with Path(path).open("a+b") as stream:
             os.dup2(stream.fileno(), descriptor)
     os.chdir(directory)
     os.environ.clear()

@@ -19,8 +19,13 @@ from typing import Final, NamedTuple
 from pipeline.runtime.settings import PREFIX
 from tests.support import ROOT
 from tests.support.commands import EVIDENCE, PYTHONPATH
+from tests.support.forked_commands import can_fork, run_forked
 
 README: Final = (ROOT / "README.md").read_text()
+
+_PLAIN_COMMAND: Final = re.compile(r"""evidence( +([\w=./:,%@+-]|'[^']*'|"[^"$`\\]*")+)+""")
+"""A command in which a shell would only remove the quotes."""
+_COMMAND_S: Final = 900
 
 VARYING: Final = (
     (r"^\d{4}-\d\d-\d\dT[\d:.]+Z(?= (INFO|ERROR) )", "<now>"),
@@ -95,10 +100,16 @@ class Terminal:
     def _run(self, script: str) -> str:
         kept = {name: value for name, value in os.environ.items() if not name.startswith((PREFIX, "COLUMNS"))}
         path = f"{self.directory / '.venv' / 'bin'}:{os.environ['PATH']}"
+        environment = kept | {"PYTHONPATH": str(ROOT), "PATH": path} | self.variables
+
+        arguments = shlex.split(script)[1:] if _PLAIN_COMMAND.fullmatch(script) else []
+        if can_fork(arguments, self.variables):
+            return run_forked(arguments, environment, _COMMAND_S, self.directory, merges_errors=True).stdout
+
         with subprocess.Popen(
             ["/bin/bash", "-c", script],
             cwd=self.directory,
-            env=kept | {"PYTHONPATH": str(ROOT), "PATH": path} | self.variables,
+            env=environment,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
