@@ -56,7 +56,11 @@ def run_forked(
         streams = [os.devnull, out.name, out.name if merges_errors else err.name]
         request = [arguments, environment, str(directory.absolute()), streams, timeout_s]
         print(json.dumps(request), file=parent.stdin, flush=True)
-        code, seconds = json.loads(parent.stdout.readline())
+        try:
+            code, seconds = json.loads(parent.stdout.readline())
+        except BaseException:  # such as the test's timeout
+            os.killpg(parent.pid, signal.SIGKILL)  # also the fork, and the programs that it has started
+            raise
         _fork_seconds.append(seconds)
         _idle_parents[name].append(parent)
 
@@ -67,7 +71,8 @@ def run_forked(
 
 def _start_parent(name: str) -> subprocess.Popen[str]:
     program = [sys.executable, "-m", __name__, name]
-    parent = subprocess.Popen(program, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    parent = subprocess.Popen(program, cwd=ROOT, process_group=0, **pipes)
     atexit.register(parent.communicate)  # it exits at the end of its input
     return parent
 
