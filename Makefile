@@ -92,12 +92,14 @@ site: build/site/venv/has-site ## build the manual's site in build/site/html; a 
 	build/site/venv/bin/zensical build --clean --strict
 
 bench: venv ## measure speed and memory for benchmarks/speed.md; run it on an idle machine
-	$(BIN)/python -m benchmarks.speed.third_day 50 --partitions 3 --hours 26 --minutes 10
+	$(BIN)/python -m benchmarks.speed.third_day 50 --partitions 3 --minutes 36
 	$(BIN)/python -m benchmarks.speed.third_day
 	$(BIN)/python -m benchmarks.speed.fourth_week 7 --partitions 1
 	$(BIN)/python -m benchmarks.speed.export --minutes 15
 	$(BIN)/python -m benchmarks.speed.export --minutes 15 --hours 648 --partitions 3
 	$(BIN)/python -m benchmarks.speed.export 200 --minutes 15
+	$(BIN)/python -m benchmarks.speed.export 2 --hours 27 --minutes 5
+	$(BIN)/python -m benchmarks.speed.export 2 --hours 27 --minutes 5 --flags 50
 	$(BIN)/python -m benchmarks.speed.export 1 --bucket --minutes 10
 	$(BIN)/python -m benchmarks.speed.neighbours 500 --hours 1 --partitions 12
 	$(BIN)/python -m benchmarks.speed.closes
