@@ -37,10 +37,10 @@ def run(
     """Run a command and wait until it ends. It is forked where that is safe."""
     with watching_lake(variables):
         if can_fork(arguments, variables):
-            return run_forked(arguments, _inherited() | dict(variables), timeout_s)
+            return run_forked(arguments, inherited() | dict(variables), timeout_s)
         return subprocess.run(
             [*EVIDENCE, *arguments],
-            env=_inherited() | dict(variables),
+            env=inherited() | dict(variables),
             capture_output=True,
             text=True,
             check=False,
@@ -65,7 +65,7 @@ def running(variables: Mapping[str, str], *arguments: str, log: Path) -> Iterato
     """Run a command in the background, with its output in `log`; kill it at the end of the block."""
     with log.open("ab") as output:
         process = subprocess.Popen(
-            [*EVIDENCE, *arguments], env=_inherited() | dict(variables), stdout=output, stderr=subprocess.STDOUT
+            [*EVIDENCE, *arguments], env=inherited() | dict(variables), stdout=output, stderr=subprocess.STDOUT
         )
     try:
         with watching_lake(variables):
@@ -75,7 +75,7 @@ def running(variables: Mapping[str, str], *arguments: str, log: Path) -> Iterato
         process.wait(STOP_S)
 
 
-def _inherited() -> dict[str, str]:
+def inherited() -> dict[str, str]:
     """Return this process's environment without EVIDENCE_* and COLUMNS, and with `PYTHONPATH`."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith((PREFIX, "COLUMNS"))}
     return kept | {"PYTHONPATH": PYTHONPATH}

@@ -16,9 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from pipeline.runtime.settings import PREFIX
 from tests.support import ROOT
-from tests.support.commands import EVIDENCE, PYTHONPATH
+from tests.support.commands import EVIDENCE, PYTHONPATH, inherited
 from tests.support.forked_commands import can_fork, run_forked
 
 README: Final = (ROOT / "README.md").read_text()
@@ -98,9 +97,8 @@ class Terminal:
         return ""
 
     def _run(self, script: str) -> str:
-        kept = {name: value for name, value in os.environ.items() if not name.startswith((PREFIX, "COLUMNS"))}
         path = f"{self.directory / '.venv' / 'bin'}:{os.environ['PATH']}"
-        environment = kept | {"PYTHONPATH": str(ROOT), "PATH": path} | self.variables
+        environment = inherited() | {"PATH": path} | self.variables
 
         arguments = shlex.split(script)[1:] if _PLAIN_COMMAND.fullmatch(script) else []
         if can_fork(arguments, self.variables):

@@ -6,7 +6,6 @@ from typing import Any, Final
 from sinks.committing.archives import table_files
 from sinks.storage import open_storage
 from tests.support.chaos.load import Expected, Fact
-from tests.support.commands import environment, run
 from tests.support.deployment.deployment import Deployment, Place
 
 COPIES: Final = ("late", "duplicate", "rerouted")  # how often a copy is sent depends on which workers died
@@ -35,7 +34,7 @@ def judge(deployment: Deployment, expected: Expected) -> None:
     assert found_fates["duplicate"] >= fates["duplicate"]
     _dead_letters_were_sent(deployment)
     _tables_are_what_manifests_name(deployment)
-    audit = run(environment(deployment.settings), "verify", timeout_s=AUDIT_S)
+    audit = deployment.evidence("verify", timeout_s=AUDIT_S)
     assert audit.returncode == 0, audit.stdout + audit.stderr
 
 

@@ -26,7 +26,7 @@ from signals.signal import Signal
 from sinks.committing.lineage import lineages
 from sinks.committing.manifest import Manifest
 from sinks.storage import open_storage
-from tests.support.commands import environment, run, running
+from tests.support.commands import TIMEOUT_S, environment, run, running
 from tests.support.kafka.own_topics import new_suffix
 from tests.support.pipeline import lab
 from tests.support.waiting import until
@@ -235,9 +235,9 @@ class Deployment:
 
     # the worker
 
-    def evidence(self, *arguments: str) -> CompletedProcess[str]:
+    def evidence(self, *arguments: str, timeout_s: float = TIMEOUT_S) -> CompletedProcess[str]:
         """Run an `evidence` command and wait until it ends."""
-        return run(environment(self.settings), *arguments)
+        return run(environment(self.settings), *arguments, timeout_s=timeout_s)
 
     def read_to_end(self, *flags: str) -> CompletedProcess[str]:
         """Run a worker to the end of the topics; it must not fail."""
