@@ -39,8 +39,9 @@ quick: venv ## the tests of `make test`, without lint
 	HYPOTHESIS_PROFILE=ci $(BIN)/pytest -n 2 $(BY_FILE) --quiet -m "not slow"
 
 test-slow: PART := # only the command line may narrow the run, not the environment
-test-slow: venv ## all other tests, or only those of PART=compute, PART=brokers or PART=programs
-	$(BIN)/pytest $(IN_PARALLEL) -m '$(if $(PART),part(name="$(PART)"),slow)'
+test-slow: SELECTION :=
+test-slow: venv ## all other tests, or only those of SELECTION=commit or nightly, and of PART=compute, brokers or programs
+	$(BIN)/pytest $(IN_PARALLEL) -m '$(if $(PART),part(name="$(PART)"),slow)$(if $(SELECTION), and selection(name="$(SELECTION)"))'
 
 test-unleash: venv ## the tests of flag services on the real Unleash at TEST_UNLEASH_URL, with the admin token TEST_UNLEASH_TOKEN
 	$(if $(and $(TEST_UNLEASH_URL),$(TEST_UNLEASH_TOKEN)),,$(error no Unleash is named; set TEST_UNLEASH_URL and TEST_UNLEASH_TOKEN))

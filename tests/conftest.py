@@ -21,7 +21,7 @@ from tests.support import ROOT
 from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
 from tests.support.kafka.own_topics import delete_own_topics, new_suffix
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
-from tests.support.parts import Part, is_slow_file, part_of, uses_broker
+from tests.support.parts import Part, is_slow_file, part_of, selection_of, uses_broker
 from tests.support.requirements import CI, missing
 
 pytest_plugins = ["tests.support.durations", "tests.support.lake.declared_folders", "tests.support.shortcuts"]
@@ -74,7 +74,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark tests by their fixtures and their part. Files with a broker run first, since they wait."""
+    """Mark tests by their fixtures, their part and their selection. Files with a broker run first, since they wait."""
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         if {"apache", "own_apache", "bootstrap"} & {*fixtures}:
@@ -86,6 +86,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
         part = part_of(item)
         item.add_marker(pytest.mark.part(name=part.value))
+        item.add_marker(pytest.mark.selection(name=selection_of(item).value))
         if part is not Part.QUICK:
             item.add_marker(pytest.mark.slow)
 

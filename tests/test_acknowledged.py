@@ -67,6 +67,7 @@ def by_client(address: str) -> int:
     return publisher.counts().acknowledged
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("send", [by_publish, by_outbox, by_client])
 def test_acknowledged_records_are_in_the_topic(refusing: str, send: Callable[[str], int]) -> None:

@@ -24,7 +24,7 @@ from tests.support.pages import ROOT, Terminal, assert_shown, blocks, docs, exch
 from unit_metrics.views import connect
 
 # The first test also builds a wheel and runs the demo, maybe on a busy machine.
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

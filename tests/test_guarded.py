@@ -78,6 +78,7 @@ def assert_recovery(deployment):
     assert not deployment.status().problems
 
 
+@pytest.mark.nightly(except_for=["worker-killed"])
 @pytest.mark.parametrize(("part", "fault"), [*product(PARTS, FAULTS)])
 def test_harm_is_stopped_or_a_person_is_told_whichever_part_fails(deployment, part, fault):
     deployment.faults[part] = fault
@@ -96,6 +97,7 @@ def test_harm_is_stopped_or_a_person_is_told_whichever_part_fails(deployment, pa
     assert_pages_are_resolved(deployment)
 
 
+@pytest.mark.nightly(except_for=["manifests-all requests"])
 @pytest.mark.parametrize(("folder", "requests"), DENIALS)
 def test_harm_is_stopped_or_a_person_is_told_whichever_folder_is_denied(deployment, folder, requests):
     deployment.deny_folder(folder, reads=requests != "writes")
@@ -108,6 +110,7 @@ def test_harm_is_stopped_or_a_person_is_told_whichever_folder_is_denied(deployme
     assert_recovery(deployment)
 
 
+@pytest.mark.nightly
 def test_a_person_is_told_once_per_outage_if_the_lake_denies_all_requests(deployment):
     for outages in (1, 2):
         deployment.denies = lambda _operation, _name: True
@@ -119,6 +122,7 @@ def test_a_person_is_told_once_per_outage_if_the_lake_denies_all_requests(deploy
         assert deployment.run(GUARANTEE, until=lambda: is_guarded(deployment))
 
 
+@pytest.mark.nightly
 def test_a_person_is_told_if_only_the_topic_of_signals_refuses_writes(deployment, monkeypatch):
     monkeypatch.setattr("pipeline.guard.signal_publisher.deliver", lambda *_: ([], "Topic authorization failed"))
     deployment.candidate_fails = True
@@ -142,6 +146,7 @@ def test_a_worker_that_restarts_again_and_again_does_not_hide_that_its_rules_nev
     assert deployment.pages == [CAUSES["rules"]]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("part", ["worker", "responder"])
 def test_harm_that_goes_on_is_rolled_back_after_an_outage_of_hours(deployment, part):
     deployment.faults[part] = "killed"
@@ -162,6 +167,7 @@ def deployment_with(folder, monkeypatch, share, **options):
     return deployment
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "row",
     [
@@ -190,6 +196,7 @@ def test_a_person_is_told_of_a_silent_variation(tmp_path, monkeypatch, row):
     assert_pages_are_resolved(deployment)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("share", [0.5, 1])
 def test_restarts_of_the_responder_neither_delay_nor_repeat_the_alarm_of_a_silence(tmp_path, monkeypatch, share):
     deployment = deployment_with(tmp_path, monkeypatch, share)
@@ -203,6 +210,7 @@ def test_restarts_of_the_responder_neither_delay_nor_repeat_the_alarm_of_a_silen
     assert deployment.pages == [*deployment.inbox.alerts.values()] == [silent_title("candidate")]
 
 
+@pytest.mark.nightly
 def test_the_rule_for_missing_telemetry_may_roll_a_silent_canary_back(tmp_path, monkeypatch):
     deployment = deployment_with(tmp_path, monkeypatch, 0.2, telemetry_rule="{for: 4m, rollBack: true}")
     deployment.silent.add("candidate")
@@ -214,6 +222,7 @@ def test_the_rule_for_missing_telemetry_may_roll_a_silent_canary_back(tmp_path, 
     assert not deployment.status().harm
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("share", [0.5, 1])
 def test_a_silence_with_a_guessed_share_only_warns(tmp_path, monkeypatch, share):
     rule = "{for: 4m, rollBack: true}"
@@ -234,6 +243,7 @@ def test_a_silence_with_a_guessed_share_only_warns(tmp_path, monkeypatch, share)
     assert deployment.run(MINUTE, until=lambda: not deployment.inbox.alerts)
 
 
+@pytest.mark.nightly
 def test_a_canary_that_never_answers_warns_and_pages_once_no_cache_explains_it(tmp_path, monkeypatch):
     deployment = GuardedDeployment(tmp_path, monkeypatch, share=0)
     deployment.run(MINUTE)
@@ -268,6 +278,7 @@ ORDINARY_CHANGES = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ORDINARY_CHANGES)
 def test_an_ordinary_gap_in_the_exposures_alarms_nobody(tmp_path, monkeypatch, name):
     share, change = ORDINARY_CHANGES[name]
@@ -276,6 +287,7 @@ def test_an_ordinary_gap_in_the_exposures_alarms_nobody(tmp_path, monkeypatch, n
     assert not deployment.run(4 * MINUTE, until=lambda: deployment.pages or not is_guarded(deployment))
 
 
+@pytest.mark.nightly
 def test_a_relay_that_is_behind_is_not_reported_as_a_silent_variation(tmp_path, monkeypatch):
     deployment = deployment_with(tmp_path, monkeypatch, 1)
     deployment.faults["relay"] = "killed"
@@ -299,6 +311,7 @@ def test_after_a_batch_run_the_status_fails_only_if_a_responder_is_expected(depl
     assert "nothing guards the flags" in console.file.getvalue()
 
 
+@pytest.mark.nightly
 def test_a_retired_responder_is_no_link(deployment):
     deployment.faults["responder"] = "killed"
     deployment.run(GUARANTEE)
@@ -327,12 +340,14 @@ def run_unnoticed(deployment, duration):
     assert not deployment.run(duration, until=lambda: deployment.pages)
 
 
+@pytest.mark.nightly
 def test_a_quiet_night_pages_nobody(deployment):
     deployment.requests_per_step = 0
     assert not deployment.run(HOUR, until=lambda: not is_guarded(deployment))
     assert not [title for title in deployment.pages if title in CAUSES.values()]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("phase", range(0, MINUTE, 2 * STEP))
 def test_a_takeover_and_a_short_storage_error_page_nobody(deployment, phase):
     deployment.run(phase)
@@ -347,6 +362,7 @@ def test_a_takeover_and_a_short_storage_error_page_nobody(deployment, phase):
     run_unnoticed(deployment, GUARANTEE)
 
 
+@pytest.mark.nightly
 def test_an_upgrade_from_workers_that_report_no_rules_pages_nobody(tmp_path, monkeypatch):
     deployment = GuardedDeployment(tmp_path, monkeypatch)
     deployment.worker = SimulatedWorker(deployment, reports_rules=False)
@@ -359,6 +375,7 @@ def test_an_upgrade_from_workers_that_report_no_rules_pages_nobody(tmp_path, mon
     assert deployment.readout().protection.rules
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("share", [0.05, 0.5, 1])
 def test_ten_requests_per_minute_suffice_for_the_guarantee(share):
     """The README and docs/operating.md name this traffic. A minute is left for the checkpoint and the responder."""

@@ -69,6 +69,7 @@ CATALOGUE = {
 }
 
 
+@pytest.mark.nightly(except_for=["a ramp down"])
 @pytest.mark.parametrize("habits", CATALOGUE.values(), ids=CATALOGUE)
 def test_a_healthy_deployment_is_left_alone(tmp_path, monkeypatch, habits):
     deployment = HealthyDeployment(tmp_path, monkeypatch, habits)

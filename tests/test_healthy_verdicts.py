@@ -40,6 +40,7 @@ def test_a_check_that_always_passes_and_a_filter_for_future_probes_hold_nothing_
     assert row(result, "purchased").cause == "only_yes"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("primary", "goal"), [("solved", "increase"), ("annual", "increase"), ("annual", "decrease")])
 def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary, goal):
     metrics = {
@@ -60,6 +61,7 @@ def test_a_rare_task_has_checks_but_a_purchase_is_a_yes(tmp_path, primary, goal)
     assert row(result, "bought").cause == "only_yes"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("buyers", "options", "is_healthy"),
     [
@@ -104,6 +106,7 @@ def test_a_text_can_show_that_an_event_is_sent_for_a_no(tmp_path):
     assert row(result, "sold").cause == "only_yes"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("signups", "is_healthy"), [((0.5, 0.7), True), ((0.7, 0.5), False)], ids=["more", "fewer"])
 def test_signups_hold_only_the_verdicts_that_they_could_explain(tmp_path, signups, is_healthy):
     factors = {"revenue": 1.3, "saving": 0.4, "diluted": 0.5 / 0.7}

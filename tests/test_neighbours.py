@@ -18,6 +18,8 @@ from tests.support.lake.auditing import audited
 from tests.support.lake.compacting import copy_lake
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 
+pytestmark = pytest.mark.nightly
+
 UNITS = {"large": 40, "wide": 30, "small": 1, "tiny": 1}
 """The new units of each flag in each checkpoint."""
 

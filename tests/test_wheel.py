@@ -136,6 +136,7 @@ print(sys.modules.keys() & {PACKAGES})
     assert python(script) == "set()"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_released_modules_have_the_classes_of_the_api(python, lake):
     script = f"""
@@ -153,6 +154,7 @@ except evidence_pipeline.EvidenceError:
     assert python(script) == "60"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["__init__.py", "train.py"])
 @pytest.mark.parametrize("folder", [".", "editable"])
@@ -185,6 +187,7 @@ if __name__ == "__main__":
     assert python(script) == "Outcome"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_server_has_its_pages_and_the_manual(evidence, lake, tmp_path):
     command = [evidence, "serve", "--port", "0"]
@@ -200,6 +203,7 @@ def test_the_server_has_its_pages_and_the_manual(evidence, lake, tmp_path):
             server.kill()
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_loggers_keep_their_names_and_levels(python):
     script = """
@@ -216,6 +220,7 @@ worker.log.info("started")
     assert json.loads(python(script))["logger"] == "pipeline.worker"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_imports_of_all_examples_work(python):
     examples = ROOT / "examples"

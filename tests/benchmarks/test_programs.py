@@ -37,6 +37,7 @@ def test_cpu_time_and_memory_of_a_process_are_read() -> None:
     assert child_of(1) != os.getpid()
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_samples_are_plotted(tmp_path: Path) -> None:
     samples = [{"hour": float(hour), **{measure.name: 1.0 for measure in MEASURES}} for hour in range(9)]

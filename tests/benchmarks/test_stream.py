@@ -29,6 +29,7 @@ HEAVY = Shape(
 )
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("shape", [PLAIN, replace(HEAVY, text=40)], ids=["plain", "heavy"])
 def test_the_worker_and_the_batch_job_compute_the_same_facts(shape, tmp_path, monkeypatch):
     stream = Stream(shape, EVENTS)

@@ -107,6 +107,7 @@ def test_an_unknown_commit_is_refused(tmp_path):
         install("v0", tmp_path)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_version_with_another_next_step_differs_in_that_step_and_in_no_figure(tmp_path):
     for package in (*PACKAGES, "benchmarks"):

@@ -33,6 +33,7 @@ def test_recovery_is_correct_after_flag_files_change_during_a_crash(
     assert len({fact["contract_version"] for fact in deployment.facts() if fact["flag_key"] == "route"}) >= 3
 
 
+@pytest.mark.nightly
 def test_a_crash_after_sending_dead_letters_loses_nothing(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:
@@ -69,6 +70,7 @@ def _done(answers: Mapping[object, Future[object]]) -> None:
         answer.result()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("change", "messages"),
     [

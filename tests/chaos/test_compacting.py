@@ -83,6 +83,7 @@ def test_compaction_survives_a_kill_at_every_step(tmp_path: Path, before: list[s
         assert_next_compaction_finishes(lake, before)
 
 
+@pytest.mark.nightly
 def test_a_suspended_compaction_changes_nothing_when_it_resumes(tmp_path: Path, before: list[str]) -> None:
     lake = tmp_path / "lake"
     with compaction(lake, Plan("before compact publish/delete 1", signal=signal.SIGSTOP)) as process:

@@ -111,6 +111,7 @@ def test_reading_a_damaged_file_raises_an_error_that_names_it(lake: Lake, tmp_pa
     assert noticed == needed
 
 
+@pytest.mark.nightly
 def test_the_audit_finds_damaged_tables(lake: Lake, tmp_path: Path) -> None:
     rng = random.Random(SEED)  # noqa: S311
     shutil.copytree(lake.root, tmp_path / "lake")

@@ -17,6 +17,7 @@ from tests.support.lake.faulty_store import faulty_store
 HANGING = ("before commit", "after commit")
 
 
+@pytest.mark.nightly
 def test_a_worker_that_resumes_with_an_outdated_manifest_is_fenced(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:

@@ -13,6 +13,8 @@ from tests.support.chaos.verdict import judge
 from tests.support.deployment.deployment import Deployment
 from tests.support.kafka.brokers import ApacheKafka
 
+pytestmark = pytest.mark.nightly
+
 WORKERS = 3
 SEED = 1
 

@@ -26,6 +26,8 @@ from tests.support.requirements import missing
 from tests.support.waiting import until
 from tests.support.web_server import get
 
+pytestmark = pytest.mark.nightly
+
 if IS_LONG:
     SECONDS, PARTITIONS, RATE, WINDOW = 60 * min(float(os.environ["CHAOS_MINUTES"]), 30), 48, 50, "3m"
     FLAGS = ["unsafe", "falling", "healthy", "healthy2", "healthy3"]

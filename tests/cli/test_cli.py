@@ -56,6 +56,7 @@ def test_an_unknown_setting_is_a_usage_error(evidence: Run, monkeypatch: pytest.
     assert complaint(ended) == "evidence: EVIDENCE_GRUOP is not a setting; did you mean EVIDENCE_GROUP?"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code", "expected"),

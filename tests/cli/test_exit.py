@@ -33,6 +33,7 @@ def test_a_closed_pipe_is_not_an_error() -> None:
     assert (ended.stderr, ended.returncode) == ("", 0)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("arguments", [("readout", "answers"), ("query", "FROM facts")])
 def test_duckdb_reports_no_leaks_at_exit(tmp_path: Path, arguments: tuple[str, ...]) -> None:

@@ -56,6 +56,7 @@ def test_without_a_responder_the_next_command_records_what_the_traffic_shows(rel
     assert "Step 1, canary: verified" in run(release, "advance", "--yes")
 
 
+@pytest.mark.nightly
 def test_the_status_has_each_step_with_its_approver_and_reason(release):
     run(release, "advance", "--yes")
     release.respond(2)
@@ -75,6 +76,7 @@ def test_the_status_has_each_step_with_its_approver_and_reason(release):
     assert [step["kind"] for step in json.loads(run(release, "status", "--json"))["steps"]] == ["canary", "exclude"]
 
 
+@pytest.mark.nightly
 def test_the_status_names_a_step_as_the_manual_says(release):
     [title] = re.findall(r"^\| `ab` \| (.+?) \|", docs("release-plans"), re.MULTILINE)
     run(release, "advance", "--yes")
@@ -99,6 +101,7 @@ def test_freezing_leaves_a_file_with_states_that_means_the_same(release):
     assert "has no release plan" in run(release, "stop")
 
 
+@pytest.mark.nightly
 def test_a_split_that_a_person_has_set_can_be_adopted(release):
     release.flag.set_by_hand(0.5)
     assert "name its share" in run(release, "adopt", "--why", "ours")
@@ -131,6 +134,7 @@ def test_a_stop_says_whether_it_has_taken_effect(release, monkeypatch):
     assert "No responder has answered" in run(release, "stop", exit_code=4)
 
 
+@pytest.mark.nightly
 def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     def wait(code, *options):
         return run(release, "wait", "--timeout", "0s", *options, exit_code=code)
@@ -161,6 +165,7 @@ def test_a_release_is_finished_and_ci_waits_only_for_the_next_release(release):
     assert "ada Verified. Adopted from the flag. Reason: the old model ends today." in history
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("margin", "goal"),
     [
@@ -179,6 +184,7 @@ def test_the_next_plan_says_if_a_margin_lets_a_candidate_win_without_a_gain(rele
     assert goal in " ".join(said.split())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_an_edit_of_control_can_be_adopted(release, is_stopped):
     run(release, "advance", "--yes")

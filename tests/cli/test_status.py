@@ -49,6 +49,8 @@ from tests.support.pipeline.worker_states import MINUTE, SECOND
 from tests.support.readout.releases import Play, at
 from tests.support.signals.example import SIGNAL
 
+pytestmark = pytest.mark.nightly
+
 
 @pytest.fixture(scope="module")
 def manifest() -> Manifest:

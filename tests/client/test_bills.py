@@ -395,6 +395,7 @@ def delegating_agent(sdk, report=lambda result: result, delegate=MINI):
     return planner
 
 
+@pytest.mark.nightly
 @pytest.mark.asyncio
 @pytest.mark.parametrize("way", ["run", "run_stream", "events"])
 @pytest.mark.parametrize("reports_delegate", [False, True])
@@ -446,6 +447,7 @@ async def run_agent(run, way, agent):
         assert [event async for event in run.answered(Runner.run_streamed(agent, "Rain?").stream_events())]
 
 
+@pytest.mark.nightly
 @pytest.mark.asyncio
 @pytest.mark.parametrize("api", ["OpenAIResponsesModel", "OpenAIChatCompletionsModel"])
 @pytest.mark.parametrize("way", ["run", "run_streamed", "events"])

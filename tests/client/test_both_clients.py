@@ -124,6 +124,7 @@ def test_typescript_passes_its_linter_types_and_own_tests(node, script):
     run("npm", "run", script)
 
 
+@pytest.mark.nightly
 def test_the_packed_typescript_client_works_without_any_other_package(node, tmp_path):
     run("npm", "pack", "--pack-destination", tmp_path)
     (tmp_path / "package.json").write_text('{"type": "module"}')
@@ -140,6 +141,7 @@ def test_the_packed_typescript_client_works_without_any_other_package(node, tmp_
     assert [each.name for each in (tmp_path / "node_modules").glob("[!.]*")] == ["evidence-client"]
 
 
+@pytest.mark.nightly
 def test_a_typescript_agent_that_leaves_requests_unanswered_is_paused(node, url, apache, tmp_path):
     deployment = Deployment.make(apache.bootstrap, tmp_path, flag=FLAG, partitions=3)
     run("node", "test/service.ts", url, apache.bootstrap, json.dumps({kind: deployment.topic(kind) for kind in KINDS}))
@@ -186,6 +188,7 @@ def test_the_first_example_in_the_typescript_readme_runs(node, apache, settings_
     assert not exposure.get("failed")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_each_outage_ends_in_one_rollback_and_one_notification(node, apache, tmp_path):
     hurried = {"settings": {"checkpoint_interval": "5s"}, "respond_options": ("--verify-for", "10s")}

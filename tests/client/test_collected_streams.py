@@ -13,6 +13,7 @@ from examples.rollback_loop.model_server import chat, messages, responses
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize(("length", "marks"), [(None, set()), (3, {"failed"})])]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("api", [chat, responses, messages])
 @pytest.mark.parametrize("way", ["invoke", "sum", "agent"])
 def test_langchain_hides_no_cut(provider, recorder, monkeypatch, *, api, way, length, marks):

@@ -154,6 +154,7 @@ def refusals(published: MemoryPublisher) -> list[tuple[str, str, bytes]]:
     return found
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @given(st.lists(calls(), min_size=CALLS, max_size=CALLS))
 def test_arbitrary_arguments_never_raise_or_produce_invalid_events(drawn: list[Evidential]) -> None:

@@ -30,6 +30,7 @@ def values_of(annotation):
     return [value for argument in get_args(annotation) for value in values_of(argument)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "field"),

@@ -18,28 +18,34 @@ def topics(bootstrap, settings_for):
     return Topics(settings_for(bootstrap))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("host", ["gunicorn-gevent-preload", "uvicorn"])
 def test_a_host_sends_its_last_events_at_shutdown(host, topics):
     trials.delivers_everything(host, topics)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("host", "state"), [("gunicorn-gevent", "down"), ("uvicorn", "hanging"), ("celery", "down")])
 def test_a_host_answers_without_brokers_and_reports_its_losses(host, state):
     trials.reports_every_loss(host, state)
 
 
+@pytest.mark.nightly
 def test_node_answers_without_brokers_and_reports_its_losses(node):
     trials.reports_every_loss("node", "down")
 
 
+@pytest.mark.nightly
 def test_a_serverless_function_sends_its_events_before_it_is_frozen(node, topics):
     trials.delivers_everything("serverless", topics)
 
 
+@pytest.mark.nightly
 def test_fastapi_publishes_a_stream_when_its_reader_leaves(topics):
     trials.ends_a_stream_that_its_reader_left("uvicorn", topics)
 
 
+@pytest.mark.nightly
 def test_a_generator_that_fastapi_has_dropped_is_published_at_shutdown(topics):
     with hosted("uvicorn", topics.bootstrap, topics.names, exit_timeout=25) as host:
         with host.open("unclosed") as response:
@@ -60,6 +66,7 @@ def run_under_gevent(program):
     return subprocess.run([sys.executable, "-c", text], stdout=subprocess.PIPE, timeout=60, check=True).stdout
 
 
+@pytest.mark.nightly
 def test_a_forked_child_under_gevent_sends_only_its_own_events(topics):
     run_under_gevent(f"""
         publisher = KafkaPublisher({{"bootstrap.servers": "{topics.bootstrap}"}}, topics={topics.names})

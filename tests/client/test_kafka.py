@@ -149,6 +149,7 @@ def test_harmless_settings_are_accepted(configuration: dict[str, Any]) -> None:
     assert KafkaPublisher({"bootstrap.servers": NO_BROKER, **configuration}).close(0) == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("password", [PASSWORD, "wrong"], ids=["right", "wrong"])
 def test_security_settings_are_used(apache: ApacheKafka, settings_for: Callable[..., Settings], password: str) -> None:
     topics = Topics(settings_for(apache.bootstrap))
@@ -340,6 +341,7 @@ class Service:
             self.sent += sent
 
 
+@pytest.mark.nightly
 def test_events_are_accounted_for_across_broker_crashes(
     own_apache: ApacheKafka, settings_for: Callable[..., Settings]
 ) -> None:
@@ -409,6 +411,7 @@ def test_an_exit_without_a_broker_takes_bounded_time(topics: Topics) -> None:
     assert time.monotonic() - began < 20
 
 
+@pytest.mark.nightly
 def test_each_forked_process_sends_its_own_events(topics: Topics) -> None:
     """As with a server that forks its workers while it uses the publisher."""
     program = """
@@ -439,6 +442,7 @@ def test_each_forked_process_sends_its_own_events(topics: Topics) -> None:
     assert numbers(topics, len(expected)) == sorted(expected)
 
 
+@pytest.mark.nightly
 def test_children_of_multiprocessing_send_their_events_at_exit(topics: Topics) -> None:
     """Such child processes end without running the interpreter's exit handlers."""
     program = """

@@ -140,6 +140,7 @@ def test_closing_without_an_event_takes_no_time(make: Make) -> None:
     assert time.monotonic() - began < 5
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_counts_always_add_up(make: Make) -> None:
     publisher = make(None)

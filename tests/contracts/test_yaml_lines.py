@@ -60,6 +60,7 @@ def test_ambiguous_yaml_is_refused_in_one_line(text: str, error: str) -> None:
     assert str(refused.value) == f"f:{error}"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("piece", ["[", "- ", "? ", "{a: 1,", "a: b\n", "&a ", "# x\n", "'", "|\n", "a", "\n"])

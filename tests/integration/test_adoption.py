@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions
 
@@ -25,6 +26,7 @@ from tests.support.waiting import until
 UNITS = [f"u{number}" for number in range(12)]
 
 
+@pytest.mark.nightly
 def test_unread_records_are_rerouted_and_joined_after_partitions_were_added(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:
@@ -71,6 +73,7 @@ def test_an_offset_beyond_the_end_of_a_topic_is_out_of_range(on_apache: Deployme
     assert out_of_range(on_apache.settings, {(topic, 0): 0, (topic, 1): 5}) == {(topic, 1)}
 
 
+@pytest.mark.nightly
 def test_the_commands_on_the_backups_page_work(on_apache: Deployment, checkout: Path) -> None:
     back_up, restore, record_loss = re.findall(
         r"```sh\n(.*?)```", (checkout / "docs/backups.md").read_text(), re.DOTALL

@@ -22,6 +22,7 @@ from tests.support.relay.deployment import CALLS, call
 from tests.support.waiting import until
 
 
+@pytest.mark.nightly
 def test_the_worker_and_the_relay_find_a_brokers_new_address(apache, relayed):
     deployment, topic = relayed.deployment, relayed.source("calls", CALLS)
     with (
@@ -42,6 +43,7 @@ def set_password(apache, user, password):
     admin.alter_user_scram_credentials([credential])[user].result()
 
 
+@pytest.mark.nightly
 def test_a_changed_password_ends_each_process_and_the_responder_tells_people_once(apache, relayed, monkeypatch):
     quick_checks = f"import {credential_watch.__name__} as watch; watch.CHECK_INTERVAL_S = 1"
     monkeypatch.setattr(commands, "EVIDENCE", (sys.executable, "-c", f"{quick_checks}; {commands.EVIDENCE[-1]}"))
@@ -91,6 +93,7 @@ def mutual(apache, on_apache, tmp_path):
     return deployment.settings, install
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("names", [["ca"], ["client", "client_key"]], ids=["authority", "certificate"])
 def test_refused_tls_files_end_a_process_only_once_they_are_renewed(apache, mutual, tmp_path, names):
     settings, install = mutual
@@ -127,6 +130,7 @@ def test_neither_an_outage_nor_a_missing_file_ends_a_process(apache, mutual, tmp
     assert "correct EVIDENCE_KAFKA_*" in watch.problem
 
 
+@pytest.mark.nightly
 def test_the_cause_replaces_the_errors_of_a_process_that_ends(apache, on_apache, monkeypatch):
     monkeypatch.setattr(credential_watch, "CHECK_INTERVAL_S", 0.01)
     login = secure_settings(apache, "PLAIN") | {"kafka_sasl_password": "former"}

@@ -10,6 +10,8 @@ from sinks.maintenance.compaction import MIN_FILES_TO_MERGE
 from tests.support.deployment.deployment import Deployment, exposure, pair
 from tests.support.pipeline.lab import FLAG
 
+pytestmark = pytest.mark.nightly
+
 
 def test_a_worker_merges_the_files_of_a_past_day(
     embedded: str, deploy: Callable[..., Deployment], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

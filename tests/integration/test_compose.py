@@ -23,6 +23,8 @@ from tests.support.commands import run, running
 from tests.support.kafka.brokers import ApacheKafka, kafka_jars
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.nightly
+
 KAFKA_BIN: Final = {"/opt/kafka/bin/kafka-broker-api-versions.sh": "org.apache.kafka.tools.BrokerApiVersionsCommand"}
 INSIDE, HOST, CONTROLLER, WEB, PAGES = "19092", "9092", "9093", "6066", "8080"
 STARTED_S: Final = 120.0

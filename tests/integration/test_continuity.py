@@ -23,6 +23,7 @@ def read(on_apache: Deployment) -> Deployment:
     return on_apache
 
 
+@pytest.mark.nightly
 def test_topics_that_do_not_continue_at_the_lakes_offsets_are_refused(read: Deployment) -> None:
     """A worker finds each change at start, and leaves the lake unchanged."""
     admin = AdminClient(read.settings.librdkafka())
@@ -62,6 +63,7 @@ def test_a_consumer_group_cannot_be_used_with_a_second_lake(read: Deployment) ->
     assert not (read.home / "other" / "lake.json").exists()  # it may be an empty mount point
 
 
+@pytest.mark.nightly
 def test_a_worker_exits_if_unread_records_were_deleted_while_it_hung(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:

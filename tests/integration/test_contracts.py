@@ -6,10 +6,14 @@ If a new version changes the meaning of facts, its facts are in a new epoch.
 import signal
 from pathlib import Path
 
+import pytest
+
 from contracts.flags import load_contract
 from tests.support.deployment.deployment import Deployment, RunningWorker, exposure
 from tests.support.pipeline import lab
 from unit_metrics.views import connect
+
+pytestmark = pytest.mark.nightly
 
 
 def test_a_changed_flag_file_is_used_without_a_restart(deployment: Deployment) -> None:

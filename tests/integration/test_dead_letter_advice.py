@@ -13,6 +13,8 @@ from operations.publishing import SyntheticMessage
 from tests.support.commands import environment
 from tests.support.deployment.deployment import Deployment
 
+pytestmark = pytest.mark.nightly
+
 NOW = datetime.now(UTC).replace(microsecond=0)
 
 

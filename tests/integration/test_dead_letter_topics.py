@@ -47,6 +47,7 @@ def invalid(unit, size=10):
     return exposure(unit, 0, eventId=[random.Random(unit).randbytes(size).hex()])  # noqa: S311 - does not compress
 
 
+@pytest.mark.nightly
 def test_a_missing_topic_is_created_at_the_start_and_awaited_later(on_apache, dlq):
     dlq.delete()
     on_apache.publish([invalid("u1"), *pair("u1", 0)])
@@ -63,6 +64,7 @@ def test_a_missing_topic_is_created_at_the_start_and_awaited_later(on_apache, dl
     assert [letter.origin.offset for letter in on_apache.letters()] == [2]
 
 
+@pytest.mark.nightly
 def test_a_topic_with_fewer_partitions_takes_all_letters(on_apache, dlq):
     dlq.delete()
     dlq.create(1)
@@ -74,6 +76,7 @@ def test_a_topic_with_fewer_partitions_takes_all_letters(on_apache, dlq):
     assert audit.returncode == 0, audit.stdout
 
 
+@pytest.mark.nightly
 def test_a_size_limit_truncates_only_the_letters_that_exceed_it(on_apache, dlq):
     dlq.limit(5_000)
     on_apache.publish([invalid("large", 20_000), *(invalid(f"u{number}", 200) for number in range(200))])
@@ -100,6 +103,7 @@ def test_a_worker_that_cannot_create_the_topic_reports_the_brokers_reason(on_apa
         Worker(on_apache.settings)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("signals", [1, 2])
 def test_a_refusal_is_reported_before_any_checkpoint_and_sigterm_ends_the_worker(on_apache, dlq, signals):
     dlq.limit(100)

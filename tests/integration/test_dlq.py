@@ -93,6 +93,7 @@ def test_replayed_dead_letters_become_facts(on_apache: Deployment, dlq: Dlq) -> 
     assert on_apache.evidence("verify").returncode == 0
 
 
+@pytest.mark.nightly
 def test_a_replay_killed_before_it_recorded_what_it_sent_sends_nothing_twice(on_apache: Deployment, dlq: Dlq) -> None:
     units = [f"k{number}" for number in range(30)]
     on_apache.publish(outcome(unit, 1, flagKey="other") for unit in units)
@@ -113,6 +114,7 @@ main()
     assert sent(on_apache) == dict.fromkeys(units, 2)
 
 
+@pytest.mark.nightly
 def test_a_worker_reports_that_it_is_stuck_on_a_dead_letter_until_it_is_killed(on_apache: Deployment) -> None:
     def health():
         return HealthReader(open_storage(on_apache.settings.lake)).read(Clock().now())

@@ -85,6 +85,7 @@ def test_the_command_prints_text_or_json(embedded: str, deploy: Callable[..., De
     assert (finding["id"], "not_json" in finding["details"][0]["seen"]) == ("refused_records", True)
 
 
+@pytest.mark.nightly
 def test_without_a_broker_the_error_is_one_line(embedded: str, deploy: Callable[..., Deployment]) -> None:
     ended = deploy(embedded).with_settings(bootstrap_servers="127.0.0.1:1").evidence("doctor")
     assert (ended.returncode, ended.stdout) == (3, "")
@@ -121,6 +122,7 @@ def test_the_doctor_joins_no_group(on_apache: Deployment) -> None:
     assert not [group for group in listed.valid if "reader" in group.group_id]
 
 
+@pytest.mark.nightly
 def test_the_doctor_uses_the_security_settings(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
     secure = {
         "kafka_security_protocol": "SASL_SSL",

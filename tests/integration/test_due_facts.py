@@ -7,11 +7,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
+import pytest
+
 from sinks.committing.lineage import Lineage
 from sinks.storage import open_storage
 from tests.support.deployment.deployment import exposure, outcome, pair
 from tests.support.pipeline import lab
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.nightly
 
 FIX = "evidence topics adopt"
 

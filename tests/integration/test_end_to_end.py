@@ -7,6 +7,8 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
+import pytest
+
 from contracts.dead_letters import REASONS
 from contracts.flags import load_contract
 from operations.demo.demo import EXAMPLE, contract_for
@@ -42,6 +44,7 @@ def test_every_record_gets_its_expected_fate(bootstrap: str, deploy: Callable[..
     assert Counter(letter.reason for letter in deployed.letters()) == letters
 
 
+@pytest.mark.nightly
 def test_a_restart_in_the_middle_changes_no_fact(deployment: Deployment) -> None:
     """The next worker joins new outcomes with exposures from windows that were open when the first one ended."""
     units = [f"u{number}" for number in range(40)]

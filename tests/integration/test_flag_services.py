@@ -77,6 +77,7 @@ def roll_back(apache, deploy, monkeypatch):
     return run
 
 
+@pytest.mark.nightly(except_for=["flagd"])
 @pytest.mark.parametrize("name", [name for name in SERVICE_NAMES if name != "webhook"])
 def test_a_rollback_is_verified(name, roll_back, tmp_path):
     with getattr(sdks, name)(tmp_path) as stand_in:

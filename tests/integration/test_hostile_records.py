@@ -23,6 +23,8 @@ from tests.support.kafka.batches import batch_of, sealed
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.pipeline.lab import NOON, arrived, exposure, outcome
 
+pytestmark = pytest.mark.nightly
+
 MB: Final = 1_000_000
 MICROSECONDS: Final = NOON  # as a record's time, which is in ms
 LARGE: Final = 60  # outcomes of 1 MB each, in a batch that is small while it is compressed

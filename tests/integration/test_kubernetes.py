@@ -23,6 +23,8 @@ from tests.support.kafka.brokers import ApacheKafka
 from tests.support.readout.dask_cluster import parse_dask_command
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.nightly
+
 STARTED_S: Final = 120.0
 
 

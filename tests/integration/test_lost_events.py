@@ -45,6 +45,7 @@ def open_transaction(deployment, topic, partitions):
     return producer
 
 
+@pytest.mark.nightly
 def test_a_compacted_topic_is_reported_and_its_losses_hold_the_release(deployment):
     compaction = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
     configure(deployment, "outcome", compaction)
@@ -76,6 +77,7 @@ def test_a_compacted_topic_is_reported_and_its_losses_hold_the_release(deploymen
     assert deployment.evidence("verify").returncode == 0
 
 
+@pytest.mark.nightly
 def test_windows_stay_open_while_a_transaction_holds_their_outcomes(deployment):
     producer = deployment.producer()
     deployment.produce(producer, [each for number in range(20) for each in pair(f"u{number}", number / 10)])
@@ -117,6 +119,7 @@ def test_an_open_transaction_in_a_source_holds_the_relays_progress(relayed):
     stuck.abort_transaction()
 
 
+@pytest.mark.nightly
 def test_a_running_worker_warns_of_a_field_that_turns_into_text(deployment):
     def recent(number, value):
         message = outcome(f"u{number}", 0)

@@ -5,9 +5,13 @@ import time
 import urllib.request
 from collections.abc import Callable
 
+import pytest
+
 from operations.demo.broker import free_port
 from tests.support.deployment.deployment import Deployment, exposure, pair
 from tests.support.kafka.brokers import ApacheKafka
+
+pytestmark = pytest.mark.nightly
 
 
 def test_a_worker_survives_a_broker_outage(own_apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:

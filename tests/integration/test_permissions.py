@@ -29,6 +29,8 @@ from tests.support.pipeline.lab import FLAG, NOON
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.nightly
+
 RULES = "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
 SOURCE = "events: [{kind: outcome, set: {event: ticket}, fields: {unitId: user, timestamp: at}}]"
 REFUSAL = re.compile("uthoriz|Traceback|rejects access|cannot read its progress|unknown: ")

@@ -19,6 +19,8 @@ from tests.support.deployment.deployment import Deployment, Letter, exposure, gu
 from tests.support.kafka.brokers import ApacheKafka
 from unit_metrics.views import connect
 
+pytestmark = pytest.mark.nightly
+
 CODECS: Final = ("gzip", "snappy", "lz4", "zstd")
 PARTITIONS: Final = 2
 LARGEST: Final = (1 << 20) + 65_536 - 200  # the topics' max.message.bytes, minus the overhead of a batch

@@ -92,17 +92,20 @@ def test_the_python_examples_can_publish_more_events_than_the_queue_holds(embedd
     assert [found["values"] for found in one_of_each] == [one_of_each[0]["values"]] * (len(envelopes) + 1)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["Publish.java", pytest.param("publish.js", marks=FETCHES)])
 def test_the_examples_in_other_languages_publish_an_event(name: str, embedded: str, tmp_path: Path) -> None:
     assert_publishes(name, embedded, tmp_path)
 
 
+@pytest.mark.nightly
 @FETCHES
 def test_the_example_in_go_publishes_an_event(apache: ApacheKafka, tmp_path: Path) -> None:
     """Without `MaxVersions`, the Go client cannot use the embedded broker."""
     assert_publishes("publish.go", apache.bootstrap, tmp_path)
 
 
+@pytest.mark.nightly
 @FETCHES
 @pytest.mark.embedded
 def test_the_program_in_go_gives_the_fact_that_the_page_shows(tmp_path: Path, monkeypatch) -> None:

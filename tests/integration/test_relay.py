@@ -36,6 +36,7 @@ from tests.support.relay.registry_server import registry_server
 from tests.support.waiting import until
 
 
+@pytest.mark.nightly
 def test_a_record_counts_once_after_a_kill(relayed):
     topic = relayed.source("calls", CALLS)
     relayed.publish(topic, [*map(call, range(400)), {"type": "view"}], **{"transactional.id": topic})
@@ -69,6 +70,7 @@ def test_a_fully_relayed_partition_without_events_does_not_delay_windows(relayed
     assert source.through >= began
 
 
+@pytest.mark.nightly
 def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, caplog):
     topic = relayed.source("calls", CALLS)
     renamed = [call(number, user=None, customer=f"u{number}") for number in (1, 2)]
@@ -98,6 +100,7 @@ def test_unreadable_records_block_nothing_and_are_relayed_after_a_fix(relayed, c
     assert offsets_of(relayed.admin, [topic]) == ends
 
 
+@pytest.mark.nightly
 def test_a_failing_registry_pauses_only_its_sources(relayed):
     calls = relayed.source("calls", CALLS)
     shipped = (ROOT / "examples" / "sources" / "tickets.yaml").read_text()
@@ -123,6 +126,7 @@ def test_a_failing_registry_pauses_only_its_sources(relayed):
     assert f'evidence_relay_dead_letters_total{{topic="{tickets}"}} 0.0' in metrics
 
 
+@pytest.mark.nightly
 def test_relaying_to_the_end_gives_up_on_the_registry_after_it_has_published_the_rest(relayed, monkeypatch):
     calls = relayed.source("calls", CALLS)
     shipped = (ROOT / "examples" / "sources" / "tickets.yaml").read_text()
@@ -140,6 +144,7 @@ def test_relaying_to_the_end_gives_up_on_the_registry_after_it_has_published_the
     assert [source.waiting for source in relayed.progress().sources] == [0, 1]
 
 
+@pytest.mark.nightly
 def test_relays_share_partitions_and_reload_changed_source_files(relayed, caplog):
     first = relayed.source("calls", CALLS, partitions=4)
     with relayed.relaying() as one, relayed.relaying() as other:
@@ -156,6 +161,7 @@ def test_relays_share_partitions_and_reload_changed_source_files(relayed, caplog
     assert len(relayed.read(relayed.settings.outcomes_topic)) == 51
 
 
+@pytest.mark.nightly
 def test_an_invalid_source_file_fails_alone_and_its_records_wait(relayed):
     misspelt = CALLS.replace("fields", "feilds")
     support, billing = relayed.source("support", CALLS), relayed.source("billing", misspelt)
@@ -174,6 +180,7 @@ def test_an_invalid_source_file_fails_alone_and_its_records_wait(relayed):
         until(lambda: not relayed.progress().report.invalid_files)
 
 
+@pytest.mark.nightly
 def test_the_status_names_an_invalid_source_file_until_it_is_removed(relayed):
     def problems():
         status = read_status(relayed.settings, Clock().now())
@@ -194,6 +201,7 @@ def test_the_status_names_an_invalid_source_file_until_it_is_removed(relayed):
         until(lambda: not problems())
 
 
+@pytest.mark.nightly
 def test_a_relay_that_cannot_fetch_is_behind_but_not_in_a_quiet_source(apache, relayed, monkeypatch):
     monkeypatch.setattr(metrics_module, "_CURRENT_FOR", 2_000_000)
     calls, quiet = relayed.source("calls", CALLS, partitions=1), relayed.source("quiet", CALLS, partitions=1)
@@ -217,6 +225,7 @@ def test_a_relay_that_cannot_fetch_is_behind_but_not_in_a_quiet_source(apache, r
         until(lambda: len(relayed.units()) == 2 and not lagging())
 
 
+@pytest.mark.nightly
 def test_the_records_of_an_added_partition_count_as_waiting_and_are_relayed(relayed, monkeypatch):
     def add_partition(number):
         relayed.admin.create_partitions([NewPartitions(topic, number + 1)])[topic].result()
@@ -249,6 +258,7 @@ def expose_now(deployment):
     producer.flush(30)
 
 
+@pytest.mark.nightly
 def test_windows_wait_for_a_relay_that_is_behind(relayed, monkeypatch):
     deployment = relayed.deployment
     topic = relayed.source("calls", CALLS.replace("call}", "[call, view]}", 1), partitions=1)

@@ -89,6 +89,7 @@ def observed(shop):
     return observe(shop.settings.lake, "shop", datetime.now(UTC))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("first_run", [(), ("--close-windows",)], ids=["open", "closed"])
 def test_unrelayed_records_count_as_lost_until_a_retry_and_then_count_once(shop, first_run):
     topic = shop.source("orders", ORDERS, 1)
@@ -122,6 +123,7 @@ def test_unrelayed_records_count_as_lost_until_a_retry_and_then_count_once(shop,
     assert observed(shop).losses.unrelayed == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("edit", "uncorrected"),
     [
@@ -140,6 +142,7 @@ def test_a_retry_reports_the_exposures_that_it_cannot_take_back(shop, edit, unco
     assert retry.corrections.uncorrected == uncorrected
 
 
+@pytest.mark.nightly
 def test_a_retry_corrects_the_time_of_an_outcome_without_a_flag(shop):
     topic = shop.source("orders", ORDERS, 1)
     shop.publish(topic, [order(0, at="2026-06-07T15:00:00Z", paid_at=AT)])
@@ -152,6 +155,7 @@ def test_a_retry_corrects_the_time_of_an_outcome_without_a_flag(shop):
     assert totals(shop, "paid")[0] == 1
 
 
+@pytest.mark.nightly
 def test_the_last_version_of_a_row_from_debezium_counts(shop):
     shipped = (ROOT / "examples" / "sources" / "debezium.yaml").read_text().partition("shop.public.orders\n")[2]
     topic = shop.source("orders", shipped, 1)
@@ -178,6 +182,7 @@ def test_trying_a_source_file_warns_of_records_that_would_be_miscounted(shop):
     assert "cost of shop needs a number" in number
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_running", [False, True])
 def test_records_that_expire_unread_still_count_as_lost_after_a_retry(relayed, is_running, monkeypatch):
     topic = relayed.source("calls", CALLS, 1)
@@ -195,6 +200,7 @@ def test_records_that_expire_unread_still_count_as_lost_after_a_retry(relayed, i
     assert (letter.records, {event.flag for event in letter.lost}) == (3, {"route"})
 
 
+@pytest.mark.nightly
 def test_dead_letters_that_no_retry_can_repair_are_dismissed_and_still_count_as_lost(relayed):
     def open_and_lost():
         relayed.relay_to_end()
@@ -236,6 +242,7 @@ main()
 """
 
 
+@pytest.mark.nightly
 def test_data_of_a_forgotten_person_is_erased_and_does_not_return(shop, tmp_path_factory):
     person = "person_4711"
     home = shop.deployment.home

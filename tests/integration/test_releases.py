@@ -7,6 +7,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from time import time_ns
 
+import pytest
+
 from benchmarks.releases.figures import grade
 from benchmarks.releases.release import History, play
 from benchmarks.releases.replay import describe
@@ -20,6 +22,8 @@ from sinks.storage import LocalStorage
 from tests.support.deployment.deployment import Deployment, RunningWorker
 from tests.support.kafka.brokers import ApacheKafka
 from tests.support.readout.simulated_releases import scenario
+
+pytestmark = pytest.mark.nightly
 
 
 class KafkaWorker:

@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.nightly
+
 
 @pytest.mark.embedded
 def test_a_silent_fallback_is_rolled_back(checkout):

@@ -39,6 +39,7 @@ def _mutual(broker: ApacheKafka) -> dict[str, Any]:
     }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("address", "settings"),
     [
@@ -96,6 +97,7 @@ def _by_token(broker: ApacheKafka, life_s: int = 600) -> dict[str, Any]:
     }
 
 
+@pytest.mark.nightly
 def test_a_worker_keeps_running_after_its_token_expires(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
     """The broker ends a connection when its token expires."""
     life_s = 16  # a token is used until a quarter of this is left, and a busy machine needs seconds to log in
@@ -109,6 +111,7 @@ def test_a_worker_keeps_running_after_its_token_expires(apache: ApacheKafka, dep
     assert [letter.reason for letter in deployment.letters()] == ["schema_violation"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("settings", "secret"),
     [
@@ -140,6 +143,7 @@ def revoke(broker: ApacheKafka, kind: ResourceType, name: str) -> None:
         assert answer.result()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("revoked", ["topic", "group"])
 def test_a_revoked_permission_stops_the_worker_with_a_one_line_error(
     apache: ApacheKafka, deploy: Callable[..., Deployment], revoked: str
@@ -163,6 +167,7 @@ def test_a_revoked_permission_stops_the_worker_with_a_one_line_error(
     assert log.splitlines()[-1].startswith(f"evidence: Kafka rejects access to {name}; give the user the permissions ")
 
 
+@pytest.mark.nightly
 def test_a_refused_session_timeout_stops_the_worker_with_a_one_line_error(
     apache: ApacheKafka, deploy: Callable[..., Deployment]
 ) -> None:

@@ -6,6 +6,7 @@ import re
 import shlex
 from dataclasses import replace
 
+import pytest
 from confluent_kafka import OFFSET_END, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
@@ -19,6 +20,8 @@ from readout.show.web.dead_letters import dead_letters_page
 from tests.support.commands import environment, run_here
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 from tests.support.pipeline.lab import FLAG
+
+pytestmark = pytest.mark.nightly
 
 LONG_METRIC = FLAG.replace("24h", "7d") + "  factWindow: 1d\n"
 

@@ -4,6 +4,8 @@ import asyncio
 import time
 from collections.abc import Callable
 
+import pytest
+
 from contracts.flags import ContractBook
 from pipeline.decode.decoder import BatchDecoder
 from pipeline.guard.signal_publisher import SignalPublisher
@@ -49,6 +51,7 @@ def test_a_severe_issue_is_published_before_its_checkpoint(embedded: str, deploy
     assert deployment.signals() == SignalStore(storage).all() == [signal]
 
 
+@pytest.mark.nightly
 def test_another_worker_publishes_a_signal_whose_writer_died(embedded: str, deploy: Callable[..., Deployment]) -> None:
     """The first check only raises the alert, as the writer may still be alive. The second publishes the signal."""
     deployment = deploy(embedded, flag=FLAG + RULES)

@@ -30,6 +30,7 @@ def audited(deployed: Deployment, *arguments: str, clean: bool = True) -> dict[s
     return {check["check"]: check for check in json.loads(answer.stdout)["checks"]}
 
 
+@pytest.mark.nightly
 def test_the_lake_of_the_demo_traffic_passes_the_audit(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
     now = time.time_ns() // 1_000_000 * 1_000
     text = contract_for(EXAMPLE.read_text(), datetime.fromtimestamp(now // 1_000_000, UTC).date())
@@ -59,6 +60,7 @@ def test_the_lake_of_the_demo_traffic_passes_the_audit(apache: ApacheKafka, depl
     assert later["counts"]["compared"] > 0
 
 
+@pytest.mark.nightly
 def test_a_lake_is_audited_while_a_worker_writes_it(deployment: Deployment) -> None:
     def has_news(before: int) -> bool:
         return deployment.passed() > before
@@ -73,6 +75,7 @@ def test_a_lake_is_audited_while_a_worker_writes_it(deployment: Deployment) -> N
     audited(deployment)
 
 
+@pytest.mark.nightly
 def test_a_truncated_file_fails_only_the_audit_of_its_partition(deployment: Deployment) -> None:
     deployment.publish(message for number in range(20) for message in pair(f"u{number}", number))
     deployment.read_to_end("--close-windows")
@@ -98,6 +101,7 @@ def test_aborted_and_control_records_are_accounted_for(on_apache: Deployment) ->
     assert checks["facts"]["counts"]["compared"] == 10
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("how", ["records deleted", "topic deleted"])
 def test_facts_of_deleted_records_are_reported_as_not_checked(on_apache: Deployment, how: str) -> None:
     on_apache.publish([exposure("u1", 0), outcome("u1", 1), outcome("u1", 2)])

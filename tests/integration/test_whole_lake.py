@@ -89,6 +89,7 @@ class ReleaseOnKafka(Rehearsal):
         return {file.relative_to(self.storage.root).parts[0] for file in found}
 
 
+@pytest.mark.nightly
 def test_a_restore_keeps_what_only_the_lake_has_and_a_forgotten_user_is_in_no_file(on_apache: Deployment):
     relayed = Relayed(on_apache)
     home = on_apache.home

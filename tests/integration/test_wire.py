@@ -14,6 +14,8 @@ from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, exposure, outcome
 from tests.support.pipeline.envelope_forms import CE_TIME, FORMS, METRIC, insight
 
+pytestmark = pytest.mark.nightly
+
 PARTITIONS: Final = 2
 CLOUD: Final = "CloudEvent in binary mode"
 GUID: Final = "schema GUID"  # its bytes are not valid UTF-8

@@ -7,6 +7,8 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import pytest
+
 from operations.publishing import SyntheticMessage
 from tests.support.deployment.deployment import Deployment, RunningWorker, pair
 from tests.support.kafka.brokers import ApacheKafka
@@ -16,6 +18,7 @@ UNITS_PER_HOUR = 20  # of event time: windows close all the time, once some seco
 OUT_OF_ORDERNESS = "40h"  # a topic counts as at its end for 10 s, in which up to 50 h of event time pass
 
 
+@pytest.mark.nightly
 def test_a_worker_joins_and_leaves(bootstrap: str, deploy: Callable[..., Deployment]) -> None:
     """A partition changes its owner twice, the second time after SIGTERM and a last checkpoint."""
     deployment = deploy(bootstrap, out_of_orderness=OUT_OF_ORDERNESS)
@@ -42,6 +45,7 @@ def test_a_killed_worker_is_replaced(apache: ApacheKafka, deploy: Callable[..., 
     _assert_complete(deployment, units)
 
 
+@pytest.mark.nightly
 def test_a_worker_that_hung_is_fenced(apache: ApacheKafka, deploy: Callable[..., Deployment]) -> None:
     """The worker resumes after losing its partition. It must not publish its old checkpoint, and must keep running."""
     deployment = deploy(apache.bootstrap, out_of_orderness=OUT_OF_ORDERNESS)
@@ -59,6 +63,7 @@ def test_a_worker_that_hung_is_fenced(apache: ApacheKafka, deploy: Callable[...,
     _assert_complete(deployment, units)
 
 
+@pytest.mark.nightly
 def test_a_checkpoint_during_a_rebalance_causes_no_further_rebalance(apache, deploy):
     """One worker leaves while the group still waits for a killed worker, so the rebalance outlasts a checkpoint."""
     intervals = {"session_timeout": "10s", "checkpoint_interval": "4s", "close_interval": "1h"}

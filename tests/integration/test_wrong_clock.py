@@ -1,5 +1,7 @@
 """Real workers meet a clock that has jumped since the last run, and times that a wrong clock has left in the lake."""
 
+import pytest
+
 from contracts.durations import DAY
 from contracts.times import format_time
 from pipeline.runtime.clock import Clock
@@ -8,6 +10,8 @@ from sinks.confirmed_time import ConfirmedTime, write_confirmed_time
 from sinks.storage import open_storage
 from tests.support.deployment.deployment import exposure
 from tests.support.pipeline.lab import NOON
+
+pytestmark = pytest.mark.nightly
 
 
 def change_manifest(deployment, **changes):

@@ -23,6 +23,7 @@ SERVER: Final = '{{ or $externalLabels.evidence_url "http://localhost:8080" }}'
 PAGE: Final = docs("alerts")
 
 
+@pytest.mark.nightly(except_for=["rules", "configuration"])
 @pytest.mark.parametrize(
     "arguments",
     [

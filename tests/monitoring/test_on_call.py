@@ -63,6 +63,7 @@ def post(url, alerts, **fields):
         return json.load(answer)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", OUTAGES)
 def test_an_outage_opens_one_page_and_its_end_resolves_it(on_call, name):
     pager, url = on_call
@@ -79,6 +80,7 @@ def test_an_outage_opens_one_page_and_its_end_resolves_it(on_call, name):
     assert pager.history == ["urgent", "resolved"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("alerts", NEW_NEEDS, ids=lambda alerts: f"{alerts[1][0]} after {alerts[0][0]}")
 def test_a_new_need_pages_while_another_page_is_open(on_call, alerts):
     pager, url = on_call

@@ -68,6 +68,7 @@ def test_documented_queries_run(line: str, tmp_path: Path, monkeypatch: pytest.M
     assert not ended.value.code
 
 
+@pytest.mark.nightly
 def test_commands_print_what_the_page_shows(own_apache: ApacheKafka, tmp_path: Path) -> None:
     """From an empty cluster to a fact; then what on-call sees of a service that breaks the contract."""
     replaced = {"localhost:9092": own_apache.bootstrap, "build/demo/flags": "examples"}

@@ -43,6 +43,7 @@ def with_copies(request, tmp_path_factory):
     return play
 
 
+@pytest.mark.nightly
 def test_sql_and_the_kernel_count_the_same_copy(with_copies):
     once = with_copies.ask(ONCE)
     assert {1, 2, 4} <= {paid for _, paid, _ in once} <= {1, 2, 4, 8}  # one copy counts, and not always the same
@@ -54,6 +55,7 @@ def test_sql_and_the_kernel_count_the_same_copy(with_copies):
     assert read_unit_path(with_copies.root, unit).flags[0].metrics[-1].value == paid
 
 
+@pytest.mark.nightly
 def test_rules_and_their_queries_count_the_same_copy(with_copies):
     rules = {"threshold": {"metric": "paid", "above": 9, "window": "3d"}}
     metrics = {"solved": SOLVED, "paid": PAID | {"missing": 0}}
@@ -68,6 +70,7 @@ def test_rules_and_their_queries_count_the_same_copy(with_copies):
     assert with_copies.ask(detector.query(signal))[0] == ("candidate", 10, pytest.approx(mean))
 
 
+@pytest.mark.nightly
 def test_neither_a_filter_nor_the_size_of_the_lake_changes_which_copy_counts(with_copies, monkeypatch):
     query = 'SELECT unit_id, partition, topic, "offset", {} FROM events_once WHERE {} ORDER BY ALL'
     conditions = ["event_time > (SELECT min(event_time) + INTERVAL 1 DAY FROM all_events)", "unit_id = 'user3'"]

@@ -202,6 +202,7 @@ def test_events_once(play):
     assert {count for user, _, count in rows if "second='correction'" in user} == {1}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("view", ["units_route", "comparison_route"])
 def test_views_of_units(play, view):
     assert dict(play.ask(f"SELECT unit_id, paid FROM {view} WHERE variation = 'candidate'")) == EXPECTED
@@ -213,6 +214,7 @@ def test_rules_and_their_queries(play):
     assert queried == EXPECTED
 
 
+@pytest.mark.nightly
 def test_the_path_of_a_unit_names_a_late_correction(play):
     [under_flag] = read_unit_path(play.root, "the number becomes a text, has_flag=True").flags
     original, correction = (line for line in unit_words.timeline(under_flag) if line.kind == "outcome")
@@ -224,6 +226,7 @@ def test_the_readout(play):
     assert row(play.read(), "paid").value == pytest.approx(np.mean([*EXPECTED.values()]))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("amount", "time"), [(100, {}), (100, dated(4)), (1, {})], ids=["undated", "dated", "unchanged"]
 )

@@ -64,6 +64,7 @@ def observe(play, name):
     return rule, read_history(play.root, [rule], play.contract().version, 0, START + HOUR).observations[name]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("view", ["units_route", "comparison_route"])
 def test_views_agree_with_the_facts(play, view):
     facts, units = (
@@ -74,6 +75,7 @@ def test_views_agree_with_the_facts(play, view):
     assert units == [*map(pytest.approx, facts)]
 
 
+@pytest.mark.nightly
 def test_the_audit_agrees_with_the_facts(play):
     assert wrong(audit(play.storage, topics_of(play.lab))) == {}
 
@@ -114,6 +116,7 @@ def test_a_query_without_events_finds_no_requests(play):
     assert play.ask(rule.query(signal)) == []
 
 
+@pytest.mark.nightly
 def test_a_cursor_outlives_its_connection(play):
     cursor = connect(play.root).cursor()
     gc.collect()

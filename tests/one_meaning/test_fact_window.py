@@ -36,6 +36,7 @@ def distinct_values(rows):
     return {(each["variation"], each["revenue"]) for each in rows if each["revenue"] is not None}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("source", "values"),
     [
@@ -51,6 +52,7 @@ def test_units_have_the_whole_window_and_facts_their_own(play, source, values):
     assert distinct_values(rows) == {*values.items()}
 
 
+@pytest.mark.nightly
 def test_the_readout_the_export_and_the_unit_command_have_the_whole_window(play):
     shown = row(play.read(), "revenue")
     assert (shown.control_value, shown.value) == pytest.approx([*WHOLE.values()])

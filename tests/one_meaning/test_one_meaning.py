@@ -53,6 +53,7 @@ def drawn(request, tmp_path_factory):
         yield drawn
 
 
+@pytest.mark.nightly
 def test_the_reference_model_and_data_generators_cover_every_metric_option(drawn):
     without_effect_on_values = {"goal", "margin", "measured_in"}
     assert {*MetricDefinition.model_fields, *RatioDefinition.model_fields} - without_effect_on_values == model.FIELDS
@@ -85,6 +86,7 @@ def test_facts_match_the_reference_model(drawn):
         assert column(filled, metric.name) == expected(drawn, metric.name, model.FACTS), metric
 
 
+@pytest.mark.nightly
 def test_the_units_view_matches_the_reference_model(drawn):
     rows = ask(drawn, "FROM units_route")
     for name in names(drawn):
@@ -93,6 +95,7 @@ def test_the_units_view_matches_the_reference_model(drawn):
         assert values == expected(drawn, name, model.UNITS_VIEW), drawn.metrics[name]
 
 
+@pytest.mark.nightly
 def test_the_comparison_view_and_the_export_match_the_reference_model(drawn):
     for rows in (ask(drawn, "FROM comparison_route"), open_lake(drawn.play.root).units("route").to_pylist()):
         for name in names(drawn):
@@ -107,6 +110,7 @@ def test_the_readout_matches_the_reference_model(drawn):
             assert units < 2 or value == pytest.approx(figure), metric
 
 
+@pytest.mark.nightly
 def test_the_unit_command_matches_the_reference_model(drawn):
     counts = Model(drawn, "events", model.READOUT).values()
     unit, variation = max(counts, key=counts.get)
@@ -145,6 +149,7 @@ def seconds(signal):
     return (signal.evidence.since - START) / SECOND, signal.evidence.numbers.get(WAITED_MINUTES, 0) * 60
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("kind", "plan"), [("worse", None), ("segment", "team")])
 def test_worse_by_rules_and_their_queries_match_the_reference_model(drawn, kind, plan):
     for name, metric in drawn.metrics.items():
@@ -159,6 +164,7 @@ def test_worse_by_rules_and_their_queries_match_the_reference_model(drawn, kind,
         assert seen_by_query(drawn, signal) == pytest.approx((units, value)), metric
 
 
+@pytest.mark.nightly
 def test_threshold_rules_and_their_queries_match_the_reference_model(drawn):
     for name in (name for name in drawn.metrics if f"threshold_{name}" in drawn.rules):
         signal, metric = signal_of(drawn, f"threshold_{name}"), drawn.metrics[name]
@@ -232,6 +238,7 @@ def test_severe_issues_and_missing_telemetry_see_all_events_with_a_flag(drawn):
     )
 
 
+@pytest.mark.nightly
 def test_a_fact_window_changes_no_value_of_a_unit(tmp_path):
     drawn = Drawn(tmp_path, 0, factWindow="1h")
     drawn.readout = drawn.play.read()

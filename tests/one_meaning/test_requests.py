@@ -136,6 +136,7 @@ def test_the_export(drawn, tmp_path, monkeypatch):
     )
 
 
+@pytest.mark.nightly
 def test_metrics_in_facts_views_and_the_audit(drawn, tmp_path):
     play = DrawnRequests(tmp_path, drawn.seed).play
     play.expose(200 * MINUTE, "much later", "control")

@@ -32,7 +32,7 @@ from tests.support.readout.units import read_unit_path
 from tests.support.spellings import SPELLINGS
 from unit_metrics.views import connect
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 START = to_microseconds(BEGIN)
 DAY_S = 86_400

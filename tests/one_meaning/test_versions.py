@@ -45,6 +45,7 @@ OF_TWO_TABLES = [
 ]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("outcomes", [OUTCOMES, OF_TWO_TABLES])
 def test_rules_queries_and_readouts_count_only_the_latest_version_of_an_event(tmp_path, outcomes):
     rules = {

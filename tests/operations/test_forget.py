@@ -73,6 +73,7 @@ IDS = st.one_of(
 )
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @settings(max_examples=max(2, settings().max_examples // 25), phases=[Phase.explicit, Phase.generate])  # each is slow
 @given(identifier=IDS, keep_facts=st.booleans())

@@ -49,6 +49,7 @@ def test_a_query_of_one_unit_joins_only_its_events(tmp_path, monkeypatch, condit
     assert sum(counts) == joined_events
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 @pytest.mark.parametrize("seed", range(3))
 def test_the_rows_are_the_facts_after_all_windows_have_closed(tmp_path, seed):

@@ -236,6 +236,7 @@ PLACES: Final[list[tuple[tuple[str | int, ...], list[Any]]]] = [
 ]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES, ids=lambda place: ".".join(map(str, place[0])))
 def test_the_flag_file_schema_accepts_every_file_that_loads(place: tuple[tuple[str | int, ...], list[Any]]) -> None:

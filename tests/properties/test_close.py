@@ -114,6 +114,7 @@ def test_the_close_gives_the_same_result_from_files_and_from_memory(steps: list[
         assert not disagreements(steps, directory=Path(directory))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @SOME
 @given(st.integers(0, 2**32))

@@ -20,7 +20,7 @@ from tests.support.lake.auditing import audited
 from tests.support.pipeline.lab import FLAG, HOUR, NOON, TOPICS, Lab, contract, exposure, outcome
 from unit_metrics.views import connect
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 SEEDS = range(*map(int, os.environ.get("THRESHOLD_SEEDS", "0,3").split(",")))
 EVENTS = 90

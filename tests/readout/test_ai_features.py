@@ -102,6 +102,7 @@ def test_only_cache_hits_may_omit_the_cost(start, model, step):
     assert play.read().next_step == step
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("unexposed", "step"), [((8, 8), "expand"), ((1, 0), "expand"), ((0, 5), "pause")])
 def test_missing_exposures_matter_only_if_their_share_differs_between_variations(start, unexposed, step):
     play = start(allocation=None)
@@ -115,6 +116,7 @@ def test_missing_exposures_matter_only_if_their_share_differs_between_variations
     assert "outcomes before any exposure" in result.proofs[2].text
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("lost_in_control", "expands"), [(0.03, True), (0, False)])
 def test_equal_event_loss_is_tolerated_when_a_single_call_replaces_an_agent(start, lost_in_control, expands):
     latency = metric("ms", "quantile", "each", "decrease", quantile=0.95, margin="20%")
@@ -133,6 +135,7 @@ def test_equal_event_loss_is_tolerated_when_a_single_call_replaces_an_agent(star
     assert (play.read().next_step == "expand") == expands
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("buying", "amount", "verdict"),
     [((0.2, 0.5), 50, "as_good"), ((0.2, 0.95), 30, "worse"), ((0.5, 0.2), 50, "unfit"), ((0.5, 0.2), 30, "worse")],
@@ -175,6 +178,7 @@ def test_no_verdict_date_is_forecast_once_no_new_accounts_enter_the_test(start, 
     assert (row(result).verdict, row(result).ready_at, result.needed.ready_at) == ("too_few", None, None)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("gain", "step", "edited_after"), [(-0.4, "roll_back", 0), (0.4, "expand", 10)])
 def test_the_same_route_change_in_both_variations_starts_a_new_period(start, gain, step, edited_after):
     play = start()
@@ -188,6 +192,7 @@ def test_the_same_route_change_in_both_variations_starts_a_new_period(start, gai
     assert calls(result).startswith("100%")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("named", "stated", "step", "text"),
     [

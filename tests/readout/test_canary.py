@@ -38,6 +38,7 @@ def proof_text(result, name):
     return next(proof.text for proof in result.proofs if proof.name == name)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FINE)
 def test_unusable_answers_pause_a_canary_without_a_metric_for_them(tmp_path, fault):
@@ -177,6 +178,7 @@ def test_a_canary_may_be_small_but_not_far_above_its_declared_share(units, step)
     assert readout(observed).next_step == step
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_canary_that_grows_among_returning_users_is_a_problem_until_it_shrinks(tmp_path):
     play = Play(tmp_path, states=[("canary", 0)], allocation=split(0.05))

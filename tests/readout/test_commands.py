@@ -43,6 +43,7 @@ def readout(lake: Path, *options: str) -> str:
     return ended.stdout
 
 
+@pytest.mark.nightly
 def test_a_saved_readout_is_unchanged_after_more_windows_close(lake: Path, tmp_path: Path) -> None:
     grown, state = tmp_path / "grown", tmp_path / "state.json"
     shutil.copytree(lake, grown)
@@ -81,6 +82,7 @@ def _as_partition(file: Path, target: Path, partition: int) -> None:
     pq.write_table(facts.set_column(column, facts.schema.field("partition"), numbers), target)
 
 
+@pytest.mark.nightly
 def test_the_terminal_shows_the_proposal_first(lake: Path) -> None:
     assert "Expand candidate" in readout(lake).splitlines()[3]
 
@@ -92,28 +94,33 @@ def on_terminal(found: Any, width: int) -> str:
     return shown.get()
 
 
+@pytest.mark.nightly
 def test_a_narrow_terminal_shows_every_number(lake: Path) -> None:
     found = json.loads(readout(lake, "--json"))
     wide, narrow = (Counter(re.findall(r"[+−]?\d[\d.,]*", on_terminal(found, width))) for width in (120, 80))
     assert wide == narrow
 
 
+@pytest.mark.nightly
 def test_control_characters_in_segment_names_do_not_reach_the_terminal(lake: Path) -> None:
     found = json.loads(readout(lake, "--json"))
     found["segments"][0] |= {"value": "[/b]\x1b[2J", "verdict": "worse"}
     assert r"plan [/b]\x1b[2J" in on_terminal(found, 120)
 
 
+@pytest.mark.nightly
 def test_the_current_state_is_named(lake: Path) -> None:
     assert "canary → ab (now)" in readout(lake)
 
 
+@pytest.mark.nightly
 def test_a_test_of_one_day_shows_one_date_instead_of_a_range(lake: Path) -> None:
     found = json.loads(readout(lake, "--json"))
     day = {"from": "2026-12-23T09:00:00Z", "until": "2026-12-23T21:00:00Z", "units": {"control": 7}}
     assert words.extent(convert(found | day, FullReadout)) == "7 conversations, on 23 December"
 
 
+@pytest.mark.nightly
 def test_a_rollback_signal_of_the_last_day_comes_first(lake: Path, tmp_path: Path) -> None:
     harmed, now = tmp_path / "lake", time.time_ns() // 1_000
     shutil.copytree(lake, harmed)
@@ -128,6 +135,7 @@ def test_a_rollback_signal_of_the_last_day_comes_first(lake: Path, tmp_path: Pat
     assert signal.summary in (tmp_path / "page.html").read_text().partition('<section id="metrics">')[0]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("option", ["--html", "--save"])
 def test_an_unwritable_file_is_reported_in_one_line(lake: Path, tmp_path: Path, option: str) -> None:
     ended = run({"EVIDENCE_LAKE": str(lake)}, "readout", "answers", option, str(tmp_path))
@@ -137,6 +145,7 @@ def test_an_unwritable_file_is_reported_in_one_line(lake: Path, tmp_path: Path, 
     )
 
 
+@pytest.mark.nightly
 def test_an_unknown_flag_is_reported_in_one_line(lake: Path) -> None:
     ended = run({"EVIDENCE_LAKE": str(lake)}, "readout", "typo")
     assert (ended.returncode, ended.stdout) == (1, "")
@@ -156,6 +165,7 @@ def address(lake: Path) -> Iterator[str]:
         yield listening
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("path", "body", "code"),
     [
@@ -173,6 +183,7 @@ def test_the_server_refuses_requests_for_anything_but_its_pages(
     assert refused.value.code == code
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("option", ["--port", "--host"])
 def test_an_unusable_server_address_is_reported_in_one_line(address: str, lake: Path, option: str) -> None:
     used = {"--port": address.strip("/").rpartition(":")[2], "--host": "no.such.host.invalid"}[option]
@@ -181,6 +192,7 @@ def test_an_unusable_server_address_is_reported_in_one_line(address: str, lake: 
     assert ended.stderr.startswith("evidence: cannot listen on ")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("width", [390, 1200])
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_the_readout_opens_by_keyboard_on_any_screen(browser: Any, address: str, scheme: str, width: int) -> None:

@@ -31,6 +31,7 @@ class JudgedPlay(Play):
             self.send("outcomes", day + delay, unit, variation if self.has_flag else None, **fields)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_flag", [True, False])
 def test_corrections_hold_a_false_win_until_they_have_a_version(tmp_path, has_flag):
     play = JudgedPlay(tmp_path, has_flag=has_flag)
@@ -52,6 +53,7 @@ def test_corrections_hold_a_false_win_until_they_have_a_version(tmp_path, has_fl
     assert play.ask(final) == before
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("first", "last", "version", "delay"),
     [(0.55, 1, None, MINUTE), (1, 0.55, 0, MINUTE), (1, 0.55, None, 30 * MINUTE)],
@@ -87,6 +89,7 @@ def test_an_open_fact_has_its_correction(tmp_path, order):
         assert connection.sql("SELECT metrics['solved'], is_final FROM live_facts").fetchall() == [(80, False)] * 3
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("release", "cost", "is_right"),
     [("0.13.0", 80, True), ("0.13.0", 90, False), ("0.12.0", 90, True), ("0.12.0", 10, False)],
@@ -114,6 +117,7 @@ def test_retries_and_a_few_differing_copies_hold_nothing_back(tmp_path):
     assert play.read().next_step == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_flag", [True, False])
 def test_a_correction_of_an_uncertain_original_is_left_out_and_holds_a_win(tmp_path, has_flag):
     play = JudgedPlay(tmp_path, has_flag=has_flag)
@@ -158,6 +162,7 @@ class HelpdeskPlay(Play):
             self.send("outcomes", time, unit, variation if self.has_flag else None, event="ticket", **fields)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_flag", [True, False])
 def test_updates_of_earlier_tickets_hold_a_win_until_they_are_marked(tmp_path, has_flag):
     play = HelpdeskPlay(tmp_path, has_flag=has_flag)
@@ -193,6 +198,7 @@ def test_corrections_of_earlier_outcomes_hold_nothing_once_they_have_their_time(
     assert play.read().next_step == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("candidate", "minutes"), [(0.3, 10), (1, 90)], ids=["no harm", "after the window"])
 def test_versions_that_change_no_verdict_hold_nothing(tmp_path, candidate, minutes):
     play = HelpdeskPlay(tmp_path)

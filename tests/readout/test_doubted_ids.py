@@ -71,6 +71,7 @@ def session_id(unit, call):
     return {"userRequestId": f"{unit}-session-{call // 2}"}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("ids", "example"),
     [
@@ -89,6 +90,7 @@ def test_a_repeated_request_id_does_not_expand_a_slower_candidate(tmp_path, ids,
     assert row(result).verdict == "better"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("close", [True, False])
 def test_a_repeated_event_id_does_not_make_a_dearer_candidate_cheaper(tmp_path, close):
     result = serve(started(tmp_path), repeated_event_id, control_ids=unique, dearer=1.6).read(close=close)
@@ -128,6 +130,7 @@ def test_harm_still_stops_a_release_with_doubted_ids(tmp_path):
     assert (result.next_step, row(result).verdict) == ("roll_back", "worse")
 
 
+@pytest.mark.nightly
 def test_a_canary_with_hidden_harm_does_not_start_its_test(tmp_path):
     steps = []
     for slower in (1, 2.2):
@@ -146,6 +149,7 @@ def test_a_trace_does_not_hide_failures_behind_a_much_later_answer(tmp_path):
     assert all(words in said(result) for words in ("same traceId", "failed or cancelled calls"))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("close", [True, False])
 def test_true_duplicates_are_no_doubt(tmp_path, close):
     play = serve(started(tmp_path))
@@ -179,6 +183,7 @@ def test_the_events_of_a_customer_are_checked_too(tmp_path):
     assert "'t7' of 'of-u" in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seconds", [(0, 3, 600), (0, 90), (0, 3, 7_200)])
 def test_slow_tools_and_approvals_hold_nothing_back(tmp_path, seconds):
     result = serve(started(tmp_path), lambda unit, _: {"userRequestId": unit + "-1"}, seconds=seconds).read()
@@ -191,6 +196,7 @@ def test_what_only_looks_like_a_conversation_is_a_note(tmp_path):
     assert "may be several requests with the same userRequestId" in evidence(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("tasks", "pause"), [(1, 20), (2, 20), (1, 4_000)], ids=["tools", "parallel", "approvals"])
 def test_an_agent_that_sends_uuids_may_win_with_fewer_and_slower_steps(tmp_path, tasks, pause):
     play = started(tmp_path)
@@ -215,6 +221,7 @@ def test_a_shared_trace_confirms_that_slow_steps_are_one_request(tmp_path):
     assert "userRequestId" not in evidence(result)
 
 
+@pytest.mark.nightly
 def test_the_test_goes_on_once_the_service_is_fixed_and_the_earlier_time_is_offline(tmp_path):
     play = serve(started(tmp_path), repeated_event_id, control_ids=unique, dearer=1.6)
     assert "add the state offline for the time before the fix" in said(play.read())
@@ -242,6 +249,7 @@ class RepeatingService(Rehearsal):
             super().publish(topic, json.dumps(second_task).encode())
 
 
+@pytest.mark.nightly
 def test_an_automatic_expansion_is_held_until_the_fixed_release_has_started_over(tmp_path):
     def run_test(*, is_broken):
         release.respond()
@@ -267,6 +275,7 @@ def test_an_automatic_expansion_is_held_until_the_fixed_release_has_started_over
         assert release.steps[-1] == ("expand", "applied")
 
 
+@pytest.mark.nightly
 def test_slices_give_the_same_doubts(tmp_path, monkeypatch):
     def both(unit, call):
         return turn_number(unit, call) | ({"eventId": f"{unit}-0"} if call == 1 else {})

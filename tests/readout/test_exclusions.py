@@ -17,6 +17,7 @@ def publish(play, since, until, count, harmed):
         play.call(day, unit, variation, rate, ran=harmed if is_harmed else {"attributes": {"plan": "free"}})
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("harmed", "segment", "line"),
     [
@@ -39,6 +40,7 @@ def test_the_printed_line_lets_the_candidate_go_to_all_others(tmp_path, harmed, 
     assert f"Segments excluded from the analysis: {segment}." in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("close", [True, False], ids=["facts", "open events"])
 def test_the_views_leave_out_the_same_units_before_and_after_the_edit(tmp_path, close):
     play = Play(tmp_path)

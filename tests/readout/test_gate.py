@@ -12,6 +12,8 @@ from readout.result import GateResult
 from readout.show.web.page import page
 from tests.support.readout.releases import Play, at, said
 
+pytestmark = pytest.mark.nightly
+
 GATE = {"correct": {"goal": "increase", "margin": 0.05}}
 
 

@@ -12,6 +12,8 @@ from readout.show import words
 from tests.support.readout.observations import observation
 from tests.support.readout.releases import COST, MODELS, SOLVED, Play, at, metric, row, said, split, status
 
+pytestmark = pytest.mark.nightly
+
 FAILED = {"failed": True}
 FELL_BACK = {"fallbackUsed": True, "modelRoute": MODELS["control"]}
 

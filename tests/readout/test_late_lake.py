@@ -7,7 +7,7 @@ from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
 from tests.support.readout.releases import Play, at, said, status
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 
 @pytest.mark.parametrize(

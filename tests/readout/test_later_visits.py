@@ -7,6 +7,8 @@ from contracts.errors import EvidenceError
 from readout.show import undecided_words
 from tests.support.readout.releases import COST, MINUTE, Play, at, metric, row, said
 
+pytestmark = pytest.mark.nightly
+
 FIRST_DAY = metric("solved", "proportion", "each", "increase", "1d")
 GROWING = {"window": "28d", "minimumWindow": "1d"}
 METRICS = {"solved": FIRST_DAY | GROWING, "cost": COST | GROWING}

@@ -17,7 +17,7 @@ from tests.support.readout.releases import COST, MINUTE, SOLVED, at, metric
 from tests.support.readout.slicing import PartitionedPlay
 from unit_metrics.tasks.engine import LocalEngine
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 METRICS = {
     "solved": SOLVED,

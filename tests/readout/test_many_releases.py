@@ -150,6 +150,7 @@ def opened(monkeypatch):
     return names
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("release", "window", "fact_window", "past"),
     [
@@ -173,6 +174,7 @@ def test_skipping_files_changes_no_result(tmp_path, monkeypatch, release, window
     assert play.ask(units.format(f"WHERE experiment_key = '{past}'")) == of_week != []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", [0, 14, 16])
 def test_pauses_and_deploys_at_other_times_need_no_skipped_day(tmp_path, monkeypatch, seed):
     play = irregular_releases(tmp_path, seed)
@@ -184,6 +186,7 @@ def test_pauses_and_deploys_at_other_times_need_no_skipped_day(tmp_path, monkeyp
     assert sum(selected) < sum(all_files)
 
 
+@pytest.mark.nightly
 def test_a_late_deploy_after_a_pause_does_not_count_the_last_candidate_for_the_new_one(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 4)])
     play.traffic(0, 4, 40, gain=-0.2)
@@ -199,6 +202,7 @@ def test_a_late_deploy_after_a_pause_does_not_count_the_last_candidate_for_the_n
     assert result.proposal == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("prompt", "written", "next_step"), [("p2", 5, None), ("p2", 35, None), ("p1", 35, None), ("p1", 5, "pause")]
 )
@@ -211,6 +215,7 @@ def test_a_new_flag_file_is_paused_only_for_recent_traffic_of_its_route(tmp_path
     assert play.read().next_step == next_step
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_finished", [False, True])
 def test_an_older_flag_opens_no_more_files(tmp_path, opened, is_finished):
     play = Play(tmp_path, states=[("ab", 0), ("cleanup", 6)])
@@ -239,6 +244,7 @@ def test_an_outcome_of_an_earlier_experiment_has_its_exposure(tmp_path):
     assert observe(tmp_path, "route", at(25)).losses.unexposed == {"control": 1}
 
 
+@pytest.mark.nightly
 def test_a_past_test_survives_its_variation_and_is_unknown_without_its_events(tmp_path):
     play = Play(tmp_path, metrics={"solved": SOLVED | {"window": "2d"}, "cost": COST}, factWindow="1h")
     play.traffic(0, 10, 1_200, gain=0.3)
@@ -256,6 +262,7 @@ def test_a_past_test_survives_its_variation_and_is_unknown_without_its_events(tm
         assert "unknown" in explanation.summary(result)
 
 
+@pytest.mark.nightly
 def test_a_repeated_export_equals_a_first_export(tmp_path):
     def export(folder):
         destination = ExportDestination(str(tmp_path / folder), str(play.root))

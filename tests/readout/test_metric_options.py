@@ -12,6 +12,8 @@ from tests.support.lake.searching import files_with
 from tests.support.readout.releases import MINUTE, SOLVED, Play, metric, row
 from tests.support.readout.units import read_unit_path
 
+pytestmark = pytest.mark.nightly
+
 ODD = 'it\'s "late"'
 ESCALATED = metric(None, "proportion", "happened", "decrease", where={"status": ["escalated", ODD]})
 METRICS = {

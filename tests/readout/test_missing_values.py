@@ -20,6 +20,7 @@ def assert_paused(result, name, text):
     assert text in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("sent_by_candidate", [0, 0.2])
 def test_missing_numerator_events_count_as_missing_for_the_ratio(tmp_path, sent_by_candidate):
     metrics = {"solved": SOLVED, "retries": RETRIES, "rate": ratio("retries", "solved")}
@@ -56,6 +57,7 @@ def test_missing_denominator_prices_count_as_missing_for_the_ratio(tmp_path):
     assert_paused(play.read(), "yield", "50% of candidate's events for yield lack the field")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("reported", "is_lacking"),
     [((3, 1), True), ((3, 3), False), ((1, 1), False)],
@@ -131,6 +133,7 @@ def test_an_event_that_stops_for_returning_users_does_not_count_as_a_gain(tmp_pa
     assert_paused(play.read(), "retries", "has come from candidate in the last 3 days")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("rate_elsewhere", [0.4, 0.03])
 def test_an_event_that_one_platform_does_not_send_does_not_count_as_a_gain(tmp_path, rate_elsewhere):
     play = guarded(tmp_path, retries=RETRIES)
@@ -145,6 +148,7 @@ def test_an_event_that_one_platform_does_not_send_does_not_count_as_a_gain(tmp_p
         assert row(play.read(), "retries").verdict == "better"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("named", [0, 0.6])
 def test_customers_must_be_named_in_both_variations(tmp_path, named):
     play = guarded(tmp_path, refunded=metric(None, "proportion", "happened", "decrease", event="refund", unit="org"))

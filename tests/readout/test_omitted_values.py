@@ -45,6 +45,7 @@ def text(result):
     return said(result) + str(result.proofs)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("serializer", SERIALIZED)
 def test_the_advice_gives_the_true_figures_of_stored_events(tmp_path, serializer):
     metrics = {"solved": solved("mean", "mean"), "errors": metric("errors", "mean", "mean", "decrease")}
@@ -79,6 +80,7 @@ def test_the_advice_gives_the_true_figures_of_stored_events(tmp_path, serializer
     assert in_view == pytest.approx(candidate)
 
 
+@pytest.mark.nightly
 def test_a_field_that_is_only_true_decides_no_kind_of_metric(tmp_path):
     wrong = {
         "last": solved("proportion", "last"),
@@ -117,6 +119,7 @@ def test_one_variation_may_leave_out_false_alone(tmp_path):
     assert "solved is always true in candidate, and is absent from" in text(result)
 
 
+@pytest.mark.nightly
 def test_omitted_zeros_and_rare_harm_do_not_make_a_candidate_as_good(tmp_path):
     def outcomes(variation, happens):
         errors = {"errors": 1 + happens(0.5)} if happens(0.2 if variation == "control" else 0.5) else {}

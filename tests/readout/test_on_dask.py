@@ -51,6 +51,7 @@ def play(tmp_path_factory):
     return play
 
 
+@pytest.mark.nightly
 def test_two_workers_on_a_bucket_give_the_same_readout_also_if_one_is_killed(cluster, play, bucket_lake, monkeypatch):
     bucket = open_storage(bucket_lake)
     for file in filter(lambda path: path.is_file(), play.root.rglob("*")):
@@ -80,6 +81,7 @@ def test_two_workers_on_a_bucket_give_the_same_readout_also_if_one_is_killed(clu
     assert SECRET.encode() not in b"".join(sent)
 
 
+@pytest.mark.nightly
 def test_the_python_api_takes_the_setting_or_an_address(cluster, play, monkeypatch):
     def count_tasks():
         return sum(cluster.ask_workers(lambda dask_worker: dask_worker.state.executed_count))
@@ -103,6 +105,7 @@ def only_here(tmp_path, monkeypatch):
     return "/proc/self/cwd"
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_a_lake_that_workers_cannot_see_is_an_error(cluster, play, tmp_path, only_here):
     shutil.copytree(play.root, tmp_path / "unshared")
@@ -111,6 +114,7 @@ def test_a_lake_that_workers_cannot_see_is_an_error(cluster, play, tmp_path, onl
         observe(f"{only_here}/unshared", "route", at(play.now), open_engine=engine_for(cluster.address))
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_a_table_that_workers_see_only_in_part_is_an_error(cluster, tmp_path, only_here, monkeypatch):
     table = {"table": f"{only_here}/scores-*.jsonl", "columns": {"unit": "id", "time": "at", "value": "score"}}
@@ -130,6 +134,7 @@ def test_a_table_that_workers_see_only_in_part_is_an_error(cluster, tmp_path, on
         play.read(open_engine=engine_for(cluster.address))
 
 
+@pytest.mark.nightly
 def test_the_command_reports_a_missing_scheduler_in_one_line(play):
     with socket.socket() as reserved:  # bound, but not listening
         reserved.bind(("127.0.0.1", 0))

@@ -93,6 +93,7 @@ def test_omitting_false_in_one_variation_does_not_make_a_winner(tmp_path):
     assert proposal(tmp_path, SOLVED, outcomes)[1] == "pause"
 
 
+@pytest.mark.nightly
 def test_omitting_false_in_all_variations_is_reported(tmp_path):
     def outcomes(variation, part, day):
         yield "done", {"solved": True} if day.happens(0.6) else {"other": 1}
@@ -119,6 +120,7 @@ def test_a_renamed_field_does_not_hide_a_tripled_cost(tmp_path):
 REFUND = "    refund: {event: refunded, field: amount, kind: mean, aggregate: sum, window: 1h, goal: decrease}\n"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("missing", "expected"), [("", "continue"), ("missing: 0, ", "pause")])
 def test_tripled_refunds_prevent_an_expansion(tmp_path, missing, expected):
     def outcomes(variation, part, day):

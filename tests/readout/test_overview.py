@@ -11,7 +11,7 @@ from tests.support.pipeline.lab import Lab
 from tests.support.readout.lakes import BEGIN, FLAG, joined
 from tests.support.web_server import overview
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 
 @pytest.mark.parametrize(("too_large", "of_eight"), [(1e300, 2), (1.7e308, 8)])

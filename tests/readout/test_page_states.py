@@ -18,7 +18,7 @@ from readout.show.web.site import PageAge, with_age
 from tests.support.flag_services.splits import FLAGS
 from tests.support.readout.starter_release import StarterRehearsal
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 PHONE = {"width": 390, "height": 844}
 

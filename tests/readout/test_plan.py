@@ -26,6 +26,8 @@ from tests.support.commands import run
 from tests.support.pipeline.records import CONTRACT, EXAMPLE
 from tests.support.readout.lakes import FLAG, experiment, written
 
+pytestmark = pytest.mark.nightly
+
 DESIGN = IntervalDesign("proportion", ConfidenceLevel(0.01, tuned_to=4_000))
 CORRECTED = SummaryStats(0, 0.114, 0.101)
 

@@ -22,6 +22,7 @@ def test_imbalanced_attributes_break_the_assignment_proof(tmp_path):
     assert "The variations differ at entry" in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_by_account", "assignment"), [(True, "broken"), (False, "shown")])
 def test_assigning_many_small_accounts_as_a_whole_breaks_the_assignment_proof(tmp_path, is_by_account, assignment):
@@ -32,6 +33,7 @@ def test_assigning_many_small_accounts_as_a_whole_breaks_the_assignment_proof(tm
     assert status(play.read(), "assignment") == assignment
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("mark", "share", "execution"),
@@ -46,6 +48,7 @@ def test_unanswered_calls_count_against_the_execution_proof(tmp_path, mark, shar
     assert result.proposal != "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("ran", "contrast"), [({"modelRoute": "gpt-4o"}, 0.4), ({"fallbackUsed": True}, 0.4), ({}, 1)])
 def test_calls_that_ran_another_route_lower_the_contrast(tmp_path, ran, contrast):
@@ -67,6 +70,7 @@ def test_non_inferiority_cannot_be_shown_if_customers_see_both_variations(tmp_pa
     assert "each customer_id sees both variations" in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("attributes", "problem"),
@@ -87,6 +91,7 @@ def test_an_unusable_customer_attribute_is_reported(tmp_path, attributes, proble
     assert problem in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_customer_who_logs_in_at_the_second_call_counts(tmp_path):
     play = guarded(tmp_path, refunded=BY_CUSTOMER)
@@ -98,6 +103,7 @@ def test_a_customer_who_logs_in_at_the_second_call_counts(tmp_path):
     assert play.ask("SELECT min(refunded), count(refunded) > 50 FROM units_route") == [(1, True)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("delivers", "evidence", "text"),
@@ -125,6 +131,7 @@ def test_a_missing_row_is_a_zero_only_while_its_source_delivers(tmp_path, delive
     assert text in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_source_whose_ids_change_is_reported_as_unmatched_instead_of_silent(tmp_path):
     play = guarded(tmp_path, refunded=REFUNDED)
@@ -137,6 +144,7 @@ def test_a_source_whose_ids_change_is_reported_as_unmatched_instead_of_silent(tm
     assert "one row has the ID 'crm-u1" in text
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("missing", "is_left_out"), [({8, 9, 10}, True), ({5, 6}, False)], ids=["days", "a weekend"])
 def test_days_without_rows_inside_long_windows_do_not_count_as_zeros(tmp_path, missing, is_left_out):
@@ -155,6 +163,7 @@ def test_days_without_rows_inside_long_windows_do_not_count_as_zeros(tmp_path, m
     assert (note in said(result)) == is_left_out
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("rows", "proposal"), [(0, "expand"), (3, "expand"), (200, "continue")])
 def test_events_that_match_no_unit_prevent_a_win_only_if_there_are_many(tmp_path, rows, proposal):
@@ -178,6 +187,7 @@ def test_events_of_units_with_open_windows_are_not_said_to_join_nobody(tmp_path)
     assert problem == "done events join only provisional values so far, and no unit whose window has ended"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("share", [0.04, 1])
 def test_possibly_lost_feedback_prevents_a_win_but_does_not_pause_the_rollout(tmp_path, share):
@@ -192,6 +202,7 @@ def test_possibly_lost_feedback_prevents_a_win_but_does_not_pause_the_rollout(tm
     assert "renamed" not in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_refused_records_count_against_their_own_phase_until_they_are_replayed(tmp_path):
     play = Play(tmp_path, states=[("internal", -1), ("ab", 0)])
@@ -210,6 +221,7 @@ def test_refused_records_count_against_their_own_phase_until_they_are_replayed(t
     assert (result.proposal, sum(result.units.values())) == ("expand", 2_000)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("attributes", [None, ["plan"]])
 def test_the_readout_proposes_to_exclude_a_harmed_segment_and_then_to_expand(tmp_path, attributes):
@@ -227,6 +239,7 @@ def test_the_readout_proposes_to_exclude_a_harmed_segment_and_then_to_expand(tmp
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("state", ["internal", "ab"])
 def test_a_threshold_that_is_exceeded_over_the_whole_phase_is_harm(tmp_path, state):
@@ -236,6 +249,7 @@ def test_a_threshold_that_is_exceeded_over_the_whole_phase_is_harm(tmp_path, sta
     assert (result.proposal, [harm.value for harm in result.harms]) == ("pause", ["dear"])
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["acknowledge", "change the route"])
 def test_a_severe_issue_blocks_the_release_long_after_its_signal(tmp_path, remedy):
@@ -255,6 +269,7 @@ def test_a_severe_issue_blocks_the_release_long_after_its_signal(tmp_path, remed
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("last_report", "proposal"), [(4.0, "expand"), (4.5, "pause")])
 def test_an_acknowledged_issue_blocks_until_its_end_shows_that_no_report_has_followed(tmp_path, last_report, proposal):

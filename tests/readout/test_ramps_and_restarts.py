@@ -14,6 +14,7 @@ def split_text(result):
     return next(proof.text for proof in result.proofs if proof.name == "assignment")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "sentence"),

@@ -66,6 +66,7 @@ class Service(MemoryPublisher):
             yield Assignment("route", unit, variation, "user", promised=Route(prompt_version="p1"))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("title", "function", "calls"),
     [
@@ -119,6 +120,7 @@ def test_the_wait_for_a_check_counts_as_latency(tmp_path, monkeypatch):
     assert result.verdict == "worse"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("title", ["Thumbs", "A sampled judge", "Few large accounts"])
 def test_harm_is_rolled_back(tmp_path, title):
     [name] = metrics = fields(title)
@@ -149,6 +151,7 @@ def serve_users(play):
             service.code["finished"](assignment, play.rng.random() < 0.3 + 0.6 * (assignment.variation == "candidate"))
 
 
+@pytest.mark.nightly
 def test_heavy_users_do_not_delay_the_cost_verdict_in_a_test_on_users(tmp_path):
     play = Play(tmp_path, **fields("A test on users"), minimumUnits=100)
     serve_users(play)

@@ -47,6 +47,7 @@ class TaskPlay(Play):
         ledger.finish(self.letters)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
 def test_rejected_records_are_missing_until_the_lake_has_their_replay(tmp_path, fault):
     play = TaskPlay(tmp_path, fault, solved=(True, True, False, False))
@@ -63,6 +64,7 @@ def test_rejected_records_are_missing_until_the_lake_has_their_replay(tmp_path, 
     assert "no record is missing" in str(result.proofs)
 
 
+@pytest.mark.nightly
 def test_another_event_of_the_same_moment_replaces_no_rejected_record(tmp_path):
     play = TaskPlay(tmp_path, FAULTS["no event"], solved=(False, False, True, True))
     assert play.read().next_step == "pause"
@@ -71,6 +73,7 @@ def test_another_event_of_the_same_moment_replaces_no_rejected_record(tmp_path):
     assert "no record is missing" in str(play.read().proofs)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "fault",
     [{"variation": "canddate"}, {"flagKey": None, "experimentKey": "first", **FAULTS["no zone"]}],
@@ -120,6 +123,7 @@ def test_a_few_rejected_records_hold_no_healthy_test(tmp_path):
     assert "3 records were rejected or lost" in str(result.proofs)
 
 
+@pytest.mark.nightly
 def test_a_later_file_replaces_the_rows_that_an_import_has_skipped(tmp_path):
     user = User(tmp_path)
     rows = tickets(40)
@@ -132,6 +136,7 @@ def test_a_later_file_replaces_the_rows_that_an_import_has_skipped(tmp_path):
     assert "no row was skipped" in str(user.readout("x").proofs)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("named", "rejected_unit", "next_step"),
     [(False, "{}", "pause"), (False, "stranger of {}", "continue"), (True, "{}", "continue")],
@@ -214,6 +219,7 @@ def test_a_record_without_a_flag_is_missing_only_if_a_metric_could_have_counted_
     assert count_missing(play) == {"candidate": 2}
 
 
+@pytest.mark.nightly
 def test_an_undated_record_belongs_to_its_units_test_until_a_later_call_or_experiment(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 2)])
     for variation in ("control", "candidate"):
@@ -246,6 +252,7 @@ def test_a_retired_variation_is_no_misspelling(tmp_path):
     assert count_missing(play) == {"candidate": 2, "third": 1}
 
 
+@pytest.mark.nightly
 def test_an_imported_event_is_cleared_by_its_id(tmp_path):
     user = User(tmp_path)
     user.imports("x.csv", *tickets(40), flag="x")

@@ -37,6 +37,7 @@ def test_an_edit_in_a_running_test_shows_the_slow_tail_of_all_users_so_far(tmp_p
     assert (after.units, after.chosen_later) == (before.units, True)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_bot_counts_once_in_the_readout_and_in_its_query_during_a_ramp(tmp_path):
     play = Play(tmp_path, allocation=None, **flag())
@@ -61,6 +62,7 @@ def test_a_field_that_contradicts_the_aggregate_is_refused(tmp_path, changes, er
         Play(tmp_path, **flag(**changes))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("traffic", ["one request per user", "15 requests per user", "uneven use and slow bots"])
 @pytest.mark.parametrize("error_rate", [false_verdicts, false_passes])

@@ -53,6 +53,7 @@ def test_metrics_that_need_deleted_events_have_no_value(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_deleted_events_without_a_flag_do_not_count_as_zeros(tmp_path: Path) -> None:
     """All events without a flag are deleted here, since they came on the first day."""
@@ -75,6 +76,7 @@ def test_no_retention_warning_appears_if_no_needed_data_was_deleted(tmp_path: Pa
     assert observed_after(tmp_path, RetentionPolicy(events=11 * DAY, facts=11 * DAY)).deleted == []
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("rows", ["events", "facts"])
 def test_a_readout_warns_before_a_deletion_and_never_calls_deleted_data_covered(tmp_path: Path, rows: str) -> None:

@@ -22,6 +22,7 @@ def figures(result):
     return {name: document[name] for name in FIGURES}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(2))
 def test_facts_give_the_same_readout_as_open_events(tmp_path, seed):
     play = played(tmp_path, seed)
@@ -31,6 +32,7 @@ def test_facts_give_the_same_readout_as_open_events(tmp_path, seed):
     assert play.ask("SELECT count(*) > 500 FROM facts") == [(True,)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(2))
 def test_late_and_repeated_records_give_the_same_readout(tmp_path, seed):
     on_time = played(tmp_path / "on time", seed)
@@ -78,6 +80,7 @@ def test_the_unit_view_has_a_late_unit_that_was_also_in_the_canary(tmp_path):
     assert play.ask("SELECT unit_id, solved FROM units_route WHERE unit_id <> 'later'") == [("both", 1)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_ramp", [True, False])
 def test_the_query_of_a_readout_gives_its_figures(tmp_path, is_ramp):
     play = played(tmp_path, 1) if is_ramp else Play(tmp_path, metrics=METRICS)
@@ -91,6 +94,7 @@ def test_the_query_of_a_readout_gives_its_figures(tmp_path, is_ramp):
     assert by_variation["candidate"] == nearly([each.value for each in result.metrics])
 
 
+@pytest.mark.nightly
 def test_a_saved_readout_equals_the_original(tmp_path):
     play = played(tmp_path / "lake", 1)
     play.work()

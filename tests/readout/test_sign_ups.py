@@ -25,6 +25,7 @@ def visit(play, units, *, control, candidate, delay=MINUTE, spent=30, **guest):
                 play.send("outcomes", day + 0.1, buyer, None, event="purchase", amount=amount + play.rng.normal())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("delay", "candidate"), [(-MINUTE, 0.2), (MINUTE, 0.2), (3, 0.2)])
 def test_no_gain_per_account_wins_if_the_candidate_loses_sign_ups(tmp_path, delay, candidate):
     play = shop(tmp_path)
@@ -34,6 +35,7 @@ def test_no_gain_per_account_wins_if_the_candidate_loses_sign_ups(tmp_path, dela
     assert row(result, "revenue").verdict == "unfit"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("candidate", "verdict"), [(0.6, "better"), (0.2, "unfit")])
 def test_an_empty_id_is_no_account(tmp_path, candidate, verdict):
     play = shop(tmp_path)
@@ -46,6 +48,7 @@ def test_an_empty_id_is_no_account(tmp_path, candidate, verdict):
     ]
 
 
+@pytest.mark.nightly
 def test_the_named_metric_answers_the_question(tmp_path):
     play = shop(tmp_path)
     visit(play, play.units(0, 8, 1_000), control=0.6, candidate=0.2)

@@ -28,6 +28,7 @@ def observe_both_ways(play, monkeypatch, calls_per_slice=1_500):
     return expected, engine.slice_counts
 
 
+@pytest.mark.nightly
 def test_a_ramp_with_every_kind_of_metric_gives_the_same_statistics(tmp_path, monkeypatch):
     play = played(tmp_path, 0, PartitionedPlay)
     observed, slice_counts = observe_both_ways(play, monkeypatch, calls_per_slice=200)
@@ -38,6 +39,7 @@ def test_a_ramp_with_every_kind_of_metric_gives_the_same_statistics(tmp_path, mo
     assert min(slice_counts) > 3  # partitions and hashes for assigned units, and only hashes for customers
 
 
+@pytest.mark.nightly
 def test_a_disk_limit_shrinks_the_scratch_files_and_changes_no_figure(tmp_path, monkeypatch):
     play = PartitionedPlay(tmp_path, partitions=1)
     play.traffic(0, 3, 1_500)
@@ -71,6 +73,7 @@ def test_a_disk_limit_shrinks_the_scratch_files_and_changes_no_figure(tmp_path, 
     assert len(sizes) > file_count
 
 
+@pytest.mark.nightly
 def test_a_customer_and_a_script_are_found_across_partitions(tmp_path, monkeypatch):
     play = PartitionedPlay(tmp_path, metrics={"solved": SOLVED, "cost": COST | {"aggregate": "sum"}})
     for number, (day, unit, variation) in enumerate(play.units(0, 5, 1_500)):
@@ -87,6 +90,7 @@ def test_a_customer_and_a_script_are_found_across_partitions(tmp_path, monkeypat
     assert slice_counts == [3]
 
 
+@pytest.mark.nightly
 def test_calls_before_a_login_count_for_the_first_customer_in_every_slice(tmp_path, monkeypatch):
     orders = metric("amount", "mean", "sum", "increase", event="order", missing=0, unit="customer_id")
     play = PartitionedPlay(tmp_path, metrics={"solved": SOLVED, "cost": COST, "orders": orders})
@@ -102,6 +106,7 @@ def test_calls_before_a_login_count_for_the_first_customer_in_every_slice(tmp_pa
     assert [sum(sample.units for sample in samples), sum(sample.units_with_rows for sample in samples)] == [240, 120]
 
 
+@pytest.mark.nightly
 def test_a_gap_in_a_source_and_a_rollback_are_found_across_partitions(tmp_path, monkeypatch):
     play = PartitionedPlay(tmp_path)
     play.traffic(0, 2, 600)
@@ -116,6 +121,7 @@ def test_a_gap_in_a_source_and_a_rollback_are_found_across_partitions(tmp_path, 
     assert not stats.calls.is_running.candidate
 
 
+@pytest.mark.nightly
 def test_a_relayed_row_that_moves_to_a_unit_of_another_partition_counts_once(tmp_path, monkeypatch):
     orders = metric("amount", "mean", "sum", "increase", "1d", event="order", missing=0)
     play = PartitionedPlay(tmp_path, metrics={"solved": SOLVED, "cost": COST, "orders": orders})
@@ -133,6 +139,7 @@ def test_a_relayed_row_that_moves_to_a_unit_of_another_partition_counts_once(tmp
     assert sum(sample.units_with_rows for sample in samples) == 100
 
 
+@pytest.mark.nightly
 def test_a_warehouse_table_joins_the_units_of_every_partition(tmp_path, monkeypatch):
     table = {"table": str(tmp_path / "scores.jsonl"), "columns": {"unit": "id", "time": "at", "value": "score"}}
     score = table | {"kind": "mean", "aggregate": "mean", "window": "1h", "goal": "increase"}

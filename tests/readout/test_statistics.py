@@ -29,6 +29,8 @@ from tests.support.readout.samples import sample_of
 from unit_metrics.cohorts.values import GroupValues
 from unit_metrics.tasks.distribution import WeightedDistribution
 
+pytestmark = pytest.mark.nightly
+
 FIXED = 1.959963984540054
 """Standard errors in half of an ordinary 95% interval."""
 

@@ -23,6 +23,7 @@ def test_a_ramp_during_a_rising_base_rate_does_not_create_a_false_winner(tmp_pat
     assert "unchecked" in result.proofs[0].text
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("share", "step"), [(0.8, "expand"), (1, "make_default")])
 def test_the_result_is_unchanged_after_expanding_as_advised(tmp_path, share, step):
@@ -49,6 +50,7 @@ def test_the_period_of_a_short_rollback_is_left_out_of_the_comparison(tmp_path):
     assert (result.proposal, result.grade) == ("continue", "clean")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("days", "assignment"), [(0.3, "shown"), (1.5, "broken")])
 def test_a_lasting_undeclared_split_breaks_the_assignment_proof(tmp_path, days, assignment):
@@ -99,6 +101,7 @@ def test_a_candidate_without_any_exposure_is_a_sample_ratio_mismatch(tmp_path):
     assert "Sample ratio mismatch: candidate got 0%" in said(play.read())
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_each_state_compares_its_own_units(tmp_path):
     play = Play(tmp_path, states=[("internal", 0), ("canary", 1), ("ab", 3), ("decision", 6), ("cleanup", 7)])
@@ -122,6 +125,7 @@ def test_each_state_compares_its_own_units(tmp_path):
     ]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("routes", "winner"),
@@ -159,6 +163,7 @@ def test_a_canary_shows_harm_in_events_with_a_long_window(tmp_path, goal):
     assert play.read().proposal == "roll_back"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_editing_past_states_applies_retroactively_and_the_readout_reports_the_edit(tmp_path):
     play = Play(tmp_path)
@@ -234,6 +239,7 @@ def test_correcting_the_name_of_a_route_restarts_nothing(tmp_path):
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_an_earlier_experiment_stays_readable(tmp_path):
     play = Play(tmp_path)
@@ -260,6 +266,7 @@ def test_returning_users_enter_the_test_without_bias_after_a_canary(tmp_path):
     assert row(result).effect == pytest.approx(0, abs=0.06)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("later", [0.8, 0])
 def test_a_ramp_or_a_rollback_does_not_cut_windows_short(tmp_path, later):
@@ -289,6 +296,7 @@ def test_recent_harm_to_returning_users_blocks_a_winner(tmp_path):
     assert [(harm.kind, harm.metric, harm.value) for harm in result.harms] == [("recent", "cost", "last day")]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_minimum_days_counts_days_with_evidence(tmp_path):
     play = Play(tmp_path, metrics=BY_USER, minimumDays=4)
@@ -298,6 +306,7 @@ def test_minimum_days_counts_days_with_evidence(tmp_path):
     assert play.read().proposal == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_moved", "step"), [(False, "keep_control"), (True, "continue")])
 def test_only_a_date_that_was_fixed_in_advance_gets_a_final_analysis(tmp_path, is_moved, step):
@@ -313,6 +322,7 @@ def test_only_a_date_that_was_fixed_in_advance_gets_a_final_analysis(tmp_path, i
         assert [value for (value,) in final] == pytest.approx([row(result).value, row(result).control_value])
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("planned", "actual", "is_final"), [(2, 2, True), (5, 2, False), (2, 5, False), (2.5, 2, True)]
@@ -346,6 +356,7 @@ def test_the_final_analysis_does_not_wait_for_windows_that_a_full_rollout_has_cu
     assert row(play.read(close=False)).is_final
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_test_that_is_rolled_back_for_a_day_resumes_with_its_evidence(tmp_path):
     play = Play(tmp_path, minimumUnits=500)

@@ -81,6 +81,7 @@ def test_a_unit_without_an_outcome_has_no_value(tmp_path: Path) -> None:
     assert found["grade"] == "clean"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_canary_before_the_test_does_not_count(tmp_path: Path) -> None:
     """All conversations became easier when the test began. With the canary included, its split would make a winner."""

@@ -15,6 +15,7 @@ from tests.support.readout.releases import COST, MINUTE, MODELS, SOLVED, Play, m
 from tests.support.readout.scenarios import UNSAFE, better, check, guarded
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_checked", "proposal", "text"),
@@ -47,6 +48,7 @@ def test_a_guardrail_that_reports_only_harm_may_be_silent(tmp_path):
     assert row(play.read(), "unsafe").verdict == "better"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("silent", "verdict"), [((3, 5), "unfit"), ((1, 3), "as_good")], ids=["since", "for a while"])
 def test_an_event_that_the_candidate_stops_sending_does_not_count_as_a_gain(tmp_path, silent, verdict):
@@ -59,6 +61,7 @@ def test_an_event_that_the_candidate_stops_sending_does_not_count_as_a_gain(tmp_
     assert (retried.verdict, retried.value) == (verdict, pytest.approx(0.4, abs=0.05))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("aggregate", "missing"), [("sum", {}), ("sum", {"missing": 0}), ("each", {})])
 def test_calls_without_a_price_do_not_make_the_candidate_cheap(tmp_path, aggregate, missing):
@@ -96,6 +99,7 @@ def test_a_bot_in_control_neither_hides_failures_nor_causes_a_win(tmp_path):
     assert "rests on the unit 'script'" in " ".join([*(proof.text for proof in result.proofs), *result.notes])
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("attributes", [None, ["customer_id"]])
 @pytest.mark.parametrize(("gain_of_others", "proposal"), [(0, "continue"), (0.15, "expand")])
@@ -116,6 +120,7 @@ def test_one_customer_cannot_cause_a_win(tmp_path, attributes, gain_of_others, p
     assert ("rests on the customer_id 'acme'" in said(result)) == (proposal == "continue")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("attribute", ["tenant", "org_uuid", "accountId"])
 def test_two_customers_cannot_cause_a_win(tmp_path, attribute):
@@ -174,6 +179,7 @@ def test_events_whose_id_equals_their_unit_id_are_not_mistaken_for_duplicates(tm
     assert play.ask("SELECT count(*), count(solved) FROM comparison_route") == [(51, 50)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("goal", "factor", "is_good"),
@@ -203,6 +209,7 @@ def test_no_verdict_date_is_forecast_if_fallbacks_may_hide_a_loss_beyond_the_mar
     assert "the values of other routes may hide a loss" in said(result)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("slower", "verdict"), [(1, "as_good"), (1.4, "open")])
 def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path, slower, verdict):
@@ -215,6 +222,7 @@ def test_a_quantile_is_judged_by_its_worst_case_if_fallbacks_dilute_it(tmp_path,
     assert row(play.read(), "latency").verdict == verdict
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("routes", "answers", "contrast"),
@@ -263,6 +271,7 @@ def test_exposures_that_do_not_say_what_ran_leave_the_route_unchecked(tmp_path):
     assert result.proofs[1].text == "The route is unchecked, since candidate's exposures do not say what ran."
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("idle", "step"), [((5, 6, 12, 13), "make_default"), (range(3, 9), "keep_control")])
 def test_minimum_days_includes_nights_and_weekends_but_not_long_breaks(tmp_path, idle, step):
@@ -286,6 +295,7 @@ def test_weekends_still_count_when_an_uptime_probe_sends_traffic(tmp_path):
     assert play.read().next_step == "make_default"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("is_reassigned", [False, True])
 def test_a_ramp_and_a_rollback_after_a_pause_are_no_new_assignment(tmp_path, is_reassigned):
@@ -298,6 +308,7 @@ def test_a_ramp_and_a_rollback_after_a_pause_are_no_new_assignment(tmp_path, is_
     assert ("assigned units anew" in said(play.read())) == is_reassigned
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("offline", "step"), [([], "make_default"), ([("offline", 8), ("ab", 11)], "keep_control")])
 def test_days_with_only_returning_users_count_but_outages_do_not(tmp_path, offline, step):
@@ -308,6 +319,7 @@ def test_days_with_only_returning_users_count_but_outages_do_not(tmp_path, offli
     assert play.read().next_step == step
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_test_that_ends_after_a_weekend_waits_until_workers_have_read_that_far(tmp_path):
     play = Play(tmp_path, states=[("ab", 0), ("decision", 14)], minimumDays=14)

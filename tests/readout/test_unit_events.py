@@ -11,6 +11,7 @@ from tests.support.readout.lakes import BEGIN, FLAG, experiment, written
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.nightly
 def test_outcomes_give_the_same_readout_with_and_without_a_flag(tmp_path):
     units = experiment(400)
     now = BEGIN + timedelta(days=20)

@@ -27,6 +27,7 @@ def cost_of(readout):
     return next(row for row in readout.metrics if row.name == "cost")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("unpriced", [["control", "candidate"], ["candidate"]])
 def test_the_first_readout_names_both_ways_out_and_tokens_pass(release, unpriced):
     advice = f"No call of {' or '.join(unpriced)} has a price, so cost cannot be compared. {PRICE_FIX}"
@@ -44,6 +45,7 @@ def test_the_first_readout_names_both_ways_out_and_tokens_pass(release, unpriced
     assert not any(proof.blocks for proof in release.readout().proofs)
 
 
+@pytest.mark.nightly
 def test_calls_without_token_counts_get_the_advice_to_request_the_usage(release):
     release.edit("estimatedCost", "inputTokens")
     release.serve(72, 400)
@@ -52,6 +54,7 @@ def test_calls_without_token_counts_get_the_advice_to_request_the_usage(release)
     )
 
 
+@pytest.mark.nightly
 def test_a_candidate_with_prices_for_some_calls_gets_the_same_advice(release):
     release.serve(24, 100)
     release.unpriced = ["candidate"]

@@ -47,6 +47,7 @@ def serve(play, since, **more):
         play.send("outcomes", day + MINUTE, unit, None, event="billed", **fields)
 
 
+@pytest.mark.nightly
 def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_path):
     play = Play(tmp_path, attributes=["queue"])
     serve(play, 0)
@@ -68,6 +69,7 @@ def test_a_metric_that_is_added_during_the_test_counts_only_what_was_stored(tmp_
         assert play.ask(f"SELECT count(negated), count(number) FROM {view} WHERE unit_id LIKE '0-%'") == [(0, 400)]
 
 
+@pytest.mark.nightly
 def test_a_boolean_that_no_earlier_event_has_is_known_unless_it_is_sent_as_text(tmp_path):
     play = Play(tmp_path)
     serve(play, 0, reopened="Y")
@@ -82,6 +84,7 @@ def test_a_boolean_that_no_earlier_event_has_is_known_unless_it_is_sent_as_text(
     assert said(result).count("was not stored") == 1
 
 
+@pytest.mark.nightly
 def test_a_boolean_that_the_service_begins_to_measure_is_not_diluted_by_earlier_events(tmp_path):
     play = Play(tmp_path)
     serve(play, 0)
@@ -97,6 +100,7 @@ def test_a_boolean_that_the_service_begins_to_measure_is_not_diluted_by_earlier_
     assert said(result).count("was not stored") == 2
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("edit_day", [1, 2, 3], ids=["before the deploy", "with the deploy", "after the deploy"])
 def test_events_from_before_a_service_sent_both_answers_are_not_a_no(tmp_path, edit_day):
     added = {
@@ -124,6 +128,7 @@ def test_events_from_before_a_service_sent_both_answers_are_not_a_no(tmp_path, e
     assert said(result).count("begins with the units") == 3
 
 
+@pytest.mark.nightly
 def test_only_the_events_of_the_test_show_whether_a_service_sent_answers(tmp_path):
     added = {"calm": happened(angry={"not": True}), "tried": happened(trial={"not": True})}
     play = Play(tmp_path, day=-3, states=[("offline", -3), ("ab", 0)])
@@ -143,6 +148,7 @@ def test_only_the_events_of_the_test_show_whether_a_service_sent_answers(tmp_pat
     assert "calm begins" not in said(result)
 
 
+@pytest.mark.nightly
 def test_a_field_begins_with_its_deploy_and_not_with_a_stray_answer(tmp_path):
     added = {
         "tried": happened(trial={"not": True}),
@@ -190,6 +196,7 @@ def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_p
     assert "the field reopened was not stored" in said(result)
 
 
+@pytest.mark.nightly
 def test_a_stored_number_does_not_make_unstored_texts_null(tmp_path):
     play = Play(tmp_path)
     serve(play, 0, error=429)
@@ -201,6 +208,7 @@ def test_a_stored_number_does_not_make_unstored_texts_null(tmp_path):
     assert "the field error was not stored" in said(result)
 
 
+@pytest.mark.nightly
 def test_a_new_rule_judges_no_unit_whose_text_was_not_stored(tmp_path):
     play = Play(tmp_path, attributes=["queue"])
     serve(play, 0)

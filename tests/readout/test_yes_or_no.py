@@ -95,6 +95,7 @@ def test_the_table_has_every_aggregate_that_reads_values():
     assert {*REDUCTIONS} == {"each", *(name for name in AGGREGATES if aggregate_traits(name).reads_values)}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 def test_a_metric_has_the_true_figure_or_advice_that_leads_to_it(tmp_path, monkeypatch, way):
     monkeypatch.setattr("readout.observe.candidates._TREND_POINTS", 2)  # charts would take half of the time
@@ -117,6 +118,7 @@ def test_a_metric_has_the_true_figure_or_advice_that_leads_to_it(tmp_path, monke
     assert (wrong, metrics) == ({}, {})
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("aggregate", ["first", "last", "any"])
 def test_a_share_of_units_who_say_yes_once_needs_no_edit(tmp_path, aggregate):
     metrics = {"ok": metric("ok", "proportion", aggregate, "increase", missing=0)}
@@ -124,6 +126,7 @@ def test_a_share_of_units_who_say_yes_once_needs_no_edit(tmp_path, aggregate):
     assert row(play.read(), "ok").cause == "interval"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("units", "answers", "aggregate"), [(150, 1, "any"), (600, 1, "any"), (600, 3, "sum")])
 def test_only_yes_never_passes_nor_pauses_until_it_is_declared_a_sample(tmp_path, units, answers, aggregate):
     definition = metric("ok", "mean", aggregate, "increase", margin="30%")

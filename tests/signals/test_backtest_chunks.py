@@ -44,6 +44,7 @@ def assert_same_in_chunks(monkeypatch, rule, events, hours, fields=()):
     return whole
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("spans", [[], [(4.7, 5.3), (7.5, 8.5), (9.99, 10.5)]], ids=["healthy", "harm at the edges"])
 @pytest.mark.parametrize(
     "rule",
@@ -59,6 +60,7 @@ def test_rules_with_sliding_windows(monkeypatch, rule, spans):
     assert len(result["fired"]) >= len(spans) if spans else not result["fired"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("spans", [[], [(45, 70)]], ids=["healthy", "harm at an edge"])
 def test_a_comparison_with_control_keeps_its_evidence(monkeypatch, spans):
     events = traffic(minutes=160 * 60, units_a_minute=1, latency=in_hours(spans, 1.8, 1))

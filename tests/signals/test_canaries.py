@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 WITH_CONTROL = ["5% of 2/s", "20% of 5/s", "1% of 100/s", "50% of 6/s"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("harm", "service"),
     [*zip(HARMS, cycle(WITH_CONTROL)), ("40% fail", "100% of 5/s"), ("half hang for 5 minutes", "agents, 20% of 2/s")],
@@ -23,6 +24,7 @@ def test_gross_harm_is_stopped_in_time(harm, service):
     assert rollback.is_in_time
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("incident", "service"),
     [

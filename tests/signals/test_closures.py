@@ -121,6 +121,7 @@ def test_traffic_that_is_too_thin_for_the_rule_is_never_overdue():
     assert warnings(service(*office_hours(4), units_a_minute=1), 6) == []
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("takes_over_each_time", [False, True])
 def test_workers_remember_closures_without_their_events(takes_over_each_time):

@@ -30,6 +30,8 @@ from tests.support.signals.traffic import START, contract_with, events
 from unit_metrics.kernel.event_rows import ANY_VARIATION
 from unit_metrics.views import connect
 
+pytestmark = pytest.mark.nightly
+
 
 def rng(seed=1):
     return np.random.default_rng(seed)

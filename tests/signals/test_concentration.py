@@ -49,6 +49,7 @@ def test_an_attribute_that_only_failures_have_is_no_place():
     assert concentration(({Trait("attribute", "error"): "429"}, 10_000), ({}, 0)) is None
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "harm", "place", "sentence"),

@@ -53,6 +53,7 @@ def test_a_rollback_ends_the_signal_without_raising_a_new_signal() -> None:
     assert 130 < second[1] < 135
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("share", [0.3, 1.0])
 @pytest.mark.parametrize("units_a_minute", [30, 140, 600])

@@ -80,12 +80,14 @@ def test_harm_is_raised_once_with_its_evidence(calm: list[Signal]) -> None:
     assert sum(each.last - each.first + 1 for each in ranges) >= first.evidence.numbers["units"]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_worker_crashes_do_not_change_the_signals(seed: int, calm: list[Signal]) -> None:
     assert signals_of(seed) == calm
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_signal_stays_open_while_outcomes_are_published_late() -> None:
     events = traffic(minutes=70, latency=harmful(3, 1))

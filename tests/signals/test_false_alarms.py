@@ -6,6 +6,7 @@ import pytest
 from benchmarks.error_rates.rollback_alarms import alarms, minutes_to_signal
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_healthy_experiments_raise_no_signal() -> None:
     assert not alarms(experiments=10, days=3).any()

@@ -161,6 +161,7 @@ def test_failures_of_twenty_large_accounts_raise_a_signal():
 USERS = Release("cost", returning=1, regulars=1_000, per_call=True, per_minute=4)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_harm_to_returning_users_is_found_long_before_their_window_ends():
     assert hours_to_signal(replace(USERS, harm=10, onset=5 * DAY), np.random.default_rng(1)) < 12

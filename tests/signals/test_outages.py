@@ -81,6 +81,7 @@ def test_an_outage_raises_no_signal_until_the_rule_has_its_minimum_units():
     assert [*follow(events, [20, 40, 60])] == [60]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("hang", [0, 30])
 @pytest.mark.parametrize(("lasts", "fires"), [(20, False), (50, True)])

@@ -96,6 +96,7 @@ def test_a_long_tail_that_every_hour_has_raises_no_limit():
     assert usual.limits(min_factor=3) == pytest.approx((3, 0.6, 12))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_harm_far_beyond_a_pattern_or_at_another_hour_still_warns():
     events = repeated((1, 2, 3, 4), dearer=20)
@@ -136,6 +137,7 @@ def test_an_open_warning_hides_no_refusals_and_names_a_new_snapshot():
     assert cost.summary.endswith("the model's snapshot has changed from b-2026-01-01 to b-2026-06-01")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_lasting_change_warns_for_four_days_or_until_it_is_acknowledged():
     events = harmed(steady(hours=110, per_minute=1), BEGAN, BEGAN + 9 * DAY, dearer=10)

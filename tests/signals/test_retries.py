@@ -17,6 +17,8 @@ from signals.unit_values.observations import concatenate
 from tests.support.steady_traffic import FLAG, harmed, steady
 from unit_metrics.kernel.requests import Ending
 
+pytestmark = pytest.mark.nightly
+
 RULES = ["{unusable: true}", "{failed: true, above: 0.1, window: 15m}"]
 RULES_ON_FAILURES = ["{unusable: true, latencyFactor: 100}", RULES[1]]  # a backoff also makes a request slow
 

@@ -17,6 +17,8 @@ from signals.signal import Signal, SignalScope
 from signals.unit_values.observations import EXPOSED, EventArrays, concatenate
 from tests.support.readout.lakes import BEGIN, FLAG, Unit, experiment, written
 
+pytestmark = pytest.mark.nightly
+
 RULES = """\
   rollbackWhen:
     harm: {attribute: plan, segments: [enterprise, team], metric: resolved, worseBy: 0.05, minimumUnits: 200}

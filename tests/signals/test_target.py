@@ -84,6 +84,7 @@ def follow_live(*changes, until=400):
     return [signal for signal in signals.values() if signal.variation == "candidate"]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 @pytest.mark.parametrize("takes", [0.3, 2, 30])
 def test_the_rollback_follows_at_once_when_the_target_recovers_alone(takes):

@@ -32,6 +32,8 @@ from tests.support.pipeline.lab import Lab, exposure
 from tests.support.threads import race
 from unit_metrics.views import connect
 
+pytestmark = pytest.mark.nightly
+
 
 @pytest.fixture
 def store(s3: str, bucket_lake: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[FaultyStore]:

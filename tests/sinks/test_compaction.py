@@ -22,6 +22,8 @@ from tests.support.lake.compacting import Died, all_rows, assert_published, dyin
 from tests.support.lake.rows import DAY, manifest, rewrite_steps
 from tests.support.pipeline.lab import Lab
 
+pytestmark = pytest.mark.nightly
+
 MONTH = 30 * DAY
 KIB = 1 << 10
 

@@ -26,6 +26,8 @@ from tests.support.lake.compacting import compact_lake, copy_lake, lab_with_smal
 from tests.support.pipeline.lab import NOON, Lab, outcome
 from unit_metrics.views import read_with_retries
 
+pytestmark = pytest.mark.nightly
+
 OPTIONS: Final = {"allow_http": "true"}
 YESTERDAY: Final = NOON - DAY  # `compact_lake` runs at noon
 FILES: Final = {"facts": 5, "events": 5, "unjoined": 2, "refused": 2, "unit_events": 2}

@@ -112,6 +112,7 @@ def test_forgetting_succeeds_while_a_worker_commits(lab: Lab) -> None:
     assert audited(lab).clean, [*audited(lab).lines()]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_crash_at_any_call_leaves_all_rows_or_none() -> None:
     calls = list[str]()

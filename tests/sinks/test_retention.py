@@ -15,6 +15,8 @@ from tests.support.lake.rows import rewrite_steps
 from tests.support.lake.searching import files_with
 from tests.support.pipeline.lab import NOON, Lab, exposure, outcome
 
+pytestmark = pytest.mark.nightly
+
 MIDNIGHT = NOON + DAY // 2
 """The end of the first day of the lab, 2026-06-07."""
 

@@ -39,6 +39,7 @@ def ask(lake: Path, sql: str, flag: str | None = None):
         return rows
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("flag", ["answers", "other"])
 def test_a_flag_snapshot_has_the_same_rows_as_the_full_lake_for_that_flag(lake: Path, flag: str) -> None:

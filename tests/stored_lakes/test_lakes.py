@@ -19,7 +19,7 @@ from sinks.formats.tables import FACTS
 from sinks.snapshot import list_snapshot
 from sinks.time_selection import TimeSelection
 from sinks.views import connect
-from tests.support.lake.released import RELEASES, Release
+from tests.support.lake.released import OLDEST_AND_NEWEST, RELEASES, Release
 from tests.support.lake.rows import rewrite_steps
 
 
@@ -58,6 +58,7 @@ def _text(line, names) -> str:
     return json.dumps({name: line[name] for name in sorted(names)})
 
 
+@pytest.mark.nightly(except_for=OLDEST_AND_NEWEST)
 @pytest.mark.slow
 def test_all_views_read_the_lake(release: Release) -> None:
     with connect(release.lake) as lake:
@@ -75,6 +76,7 @@ def test_all_views_read_the_lake(release: Release) -> None:
     assert_sound(release)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 @pytest.mark.parametrize("release", ["0.0.1", "0.0.2", "0.1.0"], indirect=True)  # before and with duplicate keys
 def test_closing_the_windows_changes_no_event_of_events_once(release: Release) -> None:
@@ -111,6 +113,7 @@ def test_a_selection_by_time_finds_every_row(release: Release) -> None:
             assert TimeSelection([(time, time + 1)]).has_file(file, snapshot.fact_window), file.name
 
 
+@pytest.mark.nightly(except_for=OLDEST_AND_NEWEST)
 @pytest.mark.slow_variations
 def test_open_events_give_the_same_facts_after_a_crash_at_any_upgrade_step(release: Release) -> None:
     newest = Lineage(release.storage, 0).newest()
@@ -123,6 +126,7 @@ def test_open_events_give_the_same_facts_after_a_crash_at_any_upgrade_step(relea
     assert_complete(release)
 
 
+@pytest.mark.nightly(except_for=OLDEST_AND_NEWEST)
 @pytest.mark.slow
 def test_compactions_give_all_table_files_the_same_columns(release: Release) -> None:
     release.close_windows()

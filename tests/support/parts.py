@@ -1,7 +1,7 @@
-"""Divides the tests into the parts of `.ci/run`, by the tools that they need.
+"""Divides the tests into the parts of `.ci/run`, by the tools that they need, and into selections, by when they run.
 
-The hosted workflow runs each part as a job that installs only its own tools. `part_of` returns one part for any test,
-so no test is lost or runs twice.
+The hosted workflows run each part as a job that installs only its own tools. `part_of` returns one part for any test,
+and `selection_of` one selection, so no test is lost or runs twice.
 """
 
 import re
@@ -24,6 +24,15 @@ class Part(StrEnum):
     """Tests that need the embedded broker or Apache Kafka."""
     PROGRAMS = "programs"
     """Tests that need Chromium, Go, MinIO, Node.js or Prometheus, and perhaps a broker."""
+
+
+class Selection(StrEnum):
+    """When CI runs a test."""
+
+    COMMIT = "commit"
+    """For each commit, in `.ci/run`."""
+    NIGHTLY = "nightly"
+    """Only in `.ci/run all`: each night, and for a release."""
 
 
 _BROKER_MARKS: Final = frozenset({"embedded", "kafka"})
@@ -55,6 +64,22 @@ def part_of(item: pytest.Item) -> Part:
     if needs_broker or _contains(item.path, _FINDS_KAFKA):
         return Part.BROKERS
     return Part.COMPUTE
+
+
+def selection_of(item: pytest.Item) -> Selection:
+    """Return `NIGHTLY` for a slow test that has the mark `nightly`, or whose file has it.
+
+    The cases whose IDs are in the mark's `except_for` run for each commit, as do all quick tests.
+    """
+    mark = next((mark for mark in item.iter_markers() if mark.name == "nightly"), None)
+    if mark is None or part_of(item) is Part.QUICK or case_id(item) in mark.kwargs.get("except_for", ()):
+        return Selection.COMMIT
+    return Selection.NIGHTLY
+
+
+def case_id(item: pytest.Item) -> str:
+    """Return the ID of a case of a parametrized test: `flagd` for `test_rollback[flagd]`."""
+    return item.name.partition("[")[2].removesuffix("]")
 
 
 def uses_broker(item: pytest.Item) -> bool:

@@ -19,6 +19,7 @@ from unit_metrics.views import connect
 ADA = {"attributes": {"plan": "team", "email": "ada@example.com"}, "segments": ["vip", "beta"]}
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("close", [True, False], ids=["facts", "open events"])
 @pytest.mark.parametrize(("listed", "kept"), [(["plan"], {"plan": "team"}), (None, ADA["attributes"]), ([], {})])

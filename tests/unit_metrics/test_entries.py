@@ -177,6 +177,7 @@ def rows_of(blocks, contract, scope):
             yield unit, {"variation": variation, "plan": plans.values[plans.codes[row]], **cells}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("seed", "calls_per_slice", "single_calls"), [(0, 10**6, 0), (1, 100, 0), (2, 1_000, 2_000)])
 def test_entries_match_the_reference_model(tmp_path, monkeypatch, seed, calls_per_slice, single_calls):
     slice_finely(monkeypatch, calls_per_slice)

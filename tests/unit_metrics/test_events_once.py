@@ -52,6 +52,7 @@ def test_the_manual_counts_an_event_once_across_flags(tmp_path):
     assert play.ask(query.text) == [(4, 15)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 def test_each_event_has_one_row_whatever_its_fate(play):
     assert play.ask(PAYMENTS) == [

@@ -12,7 +12,7 @@ from contracts.wire.columns import KINDS
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import map_lookup
 from sinks.snapshot import take_snapshot, with_newer_files
-from tests.support.lake.released import RELEASES, Release
+from tests.support.lake.released import OLDEST_AND_NEWEST, RELEASES, Release
 from tests.support.readout.releases import MINUTE, Play, at
 from unit_metrics.history.call_reports import REPORT_COLUMNS
 from unit_metrics.lake.connection import translated_errors
@@ -62,6 +62,7 @@ def either_decoder(request, monkeypatch):
     monkeypatch.setattr("unit_metrics.lake.records.MAX_SMALL_FILES", request.param)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 @pytest.mark.usefixtures("either_decoder")
 @pytest.mark.parametrize(("since_day", "rows_per_batch"), [(-1, 3), (0.5, 100_000), (2.2, 3)])
@@ -88,6 +89,7 @@ def test_the_events_of_other_flags_are_left_out(tmp_path):
         assert not [*records.read(RecordSelection("other", KINDS, COLUMNS))]
 
 
+@pytest.mark.nightly(except_for=OLDEST_AND_NEWEST)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RELEASES)
 def test_arrow_reads_the_files_of_every_release(tmp_path, monkeypatch, name):
@@ -185,6 +187,7 @@ def test_a_damaged_file_is_named(tmp_path, pattern, damage):
             [*records.read(RecordSelection("route", KINDS, COLUMNS))]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_attributes_with_more_values_than_a_parquet_dictionary_holds_are_read(tmp_path):
     play = Play(tmp_path)

@@ -68,6 +68,7 @@ OUTCOMES = [
 EXPOSURES = [exposure(unit, 0) for unit in "uvwz"]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
 def test_aggregates_over_events_equal_the_aggregates_in_facts(tmp_path, closed):
@@ -252,6 +253,7 @@ def computed(sent, begun, hours):
     return {name: model.AGGREGATES[name](values) for name in AGGREGATES}
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_metrics_of_random_streams_match_a_plain_python_model(tmp_path, seed):

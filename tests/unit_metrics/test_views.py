@@ -380,6 +380,7 @@ def test_a_connection_shows_the_facts_from_when_it_was_made(lake: _Lake) -> None
         assert connection.execute("SELECT epoch FROM facts ORDER BY 1").fetchall() == [(1,)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "keys",

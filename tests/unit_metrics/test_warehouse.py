@@ -10,6 +10,8 @@ from contracts.errors import UnreadableTable
 from contracts.flags import Table
 from unit_metrics.lake.warehouse_rows import read_table_rows
 
+pytestmark = pytest.mark.nightly
+
 EXPECTED = [("1001", datetime(2026, 6, 17, 10, 15, tzinfo=UTC), 1234.5), ("1002", datetime(2026, 6, 18, tzinfo=UTC), 2)]
 HEAD = "customer id,refunded at,amount"
 

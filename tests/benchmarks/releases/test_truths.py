@@ -83,6 +83,7 @@ def test_an_equal_candidate_is_exactly_equal() -> None:
     assert ratios(scenario(unit="user", drift=0.2, fallback_share=0.05, failure_share=0.01)) == pytest.approx(EQUAL)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("shape", ["constant", "fading", "by_segment"])
 def test_a_better_candidate_has_the_planned_gain_and_no_harm(shape: str) -> None:
@@ -91,6 +92,7 @@ def test_a_better_candidate_has_the_planned_gain_and_no_harm(shape: str) -> None
     assert ratios(release) == pytest.approx(EQUAL | {"solved": 1 + plan.gain}, abs=0.02)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("metric", "direction"), [("solved", -1), ("cost", 1), ("latency", 1), ("retries", 1)])
 def test_a_worse_candidate_loses_twice_the_margin(metric: str, direction: int) -> None:
@@ -99,6 +101,7 @@ def test_a_worse_candidate_loses_twice_the_margin(metric: str, direction: int) -
     assert ratios(release)[metric] - 1 == pytest.approx(direction * 2 * plan.margins[metric], rel=0.1)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("truth", "is_harmed"), [("harms_segment", pl.col("plan") == "enterprise"), ("turns_bad", pl.col("day") > TURN_DAY)]
@@ -124,6 +127,7 @@ def test_a_blind_spot_drops_only_the_candidates_telemetry(situation: str, seen: 
     assert events.filter(seen)["variation"].unique().to_list() == ["control"]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_one_customer_has_all_of_the_gain() -> None:
     of_customer = pl.col("attributes").struct.field("customer_id").max().over("unitId") == "c0"
@@ -157,6 +161,7 @@ def test_an_excluded_segment_gets_control() -> None:
     assert sorted(assigned) == [("enterprise", "control"), ("free", "candidate"), ("team", "candidate")]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "affected"),

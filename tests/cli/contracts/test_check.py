@@ -166,6 +166,7 @@ def test_file_names_are_escaped_for_the_terminal(flags: Path, contracts: Run) ->
     assert ended.out.startswith(r"flags/x\udcff\n\x1b.yaml:1: error[invalid]: file: is empty")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_files_are_checked_although_no_broker_answers(
     flags: Path, contracts: Run, monkeypatch: pytest.MonkeyPatch

@@ -139,6 +139,7 @@ def test_a_broken_rule_is_found(rule: str, edits: list[tuple[str, str]]) -> None
     assert finding.message
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_typo_in_any_line_does_not_crash_the_check() -> None:
     """Checks the example with each line in turn missing, and with a wrong value."""

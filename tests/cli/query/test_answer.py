@@ -72,6 +72,7 @@ def moving(tmp_path: Path, lake: Path, monkeypatch: pytest.MonkeyPatch) -> Calla
     return files
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_query_whose_files_were_replaced_is_run_again(lake: Path, moving: Callable[[int], str]) -> None:
     assert values(lake, f"SELECT count(move(a)) FROM {moving(2 * TRIES)}") == ["500"]  # noqa: S608 - ours
@@ -85,6 +86,7 @@ def test_a_query_whose_files_are_replaced_for_too_long_is_an_error(lake, moving,
         values(lake, f"SELECT count(move(a)) FROM {moving(TRIES)}")  # noqa: S608 - ours
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_answers_are_the_same_before_during_and_after_a_compaction(lake: Path) -> None:
     statement = "SELECT count(*), count(DISTINCT unit_id), sum(exposures), min(window_start) FROM facts"

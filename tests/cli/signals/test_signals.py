@@ -35,6 +35,8 @@ from tests.support.terminal import printed
 from tests.support.web_server import overview
 from unit_metrics.views import connect
 
+pytestmark = pytest.mark.nightly
+
 DAY: Final = 1_440 * MINUTE
 PAGE: Final = docs("operating", "planning")
 

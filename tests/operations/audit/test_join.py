@@ -7,7 +7,7 @@ from operations.audit.join import closes_of, join
 from sinks.committing.manifest import Close
 from tests.support.pipeline.lab import contract
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 WINDOWS, CLOSES = 100_000, 1_000
 

@@ -30,6 +30,7 @@ def lab() -> Lab:
     return lab
 
 
+@pytest.mark.nightly
 def test_only_the_later_closes_are_repeated_and_the_report_says_so(lab: Lab) -> None:
     lab.storage.delete(next(file.name for file in newest(lab.storage).files if file.table == "events"))
     report = audit(lab.storage, topics_of(lab), since=SINCE)
@@ -55,11 +56,13 @@ def test_one_close_of_a_whole_backlog_is_repeated_only_in_part() -> None:
     assert (wrong(report), report.left_out["facts"]) == ({}, 8)
 
 
+@pytest.mark.nightly
 def test_a_time_before_the_first_close_leaves_nothing_out(lab: Lab) -> None:
     *_, verdict = audit(lab.storage, topics_of(lab), since=0).lines()
     assert verdict == "verdict: the lake matches its input"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("table", "check"), [("facts", "facts"), ("events", "facts"), ("unjoined", "unjoined")])
 def test_rows_that_the_last_close_has_lost_are_found(lab: Lab, table: str, check: str) -> None:
     manifest = newest(lab.storage)

@@ -166,6 +166,7 @@ def test_deliberately_removed_rows_are_accepted_and_missing_rows_reported(lab: L
 # Damaged, missing and foreign files
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("where", ["tables", "segments", "archives", "contracts", "manifests"])
 def test_a_flipped_byte_is_found_in_any_file(lab: Lab, where: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -286,6 +287,7 @@ DAMAGE: Final = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", DAMAGE)
 def test_damage_is_reported_by_the_matching_check(lab: Lab, name: str) -> None:
@@ -421,6 +423,7 @@ def test_units_without_an_earlier_record_are_compared(lab: Lab) -> None:
     assert "unit 'u3'" in check_of(report, "facts").examples[0]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("start", [0, 1, 3, 99])
 def test_an_undamaged_lake_passes_the_audit_from_any_start_offset(lab: Lab, start: int) -> None:

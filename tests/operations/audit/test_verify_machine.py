@@ -21,7 +21,7 @@ from sinks.committing.lineage import open_lake
 from tests.support.lake.auditing import audited, newest, topics_of
 from tests.support.pipeline.lab import FLAG, HOUR, TOPICS, Lab, contract, exposure, outcome
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 _STATES: Final = """\
   states:

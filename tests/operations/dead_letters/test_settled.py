@@ -13,6 +13,8 @@ from sinks.replay_ledger import ReplayLedger
 from tests.support.dead_letters.lakes import judge_of, lab_on_disk
 from tests.support.pipeline.lab import FLAG, NOON, arrived, contract, exposure, outcome
 
+pytestmark = pytest.mark.nightly
+
 
 def letters_of(lab):
     return [DeadLetter.from_record(record.key, record.value, record.headers) for record in lab.sent]

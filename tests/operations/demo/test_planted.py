@@ -25,6 +25,8 @@ from operations.demo.traffic import RESOLVED
 from operations.publishing import ANY_PARTITION, SyntheticMessage
 from pipeline.decode.decoder import BatchDecoder
 
+pytestmark = pytest.mark.nightly
+
 NOW: Final = 1_780_000_000_000_000
 MINUTE: Final = 60_000_000
 HOUR: Final = 60 * MINUTE

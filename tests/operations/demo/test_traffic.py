@@ -159,12 +159,14 @@ HEALTHY: Final = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("variation", ["control", "candidate"])
 def test_an_experiment_without_harm_is_healthy(variation: str) -> None:
     assert seen(live(5, 10_000), variation) == pytest.approx(HEALTHY, abs=0.06)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("harm", "share"),

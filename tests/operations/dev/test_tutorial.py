@@ -18,6 +18,8 @@ from tests.support.pages import Terminal, blocks, docs, exchanges, rehearse
 from tests.support.waiting import until
 from tests.support.web_server import get
 
+pytestmark = pytest.mark.nightly
+
 PAGE = docs("tutorial")
 CLIENT = ROOT / "client-ts"
 

@@ -30,6 +30,7 @@ from tests.support.doctor_traffic import (
 from tests.support.kafka.memory_reader import MemoryReader
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS)
 def test_each_fault_produces_only_its_own_finding(name: str) -> None:
@@ -37,6 +38,7 @@ def test_each_fault_produces_only_its_own_finding(name: str) -> None:
     assert found(fault(sent) for sent in healthy()) == [expected]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
@@ -53,6 +55,7 @@ def details(fault: Fault) -> str:
     return "\n".join([finding.seen, *(detail.seen for detail in finding.details)])
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "seen"),
@@ -76,6 +79,7 @@ def test_a_finding_names_the_cause(fault: str, seen: str) -> None:
     assert seen in details(FAULTS[fault][1])
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "seen"),
@@ -140,6 +144,7 @@ def test_a_rule_that_never_has_enough_units_is_reported() -> None:
     assert found(healthy(hours=3.0), contracts=contracts) == [], "the rule looks back beyond its window"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "seen"),
@@ -247,6 +252,7 @@ def test_every_kind_of_finding_has_a_test_case() -> None:
     assert {finding for finding, _ in FAULTS.values()} | elsewhere == set(EXPLANATIONS)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("failed", "traces", "is_found"),
@@ -270,6 +276,7 @@ def test_attempts_without_a_shared_trace_are_reported(failed, traces, is_found) 
     assert ("attempts_without_trace" in findings) == is_found
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("field", "failed", "expected"),

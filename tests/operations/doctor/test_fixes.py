@@ -573,6 +573,7 @@ def test_every_finding_has_a_fix_that_is_followed() -> None:
     assert {fix.finding for fix in FIXES.values()} == EXPLANATIONS.keys()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", FIXES)
 def test_no_finding_is_left_after_the_fix(name: str, tmp_path: Path) -> None:
     fix = FIXES[name]

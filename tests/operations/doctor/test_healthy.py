@@ -7,6 +7,7 @@ import pytest
 from tests.support.doctor_traffic import HOUR, MINUTE, NOW, examined, found, healthy, topics_of
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_healthy_traffic_has_no_finding(seed: int) -> None:

@@ -198,6 +198,7 @@ def test_flags_are_compared_from_100_common_units(units, pairs):
     assert len(details_of("dependent_flags", assigned({"a": hashed(1), "b": hashed(1)}, units))) == pairs
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_fifty_independent_flags_are_quiet():
     rules = {f"flag_{number}": hashed(number, (0.01, 0.05, 0.5)[number % 3]) for number in range(50)}

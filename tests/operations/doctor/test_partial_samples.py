@@ -158,6 +158,7 @@ def test_the_command_for_outcomes_reaches_a_flag_whose_traffic_has_ended():
     assert any("outcomes were sent for" in text for text in longer.texts_of(PassedCheck))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("contracts", "subject"),

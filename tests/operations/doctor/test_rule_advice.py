@@ -94,6 +94,7 @@ def advised_settings(text):
     return {name: int(value) if value.isdigit() else value for name, value in pairs}
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("rule", "traffic", "fields"),

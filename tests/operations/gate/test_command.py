@@ -42,6 +42,7 @@ def gate(tmp_path, monkeypatch, capsys):
     return run
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_release_guide_runs(tmp_path):
     rehearse(Terminal(tmp_path), exchanges("", docs("offline-gate")))

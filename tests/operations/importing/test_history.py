@@ -16,6 +16,7 @@ def costing(cost, count=20, **columns):
     return tickets(count, cost=lambda *_: cost, **columns)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_reimporting_with_other_options_replaces_only_that_file(user):
     user.imports("other.csv", *costing(5))
@@ -37,6 +38,7 @@ def test_a_later_export_replaces_the_earlier_one(user):
     assert user.query(TOTALS) == [(30, 60)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_importing_a_corrected_file_clears_its_skipped_rows(user):
     rows = costing(1)
@@ -54,6 +56,7 @@ def test_a_file_that_overlaps_an_earlier_import_adds_only_its_new_rows(user):
     assert user.query(TOTALS) == [(30, 30)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_changed_rows_in_a_renamed_file_require_replace(user):
     user.imports("x.csv", *costing(1))
@@ -77,6 +80,7 @@ def test_data_of_another_experiment_gets_its_own_flag(user):
     assert user.query(TOTALS) == [(20, 20)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_nothing_is_replaced_if_another_import_would_be_lost(user):
     user.imports("other.csv", *costing(5, ticket=lambda n, _: f"o{n}"))
@@ -105,6 +109,7 @@ def test_open_questions_remain_open_in_a_new_lake(user):
     assert user.imports("x.csv").findings.open_questions
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_an_interrupted_replacement_is_finished_by_the_next_import(user, monkeypatch):
     def fail(*_, **__):

@@ -42,6 +42,7 @@ def calls(count, day=7):
     return rows, costs
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_rows_count_once_in_any_order_format_and_overlap(user):
     first, first_costs = calls(200)
@@ -83,6 +84,7 @@ def test_bad_rows_are_reported_by_line_and_the_others_count(user):
     assert result.events == 6
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_skipped_rows_count_as_missing_data_in_the_readout(user):
     rows = tickets(1_000)
@@ -113,6 +115,7 @@ def test_rows_without_a_model_column_publish_no_model_route(user):
     assert rows[:2] == [("t0", None, None, None), ("t1", "gpt-4.1", None, None)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["x.csv", "x.parquet"])
 def test_na_and_none_are_text_in_text_columns(user, name):
@@ -129,6 +132,7 @@ def test_na_and_none_are_text_in_text_columns(user, name):
     assert found[:2] == [("t0", "hybrid", "NA", 2), ("t1", "none", "NA", None)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("form", ["lines", "array", "indented"])
 def test_plain_rows_are_read_from_json(user, form):
@@ -138,6 +142,7 @@ def test_plain_rows_are_read_from_json(user, form):
     assert user.query("SELECT unit_id, usage_cost FROM units_x") == [("t0", None), ("t1", 0.5), ("t2", 1)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_dates_option_resolves_ambiguous_dates(user):
     rows = tickets(2, time=lambda *_: "06/07/2026")
@@ -148,6 +153,7 @@ def test_the_dates_option_resolves_ambiguous_dates(user):
         assert user.query("SELECT DISTINCT month(event_time) FROM events") == [(month,)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["x.jsonl", "x.csv"])
 def test_a_source_file_maps_rows_as_it_maps_records(user, name):
@@ -165,6 +171,7 @@ def test_a_source_file_maps_rows_as_it_maps_records(user, name):
     assert user.query("SELECT unit_id, variation, cost FROM units_f") == [("a", "control", 2.5), ("b", "new", 2.5)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_columns_feed_the_metrics_of_an_existing_flag_file(user):
     user.settings.flags.mkdir()

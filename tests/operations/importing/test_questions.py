@@ -105,6 +105,7 @@ OPEN = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("columns", "expected"), OPEN.values(), ids=OPEN)
 def test_each_open_question_is_resolved_by_its_first_suggested_answer(user, columns, expected):
@@ -157,6 +158,7 @@ def test_yes_no_words_status_columns_and_per_call_rows_are_read(user):
     ]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_each_experiment_of_a_file_gets_its_flag(user):
     rows = tickets(experiment_id=lambda n, _: "ab"[n // 2 % 4 > 0])
@@ -167,6 +169,7 @@ def test_each_experiment_of_a_file_gets_its_flag(user):
     assert user.query("SELECT (SELECT count(*) FROM units_x_a), (SELECT count(*) FROM units_x_b)") == [(100, 300)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_the_printed_commands_settle_one_question_after_another(user, monkeypatch, capsys):
     rows = tickets(
@@ -193,6 +196,7 @@ def test_the_printed_commands_settle_one_question_after_another(user, monkeypatc
     assert user.query("SELECT count(*) FROM facts") == [(1_000,)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_an_unused_column_that_differs_holds_back_a_winner_until_it_is_ignored(user):
     user.imports("x.csv", *tickets(1_000, solved=share(0.4, 0.7), state=share(0.9, 0.6, "done", "stuck")))
@@ -201,6 +205,7 @@ def test_an_unused_column_that_differs_holds_back_a_winner_until_it_is_ignored(u
     assert user.readout("x").proposal == "expand"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_questions_are_asked_interactively_on_a_terminal(user):
     user.save("x.csv", *tickets(1_000, solved=None, score=share(0.4, 0.7)))

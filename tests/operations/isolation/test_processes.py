@@ -64,6 +64,7 @@ def reject_file():
     raise ContractError("a.yaml", 3, "flag", "is missing")
 
 
+@pytest.mark.nightly
 def test_one_child_with_a_low_priority_answers_all_calls_and_is_the_first_choice_of_the_kernel(processes):
     child = processes.run("a", os.getpid)
     with pytest.raises(ContractError, match=r"^a\.yaml:3: flag: is missing$"):
@@ -75,6 +76,7 @@ def test_one_child_with_a_low_priority_answers_all_calls_and_is_the_first_choice
     assert os.getpriority(os.PRIO_PROCESS, child) >= 10
 
 
+@pytest.mark.nightly
 def test_a_killed_readout_is_logged_once_and_its_cpu_time_counts(processes, caplog):
     for _ in range(2):
         with pytest.raises(ReadoutAborted, match="was killed, probably for lack of memory"):
@@ -84,6 +86,7 @@ def test_a_killed_readout_is_logged_once_and_its_cpu_time_counts(processes, capl
     assert processes.run("a", partial(int, "7")) == 7
 
 
+@pytest.mark.nightly
 def test_a_child_that_dies_while_idle_fails_no_readout(processes):
     child = processes.run("a", os.getpid)
     os.kill(child, signal.SIGKILL)
@@ -91,6 +94,7 @@ def test_a_child_that_dies_while_idle_fails_no_readout(processes):
     assert processes.run("a", os.getpid) != child
 
 
+@pytest.mark.nightly
 def test_a_failed_allocation_aborts_the_readout(processes):
     with pytest.raises(ReadoutAborted, match="ran out of memory"):
         processes.run("a", starve)
@@ -112,6 +116,7 @@ def test_cached_files_count_as_free_memory(tmp_path):
     assert memory_left_in(tmp_path) == sys.maxsize
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("opener", [tempfile.TemporaryFile, tempfile.NamedTemporaryFile])
 def test_a_readout_is_killed_when_its_temporary_files_exceed_the_limit(processes, opener):
     directory = processes.run("a", tempfile.gettempdir)
@@ -131,6 +136,7 @@ def write_files(count):
     return count
 
 
+@pytest.mark.nightly
 def test_a_long_readout_is_killed_only_if_it_makes_no_progress(processes, monkeypatch):
     processes.run("a", partial(write_files, 0))
     monkeypatch.setattr("operations.readouts.isolation.processes._MAX_STALL_S", 2)
@@ -146,6 +152,7 @@ def finish_remote_tasks(count):
     return count
 
 
+@pytest.mark.nightly
 def test_tasks_that_finish_on_a_cluster_count_as_progress(processes, monkeypatch):
     processes.run("a", partial(finish_remote_tasks, 0))
     monkeypatch.setattr("operations.readouts.isolation.processes._MAX_STALL_S", 2)
@@ -164,6 +171,7 @@ def outgrow_the_rest(size):
         until(lambda: not disk_of_others())
 
 
+@pytest.mark.nightly
 def test_readouts_that_run_together_share_the_disk_limit(processes):
     others = ReadoutProcesses(1, disk_limit=5_000_000)
     with ThreadPoolExecutor(1) as thread:
@@ -176,6 +184,7 @@ def test_readouts_that_run_together_share_the_disk_limit(processes):
             others.stop()
 
 
+@pytest.mark.nightly
 def test_a_child_that_keeps_much_memory_is_replaced(processes):
     child = processes.run("a", partial(keep_memory, MAX_IDLE_MEMORY // 2))
     assert processes.run("a", partial(keep_memory, MAX_IDLE_MEMORY // 2)) == child
@@ -191,6 +200,7 @@ def test_stopping_ends_a_running_readout_silently(processes, caplog):
     assert not caplog.messages
 
 
+@pytest.mark.nightly
 def test_a_busy_child_does_not_outlive_a_killed_parent():
     code = (
         "import os, signal, threading; from operations.readouts.isolation.processes import ReadoutProcesses as P"

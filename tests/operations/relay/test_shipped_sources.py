@@ -119,6 +119,7 @@ def logged_call(number, variation, second, cost, **metadata):
     )
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("metric", "value"), [("cost", 0.75), ("latency", 32_000)])
 def test_litellm_with_the_steps_of_an_agent(tmp_path, metric, value):
     play = Relayed(tmp_path, "litellm")

@@ -26,6 +26,8 @@ from tests.support.readout.releases import Play
 from tests.support.signals.example import SIGNAL
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.nightly
+
 FLAG = """\
 flag: {key: route, type: string, variations: {control: a, candidate: b}}
 experiment:

@@ -58,6 +58,7 @@ def scene(tmp_path):
     return Scene(tmp_path)
 
 
+@pytest.mark.nightly
 def test_only_the_days_that_changed_are_written(tmp_path):
     scene = Scene(tmp_path, attributes={"plan": "free"})
     assert scene.written() == []
@@ -71,6 +72,7 @@ def test_only_the_days_that_changed_are_written(tmp_path):
     assert scene.callers() == ["ada", "bob", "cy", "dan"]
 
 
+@pytest.mark.nightly
 def test_missing_attributes_are_null_until_the_window_closes(scene):
     assert pq.read_table(scene.folder / "calls")["attributes"].to_pylist() == [None] * 3
     scene.add(close=True, everything=True)
@@ -78,6 +80,7 @@ def test_missing_attributes_are_null_until_the_window_closes(scene):
     assert pq.read_table(scene.folder / "calls")["attributes"].to_pylist() == [[]] * 3
 
 
+@pytest.mark.nightly
 def test_one_file_of_calls_is_the_same_if_it_is_read_and_sorted_in_pieces(scene, monkeypatch):
     def export():
         scene.new_export("file").run(datetime.now(UTC))
@@ -89,12 +92,14 @@ def test_one_file_of_calls_is_the_same_if_it_is_read_and_sorted_in_pieces(scene,
     assert export() == at_once
 
 
+@pytest.mark.nightly
 def test_a_new_field_becomes_a_column_of_all_days(scene):
     scene.add(outcomes=[outcome("bob", 36.1, stars=4)])
     assert scene.written_calls() == [scene.first_day, scene.second_day]
     assert pq.read_table(scene.folder / "calls")["stars"].to_pylist() == [None, 4, None]
 
 
+@pytest.mark.nightly
 def test_forgotten_units_disappear_and_so_does_a_day_without_calls(scene):
     request = ErasureRequest(str(scene.storage.root), ["ada", "bob"], clock=lambda: scene.lab.now, new_id=lambda: "a1")
     request.run(lambda: "")
@@ -102,6 +107,7 @@ def test_forgotten_units_disappear_and_so_does_a_day_without_calls(scene):
     assert scene.callers() == ["cy"]
 
 
+@pytest.mark.nightly
 def test_a_forgotten_id_disappears_from_the_attributes_and_segments_of_other_units(tmp_path):
     play = Play(tmp_path / "lake", attributes=["invited_by"])
     for day, unit, variation in play.units(0, 1, 200):
@@ -126,6 +132,7 @@ def test_a_deleted_file_is_written_again(scene):
     assert scene.written_calls() == [scene.first_day]
 
 
+@pytest.mark.nightly
 def test_everything_is_written_after_a_failed_upload(scene, monkeypatch):
     def fail(*_):
         raise StorageUnavailable("no answer")

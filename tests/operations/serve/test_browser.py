@@ -63,6 +63,7 @@ def test_the_signal_page_shows_the_action_and_links_to_units_and_the_readout(pho
         assert row["units"] == sum(readout["units"].values()) > 0
 
 
+@pytest.mark.nightly
 def test_dead_letters_and_acknowledgements_are_shown_as_text(phone, tmp_path: Path) -> None:
     lab = Lab()
     lab.publish("exposures", exposure("a", 0), exposure("b", 0).replace(b"control", b"<i>typo"))
@@ -79,6 +80,7 @@ def test_dead_letters_and_acknowledgements_are_shown_as_text(phone, tmp_path: Pa
         assert "<b>a drill" in follow(phone, "tbody a")
 
 
+@pytest.mark.nightly
 def test_a_first_visit_after_the_first_exposures_shows_them_in_all_sections(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("operations.serve.site.CATALOG_S", 600)
     start = (datetime.now(UTC) - BEGIN) / timedelta(days=1) - 3 * MINUTE
@@ -91,6 +93,7 @@ def test_a_first_visit_after_the_first_exposures_shows_them_in_all_sections(tmp_
         assert "no request from the last hour" not in computed(f"{address}route").text
 
 
+@pytest.mark.nightly
 def test_an_open_readout_shows_new_requests_and_keeps_its_open_sections(phone, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.3)
     start = (datetime.now(UTC) - BEGIN) / timedelta(days=1) - 3 * MINUTE
@@ -112,6 +115,7 @@ def test_an_open_readout_shows_new_requests_and_keeps_its_open_sections(phone, t
         phone.goto("about:blank")
 
 
+@pytest.mark.nightly
 def test_an_update_that_is_under_way_keeps_what_is_typed(phone, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("operations.serve.site.CATALOG_S", 0.3)
     lab = Lab()

@@ -36,6 +36,7 @@ def read_out(lake):
     return render_readout(Settings(lake=lake), "route", None)
 
 
+@pytest.mark.nightly
 def test_requests_grow_neither_with_readouts_nor_with_past_releases(requests, bucket_lake):
     catalog, store = CatalogReader(bucket_lake), ContractStore(open_storage(bucket_lake))
 
@@ -58,6 +59,7 @@ def test_requests_grow_neither_with_readouts_nor_with_past_releases(requests, bu
     assert count_refresh(readouts=2) == with_readout
 
 
+@pytest.mark.nightly
 def test_a_child_process_shares_the_requests_of_its_parent(requests, bucket_lake):
     processes, read = ReadoutProcesses(1, None), partial(read_fingerprint, bucket_lake, "route", 0)
     try:
@@ -70,6 +72,7 @@ def test_a_child_process_shares_the_requests_of_its_parent(requests, bucket_lake
     assert not requests
 
 
+@pytest.mark.nightly
 def test_a_readout_survives_a_compaction_after_the_shared_listing(requests, bucket_lake):
     reads = CatalogReader(bucket_lake).read().reads
     compact_lake(open_storage(bucket_lake))

@@ -100,6 +100,7 @@ def test_files_beside_the_tables_are_left_alone_but_a_file_among_their_rows_is_r
     assert all((out / name).exists() for name in ("notebook.ipynb", "units/_SUCCESS", "units/mine.parquet"))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
 def test_a_bucket_gets_the_tables_once(play, bucket_lake, table_format):
     options = ["--to", bucket_lake, "--format", table_format, "--json"]
@@ -131,6 +132,7 @@ def test_forget_repeats_the_options_of_an_export_of_results(play, tmp_path):
     assert advice(play) == [f"run: {command}"]
 
 
+@pytest.mark.nightly
 def test_forget_says_whether_an_export_will_follow(play, tmp_path):
     export(play, "--to", tmp_path / "out", "--format", "delta")
     assert advice(play) == [f"no export is running; run: evidence export tables --to {tmp_path}/out --format delta"]
@@ -185,6 +187,7 @@ def process_of(exported, monkeypatch, compute=lambda _children, task: task()):
         assert process.await_lanes(60)
 
 
+@pytest.mark.nightly
 def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch):
     exported = Exported(play, tmp_path / "out")
     with process_of(exported, monkeypatch):
@@ -194,6 +197,7 @@ def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch
     assert exported.ask("SELECT count(*) FROM units") == [(2,)]
 
 
+@pytest.mark.nightly
 def test_a_failing_comparison_is_reported_and_keeps_no_forgotten_unit_beyond_the_deadline(play, tmp_path, monkeypatch):
     def fail(_children, _task):
         raise ReadoutAborted("no memory")

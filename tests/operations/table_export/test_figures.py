@@ -28,6 +28,7 @@ def assert_figures_of_readout(exported, result):
     assert exported.ask("SELECT variation, name, value, low, verdict, state FROM results") == rows
 
 
+@pytest.mark.nightly
 def test_all_kinds_of_metrics_under_a_changed_split(tmp_path):
     play = played(tmp_path / "lake", seed=1)
     result = play.read()
@@ -39,6 +40,7 @@ def test_all_kinds_of_metrics_under_a_changed_split(tmp_path):
     assert exported.ask("SELECT bool_and(value > 0) FROM unit_metrics WHERE metric = 'latency'") == [(True,)]
 
 
+@pytest.mark.nightly
 def test_two_candidates_share_the_units_of_control(tmp_path):
     shares = {"control": 0.4, "candidate": 0.3, "third": 0.3}
     play = Play(tmp_path / "lake", allocation=shares)
@@ -49,6 +51,7 @@ def test_two_candidates_share_the_units_of_control(tmp_path):
     assert_figures_of_readout(exported, result)
 
 
+@pytest.mark.nightly
 def test_units_after_the_planned_end_have_no_weight_in_a_final_analysis(tmp_path):
     metrics = {"solved": SOLVED, "cost": COST | {"margin": "1%"}}
     play = Play(tmp_path / "lake", metrics=metrics, decisionDate=at(3).date().isoformat())
@@ -62,6 +65,7 @@ def test_units_after_the_planned_end_have_no_weight_in_a_final_analysis(tmp_path
     assert_figures_of_readout(exported, result)
 
 
+@pytest.mark.nightly
 def test_a_flag_file_without_metrics_has_its_units(tmp_path):
     play = Play(tmp_path / "lake", metrics=None, primaryMetric=None, guardrailMetrics=None)
     play.traffic(0, 1, 20)
@@ -72,6 +76,7 @@ def test_a_flag_file_without_metrics_has_its_units(tmp_path):
     assert exported.result.rows == {"events_once": 40, "units": 20, "unit_metrics": 0, "results": 0}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
 @pytest.mark.parametrize("units", [0, 30])
 def test_pandas_polars_and_duckdb_find_the_same_rows_and_columns(tmp_path, table_format, units):

@@ -74,6 +74,7 @@ def call_other_flag(play, day, unit, variation):
     play.send("outcomes", day, unit, variation, event="done", solved=True, cost=1, flagKey="other")
 
 
+@pytest.mark.nightly
 @BOTH_FORMATS
 def test_a_round_writes_only_the_hours_that_have_changed(exported):
     play = exported.play
@@ -93,6 +94,7 @@ def test_a_round_writes_only_the_hours_that_have_changed(exported):
     assert [name for name in exported.run() if "dt=" in name] == [hour_of(2.3)]
 
 
+@pytest.mark.nightly
 def test_a_running_experiment_follows_the_clock_and_a_finished_one_only_its_records(tmp_path):
     play = Play(tmp_path / "lake")
     play.traffic(0, 2, 10)
@@ -122,6 +124,7 @@ def test_a_running_experiment_follows_the_clock_and_a_finished_one_only_its_reco
     assert compared() == ["first", "next"]
 
 
+@pytest.mark.nightly
 def test_a_finished_experiment_follows_a_much_later_version_of_its_row(tmp_path):
     play = Play(tmp_path / "lake")
 
@@ -143,6 +146,7 @@ def test_a_finished_experiment_follows_a_much_later_version_of_its_row(tmp_path)
     assert exported.ask("SELECT value FROM unit_metrics WHERE unit_id = 'ada' AND metric = 'cost'") == [(2,)]
 
 
+@pytest.mark.nightly
 def test_a_running_experiment_follows_its_signals_and_the_relays_losses(exported):
     storage = exported.play.storage
     write_relay_losses(storage, RelayLosses(ends={0: 5}, sources=frozenset("ab")))
@@ -161,6 +165,7 @@ def test_results_are_complete_through_the_time_of_the_slowest_partition(exported
         assert exported.ask("SELECT DISTINCT epoch_us(complete_through) FROM results") == [(now - minutes * MINUTE,)]
 
 
+@pytest.mark.nightly
 def test_a_flag_whose_file_no_worker_has_is_not_running(exported):
     now = exported.clock.now()
 
@@ -175,6 +180,7 @@ def test_a_flag_whose_file_no_worker_has_is_not_running(exported):
     assert states([], []) == [("ab", False, 3)]
 
 
+@pytest.mark.nightly
 @BOTH_FORMATS
 def test_deleted_and_damaged_files_are_written_again(exported):
     right = exported.ask(COUNTS)
@@ -189,6 +195,7 @@ def test_deleted_and_damaged_files_are_written_again(exported):
         assert exported.run() == [hour_of(1.1)]
 
 
+@pytest.mark.nightly
 @BOTH_FORMATS
 def test_an_export_that_fails_at_any_write_leaves_readable_tables(exported, monkeypatch):
     exported.play.call(2.1, "dan", "candidate")
@@ -221,6 +228,7 @@ def test_a_half_written_file_of_a_killed_export_is_deleted(exported):
     assert (old.exists(), recent.exists()) == (False, True)
 
 
+@pytest.mark.nightly
 @BOTH_FORMATS
 def test_no_half_written_file_is_in_a_tables_folder(exported, monkeypatch):
     """Polars would refuse to read that folder."""
@@ -232,6 +240,7 @@ def test_no_half_written_file_is_in_a_tables_folder(exported, monkeypatch):
     assert {path.parent for path in hidden} == {exported.folder}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", ["units/snapshot-202606011230", "events_once/dt=2020-01-01/00"])
 def test_another_programs_file_with_a_name_like_ours_is_never_deleted(exported, name):
     file = exported.folder / f"{name}.parquet"
@@ -251,6 +260,7 @@ def test_a_directory_that_delta_would_misread_is_refused(exported, tmp_path):
         exported.anew(tmp_path / "a%20b")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("table_format", "name"), [("parquet", "a%20b"), ("delta", "Größe #1 (50%)")])
 def test_a_directory_may_have_an_unusual_name(exported, tmp_path, name):
     elsewhere = exported.anew(tmp_path / "parent" / name)
@@ -259,6 +269,7 @@ def test_a_directory_may_have_an_unusual_name(exported, tmp_path, name):
     assert [path.name for path in (tmp_path / "parent").iterdir()] == [name]
 
 
+@pytest.mark.nightly
 @BOTH_FORMATS
 def test_overlapping_exports_double_no_row(exported, tmp_path):
     both = [exported.anew(tmp_path / "new") for _ in range(2)]
@@ -267,6 +278,7 @@ def test_overlapping_exports_double_no_row(exported, tmp_path):
     assert both[0].ask(COUNTS) == [(6, 3, 2)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["delta"])
 def test_a_commit_that_another_export_has_overtaken_replaces_its_file(exported, monkeypatch):
     exported.play.call(2.5, "dan", "candidate")
@@ -286,6 +298,7 @@ def test_a_commit_that_another_export_has_overtaken_replaces_its_file(exported, 
     assert exported.ask("SELECT count(*) FROM events_once") == [(8,)]
 
 
+@pytest.mark.nightly
 def test_a_backlog_is_published_in_steps_with_the_newest_hours_first(exported, tmp_path, monkeypatch):
     monkeypatch.setattr(events, "RECORDS_PER_QUERY", 1)
     new = exported.anew(tmp_path / "new")
@@ -299,6 +312,7 @@ def test_a_backlog_is_published_in_steps_with_the_newest_hours_first(exported, t
     assert len(new.versions()) == 3
 
 
+@pytest.mark.nightly
 def test_a_flag_that_fails_keeps_its_rows_and_holds_up_no_other(exported, monkeypatch):
     play = exported.play
     add_other_flag(play)
@@ -329,6 +343,7 @@ def test_a_flag_that_fails_keeps_its_rows_and_holds_up_no_other(exported, monkey
     assert exported.ask("SELECT count(*) FROM units WHERE flag_key = 'route'") == [(3,)]
 
 
+@pytest.mark.nightly
 def test_a_damaged_file_of_the_lake_holds_only_the_events_of_its_flags(exported):
     play = exported.play
     [segment] = play.root.glob("segments/*/*.arrow")
@@ -356,6 +371,7 @@ def test_a_lake_that_has_vanished_empties_no_table(exported, tmp_path):
     assert exported.ask(COUNTS) == [(6, 3, 2)]
 
 
+@pytest.mark.nightly
 @BOTH_FORMATS
 @pytest.mark.parametrize("keep_facts", [False, True])
 def test_a_forgotten_id_is_in_no_file_after_the_next_export(exported, keep_facts):
@@ -371,6 +387,7 @@ def test_a_forgotten_id_is_in_no_file_after_the_next_export(exported, keep_facts
     assert exported.files_with("bob_88")
 
 
+@pytest.mark.nightly
 @BOTH_FORMATS
 def test_a_deletion_in_the_middle_of_an_export_is_followed_too(exported):
     exported.play.call(0.1, "ada_77", "control")
@@ -385,6 +402,7 @@ def test_a_deletion_in_the_middle_of_an_export_is_followed_too(exported):
     assert (waiting, exported.files_with("ada_77")) == ([], [])
 
 
+@pytest.mark.nightly
 def test_expired_days_disappear_and_a_table_without_rows_keeps_its_columns(exported):
     exported.play.work()
     expire(exported.play, events=2 * DAY, facts=2 * DAY)
@@ -398,6 +416,7 @@ def test_expired_days_disappear_and_a_table_without_rows_keeps_its_columns(expor
     assert exported.ask(COUNTS) == [(0, 0, 0)]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("table_format", ["delta"])
 def test_delta_keeps_a_replaced_file_for_running_queries_but_not_for_an_hour(exported):
     def replace_an_hour(minutes_ago):
@@ -443,11 +462,13 @@ class Lanes:
         return self.computed
 
 
+@pytest.mark.nightly
 def test_a_quick_comparison_follows_each_new_record(exported):
     lanes = Lanes(exported, MAX_QUICK_COST)
     assert [lanes.after_a_call(), lanes.after_a_call(), lanes.round()] == [["quick"], ["quick"], []]
 
 
+@pytest.mark.nightly
 def test_a_failure_is_a_problem_during_its_retry_and_until_one_succeeds(exported):
     known_problems = []
 
@@ -465,6 +486,7 @@ def test_a_failure_is_a_problem_during_its_retry_and_until_one_succeeds(exported
     assert (known_problems, lane.problems) == ([0, 1, 1], {})
 
 
+@pytest.mark.nightly
 def test_a_slow_comparison_pauses_as_the_responders_do_but_not_after_a_deletion(exported):
     lanes = Lanes(exported, MAX_QUICK_COST + 1)
     assert [lanes.after_a_call(), lanes.after_a_call()] == [["quick"], []]
@@ -475,6 +497,7 @@ def test_a_slow_comparison_pauses_as_the_responders_do_but_not_after_a_deletion(
     assert lanes.round() == ["slow"]
 
 
+@pytest.mark.nightly
 def test_a_folder_that_is_emptied_during_a_round_is_claimed_again(exported):
     exported.export.open()
     shutil.rmtree(exported.folder)

@@ -27,6 +27,8 @@ from tests.support.readout.slicing import slice_finely
 from tests.support.readout.units import read_unit_path
 from unit_metrics.views import read_with_retries
 
+pytestmark = pytest.mark.nightly
+
 CLOSED = [f"closed_{number}" for number in range(8)]
 OPEN = [f"open_{number}" for number in range(8)]
 FACTS = "SELECT count(*), sum(outcomes) FROM facts"

@@ -18,7 +18,7 @@ from tests.support.join.thresholds import shrink
 from tests.support.kafka.memory_cluster import PARTITIONERS, Killed, Mortal, World
 from tests.support.pipeline.lab import exposure, outcome, unit_event
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 _FACTS = """
     SELECT unit_id, variation, datediff('hour', DATE '2026-06-07', window_start), exposures, outcomes,

@@ -25,6 +25,7 @@ VALUES = [*TEXTS, None, True, False, 0, 1, 7, NOON, 10**400, 0.5, 1e300, float("
 FAULTS = [{}, {"variation": "contrl"}, {"unitId": None}, {"timestamp": None}, {"timestamp": TIMES[1]}]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 @pytest.mark.parametrize("kind", KINDS)
 def test_any_value_of_any_field_gets_the_validators_verdict(kind):

@@ -22,6 +22,8 @@ from tests.support.signals import outages
 from tests.support.signals.lakes import PARTITIONS, Lake
 from tests.support.signals.traffic import MINUTE, START, contract_with
 
+pytestmark = pytest.mark.nightly
+
 CONTRACT = contract_with("""\
 gross: {unusable: true}
 slow: {metric: latency, above: 4000, window: 6h, minimumUnits: 200}

@@ -76,6 +76,7 @@ def test_a_field_of_another_type_raises_one_warning_with_that_type(service, vari
     assert [*service.watch.lost_fields(service.now)] == [(("route", "done", "resolved"), form)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow_variations
 @pytest.mark.parametrize(
     ("values", "step", "warns"),

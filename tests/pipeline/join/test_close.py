@@ -252,6 +252,7 @@ def test_a_chain_of_hundreds_of_windows_closes_at_once() -> None:
     assert [start for _, start, _ in spans(chain)] == list(range(0, 24 * 300, 24))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_hourly_exposures_of_a_month_make_one_window_per_day_for_any_closes() -> None:
     hourly = [exposure(h, value=str(h)) for h in range(24 * 30)]

@@ -66,6 +66,7 @@ def test_a_unit_with_100_000_windows_closes_in_seconds() -> None:
     assert closed(due(*events)) == {"facts": count, "events": 2 * count, "dead letters": 0}
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_unit_with_a_million_events_closes_in_seconds() -> None:
     half = 500_000
@@ -149,6 +150,7 @@ def large(count: int, size: int) -> Iterator[pa.Table]:
         yield table.set_column(EVENT.get_field_index("value"), EVENT.field("value"), value)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_large_values_of_one_unit_are_never_in_memory_all_at_once() -> None:
     """300 values of 1 MB are compared and written as unjoined events and dead letters, within 64 MB."""

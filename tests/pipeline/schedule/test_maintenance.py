@@ -25,6 +25,7 @@ def fail(*_) -> None:
     raise ValueError("unforeseen")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "module", "function"), [("merge", staging, "drop_expired"), ("archive", archives, "_move_to_archive")]

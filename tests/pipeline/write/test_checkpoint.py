@@ -17,6 +17,8 @@ from sinks.formats.segments import open_segment
 from tests.support.lake.rows import stamp
 from tests.support.pipeline.lab import HOUR, Lab, exposure, outcome
 
+pytestmark = pytest.mark.nightly
+
 
 class Died(Exception):
     """Raised where the process dies."""

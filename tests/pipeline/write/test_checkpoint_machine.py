@@ -227,6 +227,7 @@ def test_merging_files_and_dividing_them_by_flag_changes_no_row(monkeypatch) -> 
     assert_complete(lab, rows_without_faults(lab))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(("effect", "error"), [("at once", StorageUnavailable), ("never", None)])
 def test_another_writer_may_close_during_any_call(effect, error, expected) -> None:

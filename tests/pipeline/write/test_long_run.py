@@ -9,7 +9,7 @@ from sinks.committing.archives import MAX_INLINE_ENTRIES
 from tests.support.kafka.memory_cluster import World
 from tests.support.pipeline.lab import exposure, outcome
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 
 def test_manifests_and_open_state_stay_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,6 +17,8 @@ from tests.support.lake.auditing import audited, replace_manifest
 from tests.support.pipeline.lab import FLAG, Lab, contract, exposure, outcome
 from unit_metrics.lake.segment_rows import SegmentRows
 
+pytestmark = pytest.mark.nightly
+
 
 @pytest.fixture
 def small_files(monkeypatch):

@@ -26,6 +26,7 @@ def why(play, unit):
     return under.why
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("is_closed", [True, False], ids=["facts", "open events"])
 def test_only_the_exclusions_that_apply_are_named(tmp_path, is_closed):
     lab = Lab(contracts=(contract(FLAG.replace("\nexperiment:", f"\n  assignment: {ASSIGNMENT}\nexperiment:")),))
@@ -62,6 +63,7 @@ def test_the_newest_flag_file_and_the_exposure_in_the_compared_phase_decide(tmp_
     assert why(play, "early") == "it was exposed in the state canary, while the readout compares the state ab"
 
 
+@pytest.mark.nightly
 def test_after_retention_only_an_attribute_can_be_named(tmp_path):
     play = Play(tmp_path, exclusions=["staff", {"plan": "team"}])
     play.call(0, "ada", "control", ran={"attributes": {"plan": "team"}})

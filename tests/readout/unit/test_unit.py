@@ -32,6 +32,8 @@ from tests.support.readout.unit_lakes import HOSTILE, written
 from tests.support.readout.units import read_unit_path
 from unit_metrics.views import read_experiment
 
+pytestmark = pytest.mark.nightly
+
 TWICE: Final = """\
 twice  route
 

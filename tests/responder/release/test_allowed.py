@@ -50,6 +50,7 @@ def lose_steps(release):
     shutil.rmtree(release.storage.root / "steps")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", FLAGS, indirect=True)
 def test_the_next_candidate_loses_the_users_of_the_winner_and_gets_a_canary(release):
     go(release, "start_test", "expand", "continue")
@@ -102,6 +103,7 @@ def test_an_edit_of_the_length_does_not_move_the_end_of_a_running_test(release):
     assert release.desk.read().contract().decision_time == end
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", FLAGS, indirect=True)
 def test_a_stopped_candidate_that_comes_back_is_reported_each_time(release):
     stop(release)
@@ -138,6 +140,7 @@ def test_traffic_beyond_the_split_is_reported_although_the_service_agrees(releas
     assert (release.steps, release.inbox.titles) == ([("canary", "verified")], [UNAPPROVED])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "meanwhile",
     [

@@ -51,6 +51,7 @@ def deploy_next(release):
     release.respond()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", FLAGS, indirect=True)
 def test_after_a_finish_a_share_of_any_other_variation_is_reported_and_left_alone(release):
     finish(release)
@@ -85,6 +86,7 @@ def test_a_declared_fallback_may_have_users(release):
     assert release.inbox.alarms == []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", FLAGS, indirect=True)
 def test_a_route_that_a_rule_serves_is_kept(release):
     release.flag.add_rule("control")
@@ -104,6 +106,7 @@ def test_the_route_of_an_individually_targeted_user_is_kept(release):
     assert "Keep control (old)" in release.inbox[-1].lines[0]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", FLAGS, indirect=True)
 def test_the_next_release_waits_while_the_flag_is_off(release):
     finish(release)
@@ -184,6 +187,7 @@ def test_an_excluded_tester_may_try_the_candidate_before_the_canary(real):
     assert (real.steps, real.inbox.alarms) == ([("canary", "applied")], [])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("step", "former"), [("stop", "candidate"), ("expand", "control")])
 def test_old_conversations_may_resume_but_new_users_of_their_route_are_reported(real, step, former):
     real.respond(2)
@@ -222,6 +226,7 @@ def tested(tmp_path):
         yield release, flag.served(400) - {0}
 
 
+@pytest.mark.nightly
 def test_old_conversations_may_resume_after_a_restart_at_a_smaller_share(tested):
     release, conversations = tested
     release.stop()
@@ -250,6 +255,7 @@ def test_old_conversations_may_resume_after_a_restart_at_a_smaller_share(tested)
     assert UNAPPROVED in release.inbox.alarms
 
 
+@pytest.mark.nightly
 def test_old_conversations_may_resume_in_an_excluded_segment(tested):
     release, conversations = tested
     enterprise = {"attributes": {"plan": "enterprise"}}
@@ -277,6 +283,7 @@ def test_old_conversations_may_resume_in_an_excluded_segment(tested):
     assert UNAPPROVED in release.inbox.alarms
 
 
+@pytest.mark.nightly
 def test_conversations_of_any_age_may_resume(real):
     real.serve(1, 60)
     real.now += 40 * DAY
@@ -301,6 +308,7 @@ def test_conversations_of_any_age_may_resume(real):
             real.respond()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("models", "fields", "alarms"),
     [

@@ -58,6 +58,7 @@ def last_step(release):
     return release.steps[-1][0]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("goal", "rate", "step", "text"),
     [
@@ -73,6 +74,7 @@ def test_as_good_is_enough_only_as_the_goal(begin, goal, rate, step, text):
     assert last_step(release) == step
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("at_deadline", "rate", "step"),
     [("keep_control", 0.7, "stop"), ("expand", 0.7, "expand"), ("expand", 0.55, "stop")],
@@ -90,6 +92,7 @@ def test_a_short_test_ends_on_time_and_may_pass_unproven(begin, at_deadline, rat
     assert last_step(release) == step
 
 
+@pytest.mark.nightly
 def test_a_migration_that_has_all_users_stands_when_its_test_is_judged_anew(begin):
     release = begin_test(begin, "test: 6h, goal: as_good, atDeadline: expand", ("margin: 0.1", "margin: 0.06"))
     release.serve(5, 250, solves(0.7))
@@ -101,6 +104,7 @@ def test_a_migration_that_has_all_users_stands_when_its_test_is_judged_anew(begi
     assert (release.readout().next_step, release.readout().proposal) == ("make_default", "expand")
 
 
+@pytest.mark.nightly
 def test_a_test_with_too_few_units_asks_at_its_deadline(begin):
     release = begin_test(begin, "test: 6h", ("  primaryMetric", "  minimumUnits: 5000\n  primaryMetric"))
     release.serve(8, 600, solves(0.95))
@@ -114,6 +118,7 @@ def test_a_test_with_too_few_units_asks_at_its_deadline(begin):
     assert (release.steps[-1][0], release.readout().next_step) == ("expand", None)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("fewer_visits", "step"), [("harmful", "pause"), ("intended", "expand")])
 def test_a_winner_whose_users_stay_away_is_paused(begin, fewer_visits, step):
     release = begin_test(begin, "test: 14d", ("  primaryMetric", f"  fewerVisits: {fewer_visits}\n  primaryMetric"))
@@ -124,6 +129,7 @@ def test_a_winner_whose_users_stay_away_is_paused(begin, fewer_visits, step):
     assert ("fewer days" in words(release)) == (step == "pause")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("users_a_day", "step"), [(60, "start_test"), (15, "continue")])
 def test_a_small_canary_passes_after_three_days(begin, users_a_day, step):
     release = begin(f"test: 14d, {AUTOMATIC}")
@@ -144,6 +150,7 @@ def test_a_canary_that_never_passes_asks_once(begin):
     assert "has not passed" in str(notice)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("outcomes", ["measured", "never published", "no metrics"])
 def test_a_plan_without_a_test_goes_from_the_canary_to_all_users(begin, outcomes):
     release = begin(f"canaryTime: 2h, {AUTOMATIC}")
@@ -160,6 +167,7 @@ def test_a_plan_without_a_test_goes_from_the_canary_to_all_users(begin, outcomes
     assert len(release.flag.served()) == 400
 
 
+@pytest.mark.nightly
 def test_the_failures_of_the_last_candidate_do_not_hold_back_its_fix(begin):
     release = begin(f"test: 14d, {AUTOMATIC}")
     release.serve(1, 200)

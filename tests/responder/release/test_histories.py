@@ -48,10 +48,12 @@ FIRST_GUESSES = [56, 217]
 """Seeds that find the rarest faults. Trying them first saves a minute of searching."""
 
 
+@pytest.mark.nightly
 def test_users_get_no_more_than_was_approved():
     assert [*filter(None, map(violations_of, [*range(60), *RARE_SEEDS]))] == []
 
 
+@pytest.mark.nightly
 def test_a_winner_returns_without_a_test_only_after_failures():
     assert [*filter(None, (violations_of(seed, kind=WinnersHistory) for seed in range(12)))] == []
 
@@ -61,6 +63,7 @@ def test_the_histories_find_a_return_after_harm_to_a_metric(monkeypatch):
     assert any((violations_of(seed, kind=WinnersHistory) or "").startswith("3") for seed in range(16))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_histories_find_a_fault(fault, monkeypatch):
     statements, place, faulty = FAULTS[fault]
@@ -71,6 +74,7 @@ def test_the_histories_find_a_fault(fault, monkeypatch):
     assert violations_of(seed) is None
 
 
+@pytest.mark.nightly
 def test_histories_of_stops_and_edits_find_that_a_new_key_forgets_a_stop(monkeypatch):
     actions = [History.stop, History.edit_file, History.wait]
     with monkeypatch.context() as patch:

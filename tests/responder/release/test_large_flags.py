@@ -86,6 +86,7 @@ def release(tmp_path, monkeypatch):
         yield release
 
 
+@pytest.mark.nightly
 def test_a_stored_comparison_gives_the_readout_that_was_computed(release):
     fresh = compute_readout(release.settings, release.flag.key, to_datetime(release.now))
     stored = release.stored()
@@ -95,6 +96,7 @@ def test_a_stored_comparison_gives_the_readout_that_was_computed(release):
     assert json.loads(msgspec.json.encode(stored)) == json.loads(msgspec.json.encode(fresh))
 
 
+@pytest.mark.nightly
 def test_a_restart_and_an_incident_need_no_new_comparison(release):
     release.cpu = HOUR  # so that new records alone cause none
     release.now += HOUR
@@ -119,6 +121,7 @@ def test_a_restart_and_an_incident_need_no_new_comparison(release):
     assert release.process.readouts.newest[release.flag.key].result.signals == fresh.signals
 
 
+@pytest.mark.nightly
 def test_new_records_are_compared_after_ten_times_the_cost(release):
     release.serve(0.25, 100)
     release.respond(4)
@@ -127,6 +130,7 @@ def test_new_records_are_compared_after_ten_times_the_cost(release):
     assert release.comparisons == 2
 
 
+@pytest.mark.nightly
 def test_commands_and_pages_say_how_old_the_comparison_is(release):
     compared_at = f"{to_datetime(release.now):%H:%M} UTC"
     release.now += 20 * MINUTE
@@ -136,6 +140,7 @@ def test_commands_and_pages_say_how_old_the_comparison_is(release):
     assert "20 minutes ago.\nerror: the readout shows no harm" in release.run("exclude", "plan=free", "--yes")
 
 
+@pytest.mark.nightly
 def test_the_server_uses_it_and_the_command_readout_only_on_request(release, monkeypatch):
     def units(*options):
         app = typer.Typer()
@@ -154,6 +159,7 @@ def test_the_server_uses_it_and_the_command_readout_only_on_request(release, mon
     assert units("--max-age", "31m") == 510
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("model", "status"), [("new", "applied"), ("another", "dropped")])
 def test_an_approval_is_checked_against_the_records_since_the_comparison(release, model, status):
     release.models["candidate"] = model
@@ -163,6 +169,7 @@ def test_an_approval_is_checked_against_the_records_since_the_comparison(release
     assert (release.steps[-1], release.comparisons) == (("ab", status), 2)
 
 
+@pytest.mark.nightly
 def test_the_command_itself_checks_a_step_that_a_person_applies(release):
     shutil.rmtree(release.storage.root / "responders")
     release.models["candidate"] = "another"
@@ -171,6 +178,7 @@ def test_the_command_itself_checks_a_step_that_a_person_applies(release):
     assert "error: Start the A/B test: not proposed yet" in release.run("advance", "--yes")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("change", ["edit", "deletion"])
 def test_an_outdated_comparison_is_shown_but_decides_nothing(release, change):
     if change == "edit":
@@ -188,6 +196,7 @@ def test_an_outdated_comparison_is_shown_but_decides_nothing(release, change):
     assert release.stored().next_step == "start_test"
 
 
+@pytest.mark.nightly
 def test_an_outdated_comparison_keeps_its_warning_until_the_release_is_restarted(release):
     release.serve(3, 1_500, solves=lambda variation, _: 0.05 if variation == "candidate" else 0.6)
     release.respond(1)
@@ -210,6 +219,7 @@ def test_an_outdated_comparison_keeps_its_warning_until_the_release_is_restarted
     assert (release.steps[-1][0], release.stored(may_be_outdated=True).next_step) == ("canary", None)
 
 
+@pytest.mark.nightly
 def test_a_comparison_is_not_stored_if_a_unit_is_forgotten_meanwhile(release):
     release.storage.delete(stored_name(release.flag.key))
     release.meanwhile = lambda: release.forget("user 1")
@@ -229,6 +239,7 @@ def test_an_outdated_comparison_names_the_signal_that_pauses_it(release):
     assert explanation.summary(shown) == f"A rollback rule has fired. {explanation.OUTDATED}"
 
 
+@pytest.mark.nightly
 def test_the_alert_of_an_undecided_stage_ends_with_the_next_stage_but_not_with_a_deletion(release):
     release.edit("event: done", "event: never_sent")
     release.now = to_microseconds(release.desk.read().stage_deadline)
@@ -263,6 +274,7 @@ def test_it_is_used_until_the_next_comparison_is_an_hour_overdue(release):
     assert (release.has_stored(), release.has_stored("inspect")) == (False, True)
 
 
+@pytest.mark.nightly
 def test_a_file_that_is_damaged_or_from_other_code_is_ignored_and_replaced(release):
     name = stored_name(release.flag.key)
     content = release.storage.read(name)
@@ -274,6 +286,7 @@ def test_a_file_that_is_damaged_or_from_other_code_is_ignored_and_replaced(relea
     assert release.has_stored()
 
 
+@pytest.mark.nightly
 def test_a_release_goes_on_if_the_folder_cannot_be_written(release, caplog):
     folder = release.storage.root / "readouts"
     shutil.rmtree(folder)
@@ -284,6 +297,7 @@ def test_a_release_goes_on_if_the_folder_cannot_be_written(release, caplog):
     assert "cannot store the readout" in caplog.text
 
 
+@pytest.mark.nightly
 def test_only_a_slow_comparison_is_stored(release):
     for release.cpu, is_stored in ((MIN_STORED_COST, True), (MIN_STORED_COST - 1, False)):
         release.now += HOUR
@@ -291,6 +305,7 @@ def test_only_a_slow_comparison_is_stored(release):
         assert bool(read_stored(release.storage, release.flag.key)) == is_stored
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("is_stored", "quick_rows", "has_figures"), [(True, 0, True), (False, 1_000, True), (False, 999, False)]
 )
@@ -323,6 +338,7 @@ class SlowRehearsal(ScriptedRehearsal):
         self.expose([1], "control")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("minutes", "stalls_after", "is_applied"), [(29, 999, True), (40, 999, True), (40, 0, False), (40, 60, False)]
 )

@@ -69,6 +69,7 @@ def variations(release):
     return {assign(f"user {user}", {}) for user in range(100)}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", FLAGS, indirect=True)
 def test_four_releases_follow_each_other(release):
     first_canary = release.flag.served()
@@ -117,6 +118,7 @@ def test_finish_is_automatic_after_a_week_without_harm(release):
     assert "you can remove it" in release.inbox[-1].lines[0]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "edit", [("candidate: new", "candidate: newer"), ("key: test", "key: earlier"), ("control: old", "control: older")]
 )
@@ -216,6 +218,7 @@ def test_a_winner_that_was_stopped_meanwhile_does_not_return_as_control(release)
     assert "candidate was rolled back" in release.readout().release.next.waits_for
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", FLAGS, indirect=True)
 @pytest.mark.parametrize("event", ["telemetry is missing", "the flag lacks the fallback", "the next is cancelled"])
 def test_the_winner_stays_when_a_rollback_has_nothing_to_do_or_to_serve(release, event):
@@ -233,6 +236,7 @@ def test_the_winner_stays_when_a_rollback_has_nothing_to_do_or_to_serve(release,
     assert variations(release) == {"candidate"}
 
 
+@pytest.mark.nightly
 def test_the_cleanup_keeps_the_routes_of_the_fallback_and_of_excluded_segments(release):
     declare_fallback(release, "new")
     release.exclude(AttributeValue("plan", "enterprise"))

@@ -49,6 +49,7 @@ def testing(tmp_path, request):
         yield release
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("testing", ["flagd", "launchdarkly", "unleash", "featbit"], indirect=True)
 def test_each_outage_moves_the_deadline_and_the_same_users_return(testing):
     users, deadline = testing.flag.served(), testing.desk.read().test_end
@@ -148,6 +149,7 @@ def resume(release):
     release.respond(2)
 
 
+@pytest.mark.nightly
 def test_a_resumed_test_keeps_its_users_and_its_final_analysis(real):
     real.serve(24, 600, equal)
     since = real.now + SECOND
@@ -173,6 +175,7 @@ def test_a_resumed_test_keeps_its_users_and_its_final_analysis(real):
     assert "Changed" not in page(result)
 
 
+@pytest.mark.nightly
 def test_harm_from_before_the_outage_needs_a_new_test(real):
     real.serve(24, 600, lambda variation, _: 0.6 if variation == "control" else 0.3)
     fail(real)
@@ -185,6 +188,7 @@ def test_harm_from_before_the_outage_needs_a_new_test(real):
     assert real.readout().release.next.discards == "600 users"
 
 
+@pytest.mark.nightly
 def test_a_new_route_discards_the_compared_users_and_not_those_of_a_pause(real):
     real.serve(12, 300, equal)
     fail(real)
@@ -197,6 +201,7 @@ def test_a_new_route_discards_the_compared_users_and_not_those_of_a_pause(real):
     assert int(real.readout().release.next.discards.split()[0]) == pytest.approx(600, abs=20)
 
 
+@pytest.mark.nightly
 def test_a_candidate_that_keeps_failing_is_not_expanded(real):
     next_steps = []
     for _ in range(2):
@@ -209,6 +214,7 @@ def test_a_candidate_that_keeps_failing_is_not_expanded(real):
     assert "rolled back for failures in 2 incidents" in real.readout().reasons[0].text
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("moves", "counted"),
     [({}, 400), ({"candidate": "control"}, 400), ({"candidate": "control", "control": "candidate"}, 100)],
@@ -228,6 +234,7 @@ def test_users_who_are_assigned_anew_are_not_pooled(real, moves, counted):
     assert any("assigned units anew" in note for note in result.notes) == (counted == 100)
 
 
+@pytest.mark.nightly
 def test_a_pause_within_long_windows_dilutes_but_drops_no_user(real):
     real.edit("window: 1h", "window: 12h")
     real.serve(1, 400, equal)
@@ -261,6 +268,7 @@ def test_a_pause_within_long_windows_dilutes_but_drops_no_user(real):
     assert stats.contrast == pytest.approx(1 - 3 / 11, abs=0.02)  # 3 of a window's 11 later visits
 
 
+@pytest.mark.nightly
 def test_a_pause_does_not_count_as_time_of_the_canary(tmp_path):
     with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, "canary: 20%, canaryTime: 4h, test: 2d")

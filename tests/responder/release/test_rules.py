@@ -73,6 +73,7 @@ def interrupt_the_test(release, point, action):
     assert interrupted.has_acted
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("point", POINTS)
 def test_a_step_is_applied_once_wherever_the_responder_is_killed(release, point):
     def kill():
@@ -86,6 +87,7 @@ def test_a_step_is_applied_once_wherever_the_responder_is_killed(release, point)
     assert (len(release.flag.changes), release.inbox.titles) == (2, ["The A/B test has started"])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("point", POINTS)
 def test_a_step_is_applied_once_wherever_a_second_responder_comes_in(release, point):
     interrupt_the_test(release, point, release.process.conduct)
@@ -94,6 +96,7 @@ def test_a_step_is_applied_once_wherever_a_second_responder_comes_in(release, po
     assert (len(release.flag.changes), release.inbox.titles) == (2, ["The A/B test has started"])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("point", POINTS)
 def test_a_persons_edit_stays_wherever_it_comes(release, point):
     interrupt_the_test(release, point, lambda: release.flag.set_by_hand(0))
@@ -103,6 +106,7 @@ def test_a_persons_edit_stays_wherever_it_comes(release, point):
     assert release.inbox.titles[-1] == "Release halted"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", ["featbit", "launchdarkly", "unleash", "flagd"], indirect=True)
 @pytest.mark.parametrize("point", [2, 4, 6, 8])
 def test_a_rollback_during_a_step_happens_at_once_and_stays(release, point):

@@ -61,6 +61,7 @@ def test_a_rule_for_the_candidate_does_not_lower_its_share(flag, tmp_path):
     assert silent_after(release, "control") == {"candidate": "service"}
 
 
+@pytest.mark.nightly
 def test_the_hung_canary_of_a_plan_is_no_guess_despite_a_rule(flag, tmp_path):
     release = ScriptedRehearsal(tmp_path, flag, "canary: 50%, test: 14d")
     release.begin_canary()

@@ -21,6 +21,7 @@ def take(release, next_step, **options):
     assert release.steps[-1][1] == "verified"
 
 
+@pytest.mark.nightly
 def test_nobody_loses_the_candidate_on_the_way_to_all_users_except_an_excluded_segment(flag, tmp_path):
     release = ScriptedRehearsal(tmp_path, flag, "internal: {role: employee}, canary: 12.5%, test: 14d")
     flag.add_rule("control")
@@ -39,6 +40,7 @@ def test_nobody_loses_the_candidate_on_the_way_to_all_users_except_an_excluded_s
     assert flag.served(plan="enterprise", role="employee") == flag.served(email="ada@example.com") == set()
 
 
+@pytest.mark.nightly
 def test_a_restart_keeps_exclusions_and_other_rules(flag, tmp_path):
     release = ScriptedRehearsal(tmp_path, flag, "internal: {role: employee}, canary: 50%, test: 14d")
     flag.add_rule("control")
@@ -71,6 +73,7 @@ def test_the_name_of_a_segment_stays_text(flag, tmp_path):
     assert {excluded.value for excluded in release.files.read().flags[flag.key].exclusions} == {*names}
 
 
+@pytest.mark.nightly
 def test_a_persons_split_is_never_overwritten_and_is_reported_once(flag, tmp_path):
     release = ScriptedRehearsal(tmp_path, flag, "canary: 5%, test: 14d, automatic: [ab]")
     release.begin_canary()

@@ -60,6 +60,7 @@ def stages_until_all_users(release):
 SHORT, FULL = ["canary", "expand"], ["internal", "canary", "ab", "expand"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("causes", "stages"),
     [
@@ -76,6 +77,7 @@ def test_only_failures_need_no_new_test(winner, causes, stages):
     assert stages_until_all_users(winner) == stages
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("is_during_outage", "stages"), [(True, SHORT), (False, FULL)])
 def test_a_stop_by_hand_counts_only_during_an_outage(winner, is_during_outage, stages):
     outage = winner.raise_signal(
@@ -92,12 +94,14 @@ def test_a_stop_by_hand_counts_only_during_an_outage(winner, is_during_outage, s
     assert stages_until_all_users(winner) == stages
 
 
+@pytest.mark.nightly
 def test_another_route_needs_a_test(winner):
     roll_back(winner, {"kind": "failures"})
     winner.edit("candidate: new", "candidate: newer")
     assert stages_until_all_users(winner) == FULL
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("second_cause", "stages"), [("failures", SHORT), ("comparison", FULL)])
 def test_a_rollback_on_the_way_back_is_judged_in_the_same_way(winner, second_cause, stages):
     roll_back(winner, {"kind": "failures"})
@@ -117,6 +121,7 @@ def test_a_severe_issue_after_the_approval_drops_the_way_back(winner):
     assert winner.readout().release.next.kind == "internal"
 
 
+@pytest.mark.nightly
 def test_a_winner_returns_with_its_verdict(tmp_path):
     with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, "canary: 20%, canaryTime: 1h, test: 14d, automatic: [canary, ab, expand]")
@@ -174,6 +179,7 @@ def test_a_winner_returns_with_its_verdict(tmp_path):
         assert (release.readout().state, release.readout().metrics[0].verdict) == ("cleanup", "better")
 
 
+@pytest.mark.nightly
 def test_a_second_outage_may_spoil_the_metrics_of_the_canary(tmp_path):
     with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, "canary: 20%, test: 14d")

@@ -65,6 +65,7 @@ def test_a_good_candidate_reaches_everyone(release):
     assert release.file.read_text() == plan
 
 
+@pytest.mark.nightly
 def test_a_candidate_that_harms_a_segment_reaches_everyone_else(release):
     def solves(variation, attributes):
         return 0.6 if variation == "control" else 0.2 if attributes["plan"] == "enterprise" else 0.8
@@ -87,6 +88,7 @@ def test_a_candidate_that_harms_a_segment_reaches_everyone_else(release):
     assert (len(release.flag.served(**CUSTOMER)), release.flag.served(plan="enterprise")) == (400, set())
 
 
+@pytest.mark.nightly
 def test_the_open_signals_of_an_incident_share_one_sentence(release):
     reach_the_test(release)
     release.raise_signal()
@@ -118,6 +120,7 @@ def test_a_candidate_that_breaks_is_rolled_back_and_restarted_by_one_approval(re
     assert release.steps[-1] == ("expand", "applied")
 
 
+@pytest.mark.nightly
 def test_a_step_that_a_person_applies_counts_from_when_the_traffic_shows_it(tmp_path):
     with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
         release = Rehearsal(tmp_path, flag, "canary: 10%, test: 3d, automatic: [canary]")
@@ -141,6 +144,7 @@ def test_a_step_that_a_person_applies_counts_from_when_the_traffic_shows_it(tmp_
     assert abs(since - changed_at) < 15 * 60e6
 
 
+@pytest.mark.nightly
 def test_a_segment_that_a_rule_names_is_excluded(tmp_path):
     rule = "  rollbackWhen: {key_accounts: {attribute: plan, segments: [enterprise], metric: solved, worseBy: 0.1}}\n"
     with FLAGS["flagd"](tmp_path, lambda: 0) as flag:
@@ -154,6 +158,7 @@ def test_a_segment_that_a_rule_names_is_excluded(tmp_path):
         assert flag.served(plan="enterprise") == set() < flag.served(plan="free")
 
 
+@pytest.mark.nightly
 def test_a_lake_that_has_lost_its_steps_does_not_start_a_stopped_candidate(release):
     release.respond()
     release.serve(1, 50)
@@ -179,6 +184,7 @@ def test_a_passed_gate_recommends_the_first_stage_of_the_plan(tmp_path):
         assert (release.readout().next_step, release.readout().release.ready.kind) == ("start_canary", "canary")
 
 
+@pytest.mark.nightly
 def test_a_changed_route_must_pass_the_gate_again(release):
     def evaluate(correct_of_ten):
         scores = {
@@ -204,6 +210,7 @@ def test_a_changed_route_must_pass_the_gate_again(release):
     assert release.readout().release.ready.kind == "internal"
 
 
+@pytest.mark.nightly
 def test_four_releases_follow_each_other(release):
     release.edit(PLAN, "canary: 50%, test: 2d, finishAfter: 1h, automatic: [canary, ab, expand, stop, finish]")
     quality = {"control": 0.2, "candidate": 0.45, "v3": 0.7, "v4": 0.2, "v5": 0.95}

@@ -162,6 +162,7 @@ def test_a_readout_that_fails_slowly_is_retried_after_a_pause(release):
     assert (release.step(MINUTE - 1), release.step(1)) == (1, 2)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_readout_notification_has_the_reason_and_a_link(release):
     (release.settings.flags / "route.yaml").write_text(f"{FLAG}  primaryMetric: resolved\n")

@@ -196,6 +196,7 @@ def test_a_conflict_is_retried(name):
         roll_back(name, replace(apis.DOUBLES[name](LONG_AGO), status=409))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["statsig", "statsig_gate"])
 def test_statsig_rolls_back_what_was_never_modified(name):

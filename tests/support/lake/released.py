@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import pyarrow.parquet as pq
+from packaging.version import Version
 
 from operations.local_worker import LocalWorker
 from pipeline.runtime.settings import Settings
@@ -22,6 +23,7 @@ from tests.support import ROOT
 STORED_LAKES: Final = ROOT / "tests" / "stored_lakes"
 
 RELEASES: Final = sorted(path.parent.name for path in STORED_LAKES.glob("*/expected.jsonl"))
+OLDEST_AND_NEWEST: Final = (min(RELEASES, key=Version), max(RELEASES, key=Version))
 """The names of the releases with a lake here."""
 
 

@@ -52,6 +52,7 @@ def run(address, function, *inputs):
         return [*engine.run(function, inputs)]
 
 
+@pytest.mark.nightly
 def test_threads_share_a_cluster_and_get_their_results_in_order(cluster):
     with ThreadPoolExecutor(3) as pool:
         results = pool.map(lambda first: run(cluster.address, abs, *range(-first, 0)), (5, 6, 7))
@@ -64,12 +65,14 @@ def test_inputs_and_results_are_not_mistaken_for_dask_tasks(cluster):
     assert run(cluster.address, tuple, values) == [tuple(values)]
 
 
+@pytest.mark.nightly
 def test_kept_results_stay_on_their_worker_although_another_is_idle(cluster):
     with DaskEngine(cluster.address) as engine:
         kept = [*engine.keep(hold, [7])]
         assert [*engine.run(describe, kept * 8)] == [(7, True)] * 8
 
 
+@pytest.mark.nightly
 def test_the_tasks_of_a_partition_return_to_its_worker(cluster):
     def process_of(partition):
         part = SimpleNamespace(snapshot=SimpleNamespace(manifests=[SimpleNamespace(partition=partition)]))
@@ -121,6 +124,7 @@ def test_errors_of_tasks_keep_their_class_and_name_the_worker(cluster):
         run(cluster.address, fail, FilesReplaced("read again"))
 
 
+@pytest.mark.nightly
 def test_a_worker_that_is_lost_during_a_round_is_replaced_until_a_task_kills_too_many(own_cluster):
     own_cluster.start_workers("a", "b", "c")
     with DaskEngine(own_cluster.address) as engine:
@@ -135,6 +139,7 @@ def test_a_worker_that_is_lost_during_a_round_is_replaced_until_a_task_kills_too
             [*engine.run(os._exit, [1])]
 
 
+@pytest.mark.nightly
 def test_workers_that_join_later_need_our_package_in_our_version(own_cluster):
     with DaskEngine(own_cluster.address) as engine:
         own_cluster.start_workers("bare", setup="import sys; sys.modules['unit_metrics'] = None")
@@ -147,6 +152,7 @@ def test_workers_that_join_later_need_our_package_in_our_version(own_cluster):
             [*engine.keep(hold, [1])]
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("impatient")
 def test_nothing_waits_forever_for_workers_or_for_the_scheduler(own_cluster, caplog, monkeypatch):
     monkeypatch.setattr(logging.getLogger("distributed"), "propagate", True)
@@ -185,6 +191,7 @@ def configured(variables):
     return dask.config.set(dask.config.merge(dask.config.config, dask.config.collect_env(variables)))
 
 
+@pytest.mark.nightly
 def test_tls_works_with_dasks_own_settings_and_refuses_strangers(tmp_path, monkeypatch):
     ours = tls_variables(tmp_path / "ours")
     with dask_cluster(tmp_path, "--protocol", "tls", **ours) as cluster:

@@ -141,6 +141,7 @@ def test_a_header_name_that_is_not_utf_8_is_read_with_replacement() -> None:
     assert read[1].headers == [("caf\N{REPLACEMENT CHARACTER}", b"\xe9"), ("x", b"y")]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("codec", ["gzip", "lz4", "zstd"])
 def test_a_small_batch_with_gigabytes_in_it_takes_little_memory(codec: str) -> None:

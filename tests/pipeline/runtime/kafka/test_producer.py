@@ -17,6 +17,8 @@ from tests.support.kafka.brokers import ApacheKafka
 from tests.support.kafka.mock_brokers import mock_brokers
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.nightly
+
 Acknowledged = Callable[[OutgoingRecord, int], None]
 
 

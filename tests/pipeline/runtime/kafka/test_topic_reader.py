@@ -106,6 +106,7 @@ def test_deleted_records_are_an_error(apache: ApacheKafka, settings_for: Setting
         list(_read(reader, {(settings.exposures_topic, 0): OffsetSpan(0, 10)}))
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("embedded")  # skipped without it
 def test_an_unreachable_broker_is_an_error(settings_for: SettingsFor) -> None:
     with embedded_broker() as bootstrap:

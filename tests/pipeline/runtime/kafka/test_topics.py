@@ -278,6 +278,7 @@ def test_a_wrong_password_is_an_error_at_once(apache: ApacheKafka, settings_for:
         topic_offsets(settings)
 
 
+@pytest.mark.nightly
 def test_a_wrong_token_is_an_error_at_once(apache: ApacheKafka, settings_for: SettingsFor) -> None:
     by_token = sasl(apache, "") | {"kafka_sasl_mechanism": "OAUTHBEARER", "kafka_token_command": "echo wrong"}
     with pytest.raises(KafkaUnavailable, match=r"invalid_token.*correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA"):
