@@ -19,7 +19,7 @@ from operations.relay.sources import record_id
 from operations.source_files.mapping import MappedEvent, MappedRecord, mark_unreadable
 from pipeline.runtime.kafka.producer import POLL_S, RELIABLE_PRODUCER_OPTIONS
 from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic
-from pipeline.runtime.kafka.topics import TIMEOUT_S, offsets_of
+from pipeline.runtime.kafka.topics import TIMEOUT_S, await_fault, offsets_of
 from pipeline.runtime.logs import CLIENT_LOG
 from pipeline.runtime.settings import Settings
 from sinks.relay_losses import LostEvent, RelayLetter
@@ -171,9 +171,10 @@ class RelayPublisher:
                 log.warning("no broker accepts the relayed events; waiting")
 
     def close(self) -> None:
-        """Discard the records that are still queued. Call `flush` first to deliver them."""
+        """Discard the records that are still queued, and disconnect. Call `flush` first to deliver them."""
         self._producer.purge()
         self._producer.flush(1)
+        self._producer.close()
 
     def _produce(self, outgoing: Iterable[_Outgoing]) -> None:
         """Queue Kafka records. If the producer's queue is full, wait until it is empty, and try again."""
@@ -214,11 +215,7 @@ def _create_letter_topic(admin: AdminClient, name: str) -> None:
     if offsets_of(admin, [name]):
         return
     topic = NewTopic(name, 1, -1, config={"cleanup.policy": "delete", "retention.ms": str(_LETTER_RETENTION_MS)})
-    try:
-        admin.create_topics([topic], request_timeout=TIMEOUT_S)[name].result()
-    except KafkaException as error:
-        if error.args[0].code() != Code.TOPIC_ALREADY_EXISTS:
-            problem = f"cannot create the topic {name} for dead letters: {error.args[0].str()}"
-            raise KafkaError(
-                f"{problem}; ask the administrators of the cluster to create it with one partition"
-            ) from None
+    fault = await_fault(admin.create_topics([topic], request_timeout=TIMEOUT_S)[name])
+    if fault is not None and fault.code() != Code.TOPIC_ALREADY_EXISTS:
+        problem = f"cannot create the topic {name} for dead letters: {fault.str()}"
+        raise KafkaError(f"{problem}; ask the administrators of the cluster to create it with one partition")

@@ -20,7 +20,14 @@ from operations.relay.sources import load_sources, no_sources_error, source_text
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.ranges import PartitionKey, new_consumer, read_ranges
 from pipeline.runtime.kafka.relay_progress import relay_dead_letter_topic, relay_group, retry_group
-from pipeline.runtime.kafka.topics import TIMEOUT_S, await_brokers, offsets_of, offsets_since, topic_offsets
+from pipeline.runtime.kafka.topics import (
+    TIMEOUT_S,
+    await_brokers,
+    await_fault,
+    offsets_of,
+    offsets_since,
+    topic_offsets,
+)
 from pipeline.runtime.settings import Settings
 from pipeline.telemetry.relay_loss_recorder import read_letters, waiting_offsets
 from sinks.relay_losses import RelayLetter
@@ -136,11 +143,9 @@ def retire_relay(settings: Settings) -> None:
     """Delete the relays' consumer group, so that workers no longer wait for them."""
     group = relay_group(settings)
     admin = await_brokers(settings.librdkafka())
-    try:
-        admin.delete_consumer_groups([group], request_timeout=TIMEOUT_S)[group].result()
-    except KafkaException as error:
-        if error.args[0].code() != Code.GROUP_ID_NOT_FOUND:
-            raise KafkaError(f"cannot delete the group {group}: {error.args[0].str()}; stop all relays first") from None
+    fault = await_fault(admin.delete_consumer_groups([group], request_timeout=TIMEOUT_S)[group])
+    if fault is not None and fault.code() != Code.GROUP_ID_NOT_FOUND:
+        raise KafkaError(f"cannot delete the group {group}: {fault.str()}; stop all relays first")
 
 
 def _commit(settings: Settings, offsets: list[TopicPartition]) -> None:

@@ -251,6 +251,7 @@ class RetryingProducer:
         for producer in [*self._producers.values()]:
             producer.purge()
             producer.flush(1)
+        self._producers.clear()  # unlike `Producer.close`, this is safe while another thread polls
 
     def _oldest_waiting(self, default: int) -> int:
         with self._lock:

@@ -211,6 +211,20 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
         return _EmbeddedBrokerClient(config) if cluster.cluster_id == EMBEDDED_CLUSTER_ID else client
 
 
+def await_fault(future: Future[Any]) -> Code | None:
+    """Wait for a request of an `AdminClient`, and return Kafka's error, if there is one.
+
+    Catching the error of `future.result()` would create a reference cycle through its traceback. The cycle keeps the
+    Kafka clients of all calling functions connected until the next garbage collection.
+    """
+    error = future.exception()
+    if isinstance(error, KafkaException):
+        return error.args[0]
+    if error is not None:
+        raise error
+    return None
+
+
 def _raise_if_refused(brokers: str, failure: Code) -> None:
     """Raise the error for a broker that answers, but with which trying again does not help."""
     if failure.code() == Code._SSL or _CERTIFICATE_ALERT.search(failure.str()):  # noqa: SLF001
@@ -450,10 +464,9 @@ def _may_write(client: AdminClient, name: str) -> bool:
     """Return False if the brokers say that this user may not write to a topic. Some brokers list no permissions."""
     topics = TopicCollection([name])
     [future] = client.describe_topics(topics, include_authorized_operations=True, request_timeout=TIMEOUT_S).values()
-    try:
-        operations = future.result().authorized_operations
-    except KafkaException as error:
-        return bool(error.args[0].code() != Code.TOPIC_AUTHORIZATION_FAILED)
+    if (fault := await_fault(future)) is not None:
+        return bool(fault.code() != Code.TOPIC_AUTHORIZATION_FAILED)
+    operations = future.result().authorized_operations
     return not operations or AclOperation.WRITE in operations or AclOperation.ALL in operations
 
 
@@ -548,17 +561,17 @@ def _probing_consumer(config: Mapping[str, str | int], group: str) -> Consumer:
 
 def _await_result(future: Future[Any], action: str, ignored_code: int | None = None) -> Any:  # noqa: ANN401  # the client is untyped
     """Return the result of a request, or None if it failed with `ignored_code`."""
-    try:
+    fault = await_fault(future)
+    if fault is None:
         return future.result()
-    except KafkaException as error:
-        fault = error.args[0]
-        code = error.args[0].code()
-        if code == ignored_code:
-            return None
-        if code == Code.TOPIC_AUTHORIZATION_FAILED:
-            raise NotPermitted(f"cannot {action}: {fault.str()}; {_REMEDIES[KafkaError]}") from None
-        kind = _ERROR_BY_CODE.get(code, KafkaError)
-        raise kind(f"cannot {action}: {fault.str()}; {_REMEDIES[kind]}") from None
+
+    code = fault.code()
+    if code == ignored_code:
+        return None
+    if code == Code.TOPIC_AUTHORIZATION_FAILED:
+        raise NotPermitted(f"cannot {action}: {fault.str()}; {_REMEDIES[KafkaError]}")
+    kind = _ERROR_BY_CODE.get(code, KafkaError)
+    raise kind(f"cannot {action}: {fault.str()}; {_REMEDIES[kind]}")
 
 
 def _retry_until_ready(request: Callable[[], _T]) -> _T:

@@ -1,6 +1,7 @@
 """Topics on real brokers: `check_topics` accepts what `create_topics` makes, and errors of the cluster are one line."""
 
 import time
+import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -10,6 +11,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from contracts.errors import KafkaError, KafkaUnavailable, SettingsError, TopicsUnfit
+from operations.memory import gc_disabled
 from pipeline.runtime.kafka.topic_checks import ENVELOPE_BYTES
 from pipeline.runtime.kafka.topics import (
     await_brokers,
@@ -48,6 +50,16 @@ def publish(settings: Settings, topic: str, partition: int, count: int) -> None:
     for _ in range(count):
         producer.produce(topic, b"{}", partition=partition)
     assert producer.flush(30) == 0
+
+
+def test_a_missing_topic_does_not_keep_the_client_connected(bootstrap: str, settings_for: SettingsFor) -> None:
+    settings = settings_for(bootstrap)
+    client = await_brokers(settings.librdkafka())
+    reference = weakref.ref(client)
+    with gc_disabled():
+        assert offsets_of(client, settings.topics) == {}
+        del client
+        assert reference() is None
 
 
 def test_created_topics_pass_the_checks(bootstrap: str, settings_for: SettingsFor) -> None:
