@@ -183,7 +183,11 @@ def test_the_error_codes_of_a_past_outage_begin_no_field(tmp_path):
         play.call(day, unit, variation)
         play.send("outcomes", day + MINUTE, unit, variation, event="closed", **fields)
 
-    assert "begins with the units" not in said(play.read())
+    result = play.read()
+    served = row(result, "served")
+    assert (served.control_units, served.units) == (98, 97)  # also the 100 units from before the outage
+    assert (served.control_value, served.value) == pytest.approx((88 / 98, 1))  # 10 of control's units had code 429
+    assert "begins with the units" not in said(result)
 
 
 def test_open_events_show_that_a_boolean_was_sent_as_an_unlisted_attribute(tmp_path):
