@@ -2,6 +2,7 @@
 
 import atexit
 import fcntl
+import gc
 import os
 import re
 import shutil
@@ -21,7 +22,7 @@ from tests.support import ROOT
 from tests.support.kafka.brokers import ApacheKafka, BrokerMissing, kafka_jars, shared_broker
 from tests.support.kafka.own_topics import delete_own_topics, new_suffix
 from tests.support.lake.object_stores import CREDENTIALS, moto_server, new_lake
-from tests.support.parts import Part, is_slow_file, part_of, selection_of, uses_broker
+from tests.support.parts import COLLECTED, Part, is_slow_file, part_of, selection_of, uses_broker
 from tests.support.requirements import CI, missing
 
 pytest_plugins = ["tests.support.durations", "tests.support.lake.declared_folders", "tests.support.shortcuts"]
@@ -73,8 +74,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return None  # other plugins decide
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark tests by their fixtures, their part and their selection. Files with a broker run first, since they wait."""
+    config.stash[COLLECTED] = [*items]
     for item in items:
         fixtures = getattr(item, "fixturenames", ())
         if {"apache", "own_apache", "bootstrap"} & {*fixtures}:
@@ -101,6 +103,11 @@ def _file_of(item: pytest.Item) -> str:
     return item.nodeid.partition("::")[0]
 
 
+def _disconnect_clients() -> None:
+    """Free the Kafka clients in reference cycles, as after `pytest.raises`. They would log each failed reconnection."""
+    gc.collect()
+
+
 @pytest.fixture(autouse=True)
 def _no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep the developer's own EVIDENCE_* variables out of the tests."""
@@ -116,6 +123,7 @@ def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         broker = embedded_broker(tmp_path_factory.mktemp("embedded") / "broker.log")
         with broker as bootstrap:
             yield bootstrap
+            _disconnect_clients()
     except KafkaUnavailable as absent:
         missing(str(absent))
 
@@ -135,6 +143,7 @@ def shared_apache(
     own = tmp_path_factory.getbasetemp()
     with shared_broker(own.parent if "PYTEST_XDIST_WORKER" in os.environ else own, start_apache) as broker:
         yield broker
+        _disconnect_clients()
 
 
 @pytest.fixture
@@ -142,6 +151,7 @@ def own_apache(start_apache: Callable[[], ApacheKafka]) -> Iterator[ApacheKafka]
     """Give an Apache Kafka for one test, which may stop, kill and freeze it."""
     broker = start_apache()
     yield broker
+    _disconnect_clients()
     broker.kill()
 
 

@@ -378,4 +378,5 @@ def deliver(
         if not isinstance(fatal, KafkaException):
             raise
         problems.append(fatal.args[0].str())
+        failure.__traceback__ = None  # the client never frees the SystemError, which would keep the producer connected
     return accepted, problems[-1]
