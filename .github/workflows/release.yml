@@ -5,7 +5,11 @@ on:
 permissions:
   contents: read
 jobs:
+  tests:
+    uses: ./.github/workflows/nightly.yml
+
   packages:
+    needs: tests
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:

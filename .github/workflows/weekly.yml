@@ -70,7 +70,7 @@ jobs:
       - uses: ./.github/actions/tools
       - run: sudo apt-get update && sudo apt-get install --yes prometheus prometheus-alertmanager
       - run: make lock
-      - run: .ci/run
+      - run: .ci/run all
       - uses: actions/upload-artifact@v7.0.0
         with:
           name: tested-locks

@@ -35,6 +35,9 @@ class Selection(StrEnum):
     """Only in `.ci/run all`: each night, and for a release."""
 
 
+COLLECTED: Final = pytest.StashKey[list[pytest.Item]]()
+"""The key of all collected tests in pytest's `config.stash`, including the tests that `-m` deselects."""
+
 _BROKER_MARKS: Final = frozenset({"embedded", "kafka"})
 _PROGRAM_FIXTURES: Final = frozenset({"browser", "node"})
 
