@@ -217,7 +217,7 @@ class Folder(StrEnum):
     )
     REPLAYS = _Declaration(
         "replays",
-        "the history of replayed and dismissed dead letters",
+        "the history of replayed, dismissed and waived dead letters",
         writers=("dlq", "forget"),
         unit_ids="erased",
         recovery="copied",

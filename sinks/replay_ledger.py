@@ -17,11 +17,15 @@ from contracts.wire.positions import PositionBlock, PositionSet, parse_position
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
 from sinks.storage import Storage
+from sinks.waivers import waivers_in_force
 
 EndOffsets = Mapping[str, Mapping[int, int]]
 """The next offset of each partition, by topic."""
 
 LedgerAction = Literal["replay", "dismiss", "restore"]
+
+LetterStatus = Literal["replayed", "waived", "dismissed"]
+"""What a person has done about a dead letter."""
 
 _BEGUN: Final = ".begun.json"
 _DONE: Final = ".done.json"
@@ -168,11 +172,30 @@ class ReplayLedger:
             ) from None
 
 
-def replayed_or_dismissed(storage: Storage) -> PositionSet:
-    """Return the positions of the dead letters that a person has settled."""
+def read_letter_statuses(storage: Storage) -> dict[LetterStatus, PositionSet]:
+    """Return the positions of the replayed, the waived and the dismissed dead letters. All others are open.
+
+    A letter has only the first of these statuses that applies. The result changes only with the names of the files in
+    `Folder.REPLAYS`. Raises DamagedFile.
+    """
     ledger = ReplayLedger(storage)
-    settled = ledger.read_sent()
-    settled.add_blocks(ledger.dismissed.blocks())
+    replayed = ledger.read_sent()
+
+    waived = PositionSet()
+    for waiver in waivers_in_force(storage):
+        waived.add_blocks(waiver.letters.blocks())
+    waived.remove_blocks(replayed.blocks())
+
+    dismissed = ledger.dismissed
+    dismissed.remove_blocks([*replayed.blocks(), *waived.blocks()])
+    return {"replayed": replayed, "waived": waived, "dismissed": dismissed}
+
+
+def settled_positions(storage: Storage) -> PositionSet:
+    """Return the positions of the dead letters that a person has replayed, waived or dismissed."""
+    settled = PositionSet()
+    for positions in read_letter_statuses(storage).values():
+        settled.add_blocks(positions.blocks())
     return settled
 
 

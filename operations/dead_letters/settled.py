@@ -5,12 +5,12 @@ from functools import cached_property
 from contracts.dead_letters import DeadLetter
 from contracts.wire.positions import PositionSet
 from sinks.committing.lineage import newest_manifests
-from sinks.replay_ledger import replayed_or_dismissed
+from sinks.replay_ledger import settled_positions
 from sinks.storage import open_storage
 
 
 class SettledLetters:
-    """The letters that were replayed or dismissed, and the outcomes whose exposure has arrived since."""
+    """The letters that were replayed, dismissed or waived, and the outcomes whose exposure has arrived since."""
 
     def __init__(self, lake: str) -> None:
         self._lake = lake
@@ -25,7 +25,7 @@ class SettledLetters:
 
     @cached_property
     def _in_ledger(self) -> PositionSet:
-        return replayed_or_dismissed(self._storage)
+        return settled_positions(self._storage)
 
     @cached_property
     def _with_exposure(self) -> PositionSet:

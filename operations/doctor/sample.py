@@ -29,7 +29,7 @@ from pipeline.runtime.kafka.topic_reader import OffsetSpan, TopicReader
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.formats.arrays import id_lookup
-from sinks.replay_ledger import replayed_or_dismissed
+from sinks.replay_ledger import settled_positions
 from sinks.storage import Storage
 from unit_metrics.history.retention_needs import RetentionShortfall
 from unit_metrics.kernel.arrays import hash_texts
@@ -365,7 +365,7 @@ def take_sample(
 
 def resolved_refusals(sample: TopicsSample, storage: Storage) -> frozenset[str]:
     """Return the positions of the sample's rejected records that were replayed or dismissed."""
-    in_ledger = replayed_or_dismissed(storage)
+    in_ledger = settled_positions(storage)
     generation = max((manifest.generation for manifest in newest_manifests(storage)), default=1)
     rejected = (refusal.position for topic in sample.topics for refusal in topic.refused)
     positions = {text: parse_position(f"{text}@{generation}") for text in rejected}

@@ -13,6 +13,7 @@ from sinks.formats.tables import day_of
 from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import LakeSnapshot, list_snapshot, longest_window_of
 from sinks.storage import open_storage
+from sinks.waivers import count_waivers
 from unit_metrics.lake.warehouse_rows import find_table_files
 
 
@@ -40,12 +41,13 @@ def fingerprint_of(lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs) -> 
 
 
 def records_fingerprint(lake: str, snapshot: LakeSnapshot) -> dict[str, object]:
-    """Return the flag files and records of a flag's snapshot, which may have only some days."""
+    """Return the flag files, records and waivers of a flag's snapshot, which may have only some days."""
     return {
         "versions": [version.version for version in snapshot.contracts],
         "files": {file.name for file in snapshot.files},
         "segments": {segment.name for _, segment in snapshot.segments},
         "unaccounted": snapshot.unaccounted,
+        "waivers": count_waivers(open_storage(lake)),
         "watermarks": _relevant_watermarks(snapshot, snapshot.contracts[-1].flag_key),
         "tables": [*_table_versions(lake, snapshot.contracts)],
     }

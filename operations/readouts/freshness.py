@@ -47,6 +47,7 @@ class ComparisonBasis:
     gap_count: int = 0
     deleted_at: Instant = 0
     """When rows were last deleted on purpose."""
+    waiver_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,14 +81,16 @@ class ReadoutInputs:
     duration: Duration = 0
 
     @classmethod
-    def of(cls, contract: Contract, manifests: Sequence[Manifest], now: Instant, stored: Self | None) -> Self:
+    def of(
+        cls, contract: Contract, manifests: Sequence[Manifest], waiver_count: int, now: Instant, stored: Self | None
+    ) -> Self:
         """Return the test and the basis. Each stage and exclusion of a plan makes a new version of `contract`."""
         routes = {name: route.parts for name, route in contract.variations.items()}
         test = ComparedRoutes(contract.experiment_key, contract.control, routes)
         is_decision_due = contract.decision_time is not None and contract.decision_time <= now
         gap_count = sum(len(manifest.gaps) for manifest in manifests)
         basis = ComparisonBasis(
-            contract.version, contract.state_at(now), is_decision_due, gap_count, last_deletion(manifests)
+            contract.version, contract.state_at(now), is_decision_due, gap_count, last_deletion(manifests), waiver_count
         )
         return cls(now, test, basis, stored=stored)
 

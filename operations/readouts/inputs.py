@@ -21,6 +21,7 @@ from sinks.folders import Folder
 from sinks.health_reader import HealthReader
 from sinks.snapshot import count_recent_rows
 from sinks.storage import open_storage
+from sinks.waivers import count_waivers
 
 COST_PER_ROW: Final[Duration] = 3
 _USUAL_TEST: Final = 28 * DAY
@@ -55,6 +56,7 @@ class ReadoutInputsReader:
         signals = self._read_signals(now)
         has_gates = any(contract.offline_gate for contract in contracts)
         gate_results = self._storage.list(Folder.GATES) if has_gates else []
+        waiver_count = count_waivers(self._storage)
         plans = self._read_plans(now)
         health = self._health.read(now)
         rows = self._estimate_rows({contract.flag_key for contract in contracts}, now)
@@ -73,7 +75,7 @@ class ReadoutInputsReader:
             )
             stored = read_stored(self._storage, flag)
             inputs[flag] = replace(
-                ReadoutInputs.of(contract, manifests, now, stored.inputs if stored else None),
+                ReadoutInputs.of(contract, manifests, waiver_count, now, stored.inputs if stored else None),
                 present=present,
                 records=records[flag] + whole_lake_records,
                 cost=stored.inputs.cost if stored else rows[flag] * COST_PER_ROW,

@@ -15,6 +15,7 @@ from sinks.committing.lineage import newest_manifests
 from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import list_snapshot
 from sinks.storage import location_of, open_storage
+from sinks.waivers import count_waivers
 from unit_metrics.history.selection import count_experiment_rows
 from unit_metrics.tasks.reader import LakePart
 
@@ -39,7 +40,7 @@ def find_comparison(
     if not contracts or experiment not in {None, contracts[-1].experiment_key}:
         return None
 
-    current = ReadoutInputs.of(contracts[-1], manifests, to_microseconds(now), stored.inputs)
+    current = ReadoutInputs.of(contracts[-1], manifests, count_waivers(storage), to_microseconds(now), stored.inputs)
     is_outdated = current.basis != stored.inputs.basis
     if choose_refresh(None, current, purpose) == "recompute":
         return None

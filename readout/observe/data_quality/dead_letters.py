@@ -18,7 +18,7 @@ from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
 from sinks.folders import Folder
 from sinks.relay_losses import RelayLetter, RelayLosses, merge_letters, read_relay_losses
-from sinks.replay_ledger import replayed_or_dismissed
+from sinks.replay_ledger import settled_positions
 from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
 from unit_metrics.views import query_tables
@@ -83,7 +83,7 @@ class DeadLetterCounter:
         """Return the open letters of all flags at `now`. Raises the errors of `query_tables`."""
         ledger_files = self._storage.list(Folder.REPLAYS)
         if ledger_files != self._ledger_files:
-            self._in_ledger = replayed_or_dismissed(self._storage)
+            self._in_ledger = settled_positions(self._storage)
             self._ledger_files = ledger_files
 
         letters = self._count_except(self._in_ledger, now)

@@ -18,7 +18,7 @@ from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.dead_letter_result import OrphanCount
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
-from sinks.replay_ledger import replayed_or_dismissed
+from sinks.replay_ledger import settled_positions
 from sinks.snapshot import TableSelection, longest_window_of
 from sinks.storage import open_storage
 from unit_metrics.lake.connection import closed_on_error
@@ -88,7 +88,7 @@ def count_orphans(lake: str, since: Instant) -> list[OrphanCount]:
     if not orphans:
         return []
 
-    settled = replayed_or_dismissed(open_storage(lake)).blocks()
+    settled = settled_positions(open_storage(lake)).blocks()
     for positions in orphans.values():
         positions.remove_blocks(settled)
     return [OrphanCount(*group, len(orphans[group])) for group in sorted(orphans) if orphans[group]]
