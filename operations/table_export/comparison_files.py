@@ -14,9 +14,11 @@ from contracts.times import to_microseconds
 from operations.readouts.compute import choose_engine
 from operations.results.tables import metrics_table
 from operations.table_export.experiments import Experiment
-from operations.table_export.table import UNIT_METRICS, UNITS, TableSpec, write_file
+from operations.table_export.specs import UNIT_METRICS, UNITS, TableSpec
+from operations.table_export.table import write_file
 from pipeline.runtime.settings import Settings
 from readout.decide.assessment import state_of
+from readout.decide.explain.explanation import headline, summary
 from readout.decide.readout import readout
 from readout.observe.candidates import outside_final_analysis
 from readout.observe.comparison import select_uncompared_units
@@ -91,7 +93,8 @@ class ComparisonTask:
         }
 
         state = state_of(history.contract, observed)
-        [results] = _with_texts([metrics_table(result)], state=state, owner=history.contract.owner)
+        in_words = {"headline": headline(result), "explanation": summary(result)}
+        [results] = _with_texts([metrics_table(result)], state=state, owner=history.contract.owner, **in_words)
         return ComparisonFiles(paths, results, digest, days, is_running=state not in _ENDED_STATES)
 
     def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:

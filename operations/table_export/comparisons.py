@@ -19,7 +19,7 @@ from operations.table_export.destination import TableDestination, scratch_direct
 from operations.table_export.experiments import Experiment, ExportedExperiment
 from operations.table_export.lake_state import LakeState
 from operations.table_export.results_file import ResultsFile
-from operations.table_export.table import RESULTS, UNIT_METRICS, UNITS
+from operations.table_export.specs import RESULTS, UNIT_METRICS, UNITS
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests, read_lake_id
@@ -115,22 +115,34 @@ class ComparisonsExport:
             lane.tried = tried
         return not lane.tried
 
-    def withdraw(self, is_overdue: Callable[[str], bool]) -> list[ExportedExperiment]:
-        """Remove the units of experiments that may still have a forgotten unit, and return these experiments.
+    def erasures(self) -> set[str | None]:
+        """Return the last `evidence forget` that each experiment's files reflect; None if `results` does not say."""
+        with self._lock:
+            return {*self._read_erasures(ResultsFile.read(self._destination.tables[RESULTS.name])).values()}
 
-        `is_overdue` takes the last `evidence forget` that an experiment's rows reflect. Their results stay.
+    def withdraw(self, is_overdue: Callable[[str | None], bool], erasure: str) -> list[str]:
+        """Remove the units of the experiments that reflect an overdue `evidence forget`, and return their keys.
+
+        These experiments then reflect `erasure`. Their results stay.
         """
         with self._lock:
             results = ResultsFile.read(self._destination.tables[RESULTS.name])
-            overdue = {key: each for key, each in results.experiments.items() if is_overdue(each.erasure)}
-            withdrawn = set[str]()
-            for spec in _UNIT_TABLES if overdue else ():
+            overdue = {key for key, reflected in self._read_erasures(results).items() if is_overdue(reflected)}
+            if not overdue:
+                return []
+            for spec in _UNIT_TABLES:
                 existing = self._destination.tables[spec.name].files().keys()
-                withdrawn |= existing & overdue.keys()
-                self._destination.update(spec, existing, {}, kept=existing - overdue.keys())
-                if withdrawn:
-                    self._destination.delete_unused(spec, at_once=True)
-        return [overdue[key] for key in sorted(withdrawn)]
+                self._destination.update(spec, existing, {}, kept=existing - overdue)
+            for key in overdue & results.experiments.keys():
+                results.withdraw(key, erasure)
+            self._publish_results(results)
+        return sorted(results.experiments[key].experiment_key if key in results.experiments else key for key in overdue)
+
+    def _read_erasures(self, results: ResultsFile) -> dict[str, str | None]:
+        """Return `erasures` by the key of the files."""
+        keys = (self._destination.tables[spec.name].files().keys() - {spec.empty_key} for spec in _UNIT_TABLES)
+        unknown: dict[str, str | None] = dict.fromkeys(set[str]().union(*keys))
+        return unknown | {key: record.erasure for key, record in results.experiments.items()}
 
     def _survey(self) -> _Survey:
         tables = self._destination.tables
@@ -194,14 +206,10 @@ class ComparisonsExport:
         It reads the tables anew, since another lane or export may have changed them after the survey.
         """
         results = ResultsFile.read(self._destination.tables[RESULTS.name])
-        erasures = {key: record.erasure for key, record in results.experiments.items()}
-        may_have_forgotten = any(erasures.get(key, "") != record.erasure for key, (record, _) in computed.items())
         for spec in _UNIT_TABLES:
             existing = self._destination.tables[spec.name].files().keys()
             new = {key: files.paths[spec.name] for key, (_, files) in computed.items()}
             self._destination.update(spec, existing, new, kept=existing - survey.obsolete)
-            if may_have_forgotten:
-                self._destination.delete_unused(spec, at_once=True)
 
         results.keep_only(dict(_confirm(results.experiments, survey)))
         for key, (record, files) in computed.items():

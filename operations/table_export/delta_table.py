@@ -2,7 +2,8 @@
 
 import json
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+import threading
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -15,14 +16,20 @@ from deltalake.transaction import AddAction, RemoveAction
 
 from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
-from operations.table_export.table import FILE_KEY, TableFile, TableSpec, describe_file
+from operations.table_export.place import ListedFile, list_files
+from operations.table_export.specs import TableSpec
+from operations.table_export.table import FILE_KEY, TableFile, describe_file
 from sinks.maintenance.delta_log import create_log, find_log
 from sinks.storage import Storage, parallel_map, summarize_store_error
 
 _NAME: Final = re.compile(rf"(?P<key>{FILE_KEY.pattern})\.(?P<digest>[0-9a-f]*)\.[0-9a-f]+\.parquet")
+_ROWS_FILE: Final = re.compile(r"(dt=[^/]+/)?[^/_][^/]*\.parquet")
+_LOG: Final = "_delta_log/"
+_LOG_FILE: Final = re.compile(rf"{_LOG}\d+\.(json|checkpoint[\d.]*\.parquet)")
 _MAX_COMMIT_ATTEMPTS: Final = 20
 _PROPERTIES: Final = {
     "delta.checkpointInterval": "10",  # opening a log takes a request per version since the last checkpoint
+    "delta.dataSkippingNumIndexedCols": "0",  # or other writers would copy IDs to the log, as a file's lowest value
     "delta.logRetentionDuration": "interval 1 day",
     "delta.deletedFileRetentionDuration": "interval 45 minutes",  # running queries can finish, and an hour suffices
 }
@@ -32,13 +39,16 @@ class _Listed(NamedTuple):
     """A file that the log lists."""
 
     name: str
-    key: str | None
-    """None for a file of another writer, as after `OPTIMIZE`."""
+    size: int
     file: TableFile
+    """A file of another writer, as after `OPTIMIZE`, has no digest."""
 
 
 class DeltaFiles:
-    """See `Table`. A file is named `<key>.<digest>.<ID>.parquet`, so the log has all that a round needs to know."""
+    """See `Table`. A file is named `<key>.<digest>.<ID>.parquet`, so the log has all that a round needs to know.
+
+    The key of another writer's file is its name. No round keeps such a key, so the next round replaces the file.
+    """
 
     def __init__(
         self, storage: Storage, spec: TableSpec, place: str, clock: Callable[[], Instant], new_id: Callable[[], str]
@@ -46,61 +56,77 @@ class DeltaFiles:
         """`place` is the path or URL of `storage`."""
         self.spec = spec
         self._storage = storage
+        self._place = place
         self._location = f"{place}/{spec.name}"
         self._clock = clock
         self._new_id = new_id
         self._partition_by = ["dt"] if spec.is_daily else []
         self._schema = Schema.from_arrow(
-            pa.schema([*spec.schema, *((name, pa.date32()) for name in self._partition_by)])
+            pa.schema([*spec.schema, *(spec.field(name, pa.date32()) for name in self._partition_by)])
         )
-        self._listed: list[_Listed] = []
-        self._log_versions: Mapping[str, str] = {}
+        self._is_upgraded = False
+        self._uploading = threading.Lock()
+        self._listed: dict[str, _Listed] = {}
+        self._log_files: Mapping[str, ListedFile] = {}
         """The files of the log when `_listed` was read. One listing then shows whether the log has changed."""
 
     def files(self) -> dict[str, TableFile]:
-        """See `Table.files`. A file that the log lists but the storage lacks has no digest, so it is written again."""
-        versions = self._storage.versions(self.spec.name)
-        log_versions = {name: version for name, version in versions.items() if "/_delta_log/" in name}
-        if not log_versions or log_versions != self._log_versions:
+        """See `Table.files`. A listed file that is missing or truncated has no digest, so it is written again."""
+        stored = self._list()
+        log_files = {name: file for name, file in stored.items() if name.startswith(_LOG)}
+        if not log_files or log_files != self._log_files:
             with self._translated_errors():
                 self._listed = _listed_files(self._open_log())
-            self._log_versions = log_versions
-            versions = self._storage.versions(self.spec.name)  # the log may have become newer than the listing
+            self._log_files = log_files
+            stored = self._list()  # the log may have become newer than the listing
         return {
-            key or name: file if self._path(name) in versions else TableFile("", 0) for name, key, file in self._listed
+            key: file if name in stored and stored[name].size == size else TableFile("", 0)
+            for key, (name, size, file) in self._listed.items()
         }
 
-    def foreign(self, names: Iterable[str]) -> list[str]:
-        return [name for name in names if not _NAME.fullmatch(name)]
+    def foreign(self) -> list[str]:
+        """See `Table.foreign`. Readers of the log never see these files."""
+        self.files()
+        return sorted(
+            name
+            for name in self._list().keys() - self._listed.keys()
+            if _ROWS_FILE.fullmatch(name) and not _NAME.fullmatch(name)
+        )
 
     def read(self, key: str) -> bytes | None:
-        for listed in self._listed:
-            if listed.key == key:
-                with suppress(FileNotFoundError):
-                    return self._storage.read(self._path(listed.name))
+        with suppress(FileNotFoundError, KeyError):
+            return self._storage.read(self._path(self._listed[key].name))
         return None
 
     def update(self, new: Mapping[str, Path], removed: Collection[str] = ()) -> None:
         """Upload the files, and commit once. If another export commits first, replace that export's files."""
         if not new and not removed:
             return
-        added = parallel_map(lambda key: self._upload(key, new[key]), new)
-        with self._translated_errors():
-            for _ in range(_MAX_COMMIT_ATTEMPTS - 1):
-                with suppress(CommitFailedError):
-                    self._commit(added, {*new, *removed})
-                    return
-            self._commit(added, {*new, *removed})
+        with self._uploading:
+            added = parallel_map(lambda key: self._upload(key, new[key]), new)
+            with self._translated_errors():
+                _retry_conflicts(lambda: self._commit(added, {*new, *removed}))
 
     def delete_unused(self, *, at_once: bool = False) -> None:
-        """See `Table.delete_unused`. A file that no commit names is never deleted at once: its commit may follow."""
-        with self._translated_errors():
-            log = self._open_log()
-            unused = {*log.vacuum(full=True)}  # only lists them
+        """See `Table.delete_unused`. Of other writers' files, it deletes only those that the log has listed.
+
+        It deletes these at once in any case, because the log forgets a removed file after 45 minutes.
+        """
+        with self._uploading:
+            stored = self._list().keys()
+            with self._translated_errors():
+                log = self._open_log()
+                removed = {*log.vacuum(0, enforce_retention_duration=False)}  # `vacuum` only lists files
+                unused = {name for name in log.vacuum(full=True) if _NAME.fullmatch(name)}
+                listed = _listed_files(log)
+
+            unused |= removed if at_once else {name for name in removed if not _NAME.fullmatch(name)}
             if at_once:
-                unused.update(log.vacuum(0, enforce_retention_duration=False))
-        if own := {self._path(name) for name in unused if _NAME.fullmatch(name)}:
-            self._storage.delete(*own.intersection(self._storage.list(self.spec.name)))
+                # An upload with the listed digest has the listed rows, and another export may be about to commit it.
+                current = {(key, file.digest) for key, (_, _, file) in listed.items()}
+                uploads = filter(None, map(_NAME.fullmatch, stored))
+                unused.update(upload[0] for upload in uploads if (upload["key"], upload["digest"]) not in current)
+            self._storage.delete(*map(self._path, unused & stored))
 
     def _commit(self, added: list[AddAction], replaced: set[str]) -> None:
         """Raise CommitFailedError if the log has changed since it was read.
@@ -110,9 +136,9 @@ class DeltaFiles:
         log = self._open_log()
         now_ms = self._clock() // 1_000
         removals = [
-            RemoveAction(name, True, now_ms, size=0, partition_values=_partition_values(name))  # noqa: FBT003
-            for name, key, _ in _listed_files(log)
-            if (key or name) in replaced
+            RemoveAction(name, True, now_ms, size=size, partition_values=_partition_values(name))  # noqa: FBT003
+            for key, (name, size, _) in _listed_files(log).items()
+            if key in replaced
         ]
         actions: list[AddAction | RemoveAction] = [*added, *removals]
         if actions:
@@ -129,7 +155,29 @@ class DeltaFiles:
 
     def _open_log(self) -> DeltaTable:
         """Return the newest version of the log. Create the log if there is none."""
+        if not self._is_upgraded:
+            _retry_conflicts(self._upgrade_log)
+            self._is_upgraded = True
         return find_log(self._location) or create_log(self._location, self._schema, self._partition_by, _PROPERTIES)
+
+    def _upgrade_log(self) -> None:
+        """Give the log of an earlier version today's columns, comments and properties."""
+        log = find_log(self._location)
+        if log is None:
+            return
+        comments = {field.name: field.metadata.get("comment") for field in log.schema().fields}
+        if new_columns := [field for field in self._schema.fields if field.name not in comments]:
+            log.alter.add_columns(new_columns)
+        for field in self._schema.fields:
+            if field.name in comments and comments[field.name] != field.metadata["comment"]:
+                log.alter.set_column_metadata(field.name, field.metadata)
+
+        properties = log.metadata().configuration
+        if new_properties := {name: value for name, value in _PROPERTIES.items() if name not in properties}:
+            log.alter.set_table_properties(new_properties)
+
+    def _list(self) -> dict[str, ListedFile]:
+        return list_files(self._place, self.spec.name)
 
     def _path(self, name: str) -> str:
         return f"{self.spec.name}/{name}"
@@ -140,18 +188,52 @@ class DeltaFiles:
             yield
         except (DeltaError, OSError) as error:
             cause = summarize_store_error(error)
-            raise StorageUnavailable(
-                f"cannot update the Delta log of {self._location}: {cause}; check the permissions, and run it again"
-            ) from error
+            fix = "check the permissions, and run it again"
+            if damage := self._describe_damage():
+                cause, fix = damage, "delete that folder, and the next export writes the table again"
+            raise StorageUnavailable(f"cannot update the Delta log of {self._location}: {cause}; {fix}") from error
+
+    def _describe_damage(self) -> str | None:
+        """Return what is wrong with the files of the log. Raises StorageUnavailable if they cannot be read."""
+        names = sorted(name for name in self._list() if _LOG_FILE.fullmatch(name))
+        for name in reversed(names):
+            with suppress(FileNotFoundError):
+                if not _is_whole(name, self._storage.read(self._path(name))):
+                    return f"{name} is damaged"
+
+        # Readers need the newest checkpoint, or the first commit, and each commit after it.
+        versions = {int(name.removeprefix(_LOG).partition(".")[0]): name for name in reversed(names)}
+        first = max((version for version, name in versions.items() if name.endswith(".parquet")), default=0)
+        missing = {*range(first, max(versions, default=0))} - versions.keys()
+        return f"its version {min(missing)} is missing" if missing else None
 
 
-def _listed_files(log: DeltaTable) -> list[_Listed]:
+def _retry_conflicts(commit: Callable[[], None]) -> None:
+    for _ in range(_MAX_COMMIT_ATTEMPTS - 1):
+        with suppress(CommitFailedError):
+            return commit()
+    return commit()
+
+
+def _is_whole(name: str, content: bytes) -> bool:
+    """Return whether a commit or a checkpoint of the log can be read."""
+    try:
+        if name.endswith(".json"):
+            return bool([*map(json.loads, content.splitlines())])
+        return pq.read_table(pa.BufferReader(content)).num_rows > 0  # type: ignore[no-any-return]
+    except (ValueError, OSError, pa.ArrowException):
+        return False
+
+
+def _listed_files(log: DeltaTable) -> dict[str, _Listed]:
+    """Return the files of a table, by key."""
     actions = pa.table(log.get_add_actions())
-    listed = []
-    for name, rows in zip(actions["path"].to_pylist(), actions["num_records"].to_pylist(), strict=True):
+    columns = (actions[name].to_pylist() for name in ("path", "size_bytes", "num_records"))
+    listed = {}
+    for name, size, rows in zip(*columns, strict=True):
         match = _NAME.fullmatch(name)
-        key, digest = (match["key"], match["digest"]) if match else (None, "")
-        listed.append(_Listed(name, key, TableFile(digest, rows or 0)))
+        key, digest = (match["key"], match["digest"]) if match else (name, "")
+        listed[key] = _Listed(name, size, TableFile(digest, rows or 0))
     return listed
 
 

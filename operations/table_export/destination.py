@@ -1,7 +1,7 @@
-"""The folder or bucket prefix of the four tables. A marker file says which lake and format they belong to."""
+"""The folder or bucket prefix of the tables. A marker file says which lake and format they belong to."""
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -13,15 +13,18 @@ import msgspec
 from contracts.durations import Instant
 from contracts.errors import SettingsError
 from operations.results.export import ExportDestination
+from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.parquet_table import ParquetTable
-from operations.table_export.place import top_names
-from operations.table_export.table import TABLES, Table, TableSpec, write_file
+from operations.table_export.place import list_files, top_names
+from operations.table_export.specs import TABLES, TableSpec
+from operations.table_export.table import Table, write_file
 from sinks.exports import TableFormat
 from sinks.extras import install_hint
 from sinks.storage import LocalStorage, is_bucket
 from sinks.storage.temporary import process_directory
 
 MARKER: Final = "_evidence.json"
+ERASURE_FILE: Final = "_evidence_erasure.json"
 
 _ABANDONED_S: Final = 600
 """No export is still writing a half-written file or an empty folder of this age."""
@@ -33,7 +36,7 @@ class _Marker(msgspec.Struct, frozen=True):
 
 
 class TableDestination:
-    """The tables in one place. It never changes or deletes a file that no export of this lake has written."""
+    """The tables in one place. It changes or deletes only files that an export has written, or a log has listed."""
 
     def __init__(
         self,
@@ -49,6 +52,7 @@ class TableDestination:
         directory = Path(place.place)
         self.storage = place.storage if is_bucket(place.place) else LocalStorage(directory, drafts=directory)
         self._own_names = {MARKER}
+        self._began_s = time.time()
         self.tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
         if table_format == "delta":
             try:
@@ -75,17 +79,18 @@ class TableDestination:
         elif found.format != self.format:
             fix = f"add --format {found.format}, or name another folder"
             raise self._error(f"has tables in the format {found.format}", fix)
-        self._own_names.update(self.tables)  # if the place is emptied during a round, they come back before the marker
+        # If the place is emptied during a round, these come back before the marker.
+        self._own_names.update(self.tables, [CACHE_FOLDER, ERASURE_FILE])
 
     def check_tables(self) -> None:
         """Raise SettingsError if a table's folder has other files, whose rows readers would take for the table's."""
-        for folder, table in self.tables.items():
-            names = (name.removeprefix(f"{folder}/") for name in self.storage.list(folder))
-            for name in table.foreign(names):
-                is_hidden = name.startswith("_") or name.endswith("$folder$")  # readers skip these
-                if not is_hidden:
-                    problem = f"has a file that no export has written, {folder}/{name}"
-                    raise self._error(problem, "move it out of the table's folder")
+        if self.format == "parquet" and (names := self.foreign_files()):
+            problem = f"has a file that no export has written, {names[0]}"
+            raise self._error(problem, "move it out of the table's folder")
+
+    def foreign_files(self) -> list[str]:
+        """Return `Table.foreign` of all tables."""
+        return [f"{folder}/{name}" for folder, table in self.tables.items() for name in table.foreign()]
 
     def update(
         self, spec: TableSpec, existing: Collection[str], new: Mapping[str, Path], kept: Collection[str]
@@ -104,18 +109,19 @@ class TableDestination:
             write_file(empty, spec, "", ())
             table.update({spec.empty_key: empty}, existing)
 
-    def delete_unused(self, spec: TableSpec, *, at_once: bool = False) -> None:
-        """Delete a table's replaced files, and in a directory also what a killed export has left."""
-        self.tables[spec.name].delete_unused(at_once=at_once)
+    def delete_unused(self, *, at_once: bool = False) -> None:
+        """Delete replaced files, and what a killed export has left. See `Table.delete_unused`."""
+        for table in self.tables.values():
+            table.delete_unused(at_once=at_once)
         if is_bucket(self.place.place):
             return
+
         directory = Path(self.place.place)
+        abandoned_at = time.time() - _ABANDONED_S
         half_written = directory.glob(".*.parquet." + 16 * "[0-9a-f]")
-        for path in (*half_written, *directory.glob(f"{spec.name}/dt=*")):
-            with suppress(OSError):  # such as for a folder that is not empty
-                if path.stat().st_mtime < time.time() - _ABANDONED_S:
-                    remove = path.rmdir if path.is_dir() else path.unlink
-                    remove()
+        _remove_older(half_written, max(abandoned_at, self._began_s) if at_once else abandoned_at)
+        for name in self.tables:
+            _remove_older(directory.glob(f"{name}/dt=*"), abandoned_at)
 
     def _read_marker(self) -> _Marker | None:
         try:
@@ -126,8 +132,10 @@ class TableDestination:
             raise self._error(f"has a damaged {MARKER}", "delete the folder, and export again") from None
 
     def _top_names(self) -> list[str]:
-        """Return the files and folders at the top of the place, except those of the operating system."""
-        return [name for name in top_names(self.place.place) if not name.startswith(".") and name != "lost+found"]
+        """Return the files and folders at the top of the place, except those of the system and empty tables."""
+        place = self.place.place
+        names = (name for name in top_names(place) if not name.startswith(".") and name != "lost+found")
+        return [name for name in names if name not in self.tables or list_files(place, name)]
 
     def _error(self, problem: str, fix: str) -> SettingsError:
         return SettingsError(f"--to {self.place.as_given} {problem}; {fix}")
@@ -136,3 +144,12 @@ class TableDestination:
 def scratch_directory() -> TemporaryDirectory[str]:
     """Return a temporary directory for files that are not published yet."""
     return TemporaryDirectory(prefix="tables-", dir=process_directory())
+
+
+def _remove_older(paths: Iterable[Path], time_s: float) -> None:
+    """Remove the files and the empty folders that have not changed since a time."""
+    for path in paths:
+        with suppress(OSError):  # such as for a folder that is not empty
+            if path.stat().st_mtime < time_s:
+                remove = path.rmdir if path.is_dir() else path.unlink
+                remove()

@@ -3,19 +3,13 @@
 import dataclasses
 import hashlib
 from collections.abc import Mapping
-from importlib.metadata import version
 
 import msgspec
 from pydantic import BaseModel
 
-from operations.readouts.stored import code_version
-
-_SOFTWARE = version("evidence-pipeline").encode() + code_version()
-
 
 def digest_of(inputs: object) -> str:
-    """Return a digest of some inputs and of this software, since another version may compute other rows."""
-    return hashlib.sha256(_SOFTWARE + _describe(inputs).encode()).hexdigest()[:20]
+    return hashlib.sha256(_describe(inputs).encode()).hexdigest()[:20]
 
 
 def _describe(value: object) -> str:

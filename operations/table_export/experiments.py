@@ -14,10 +14,12 @@ from operations.readouts.fingerprint import fingerprint_of, records_fingerprint
 from operations.readouts.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readouts.inputs import COST_PER_ROW
 from operations.table_export.digests import digest_of
+from operations.table_export.specs import RESULTS, UNIT_METRICS, UNITS
 from sinks.snapshot import LakeSnapshot
 from sinks.time_selection import TimeSelection
 
 _MAX_NAME_LENGTH: Final = 60
+_TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, RESULTS)]
 
 
 class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,13 +81,14 @@ class Experiment:
     def digest(self, days: TimeSelection | None) -> str:
         """Return the digest of what its rows depend on, given `ExportedExperiment.days`."""
         if days is None or self.is_newest:
-            return digest_of(self.fingerprint)
+            return digest_of([_TABLES, self.fingerprint])
 
         keys = _experiment_keys(self.snapshot.contracts)
         position = keys.index(self.key)
         neighbours = keys[max(position - 1, 0) : position + 2]  # they say when it began and ended
         contracts = [contract for contract in self.snapshot.contracts if contract.experiment_key in neighbours]
-        return digest_of(records_fingerprint(self.lake, replace(self.snapshot.during(days), contracts=contracts)))
+        records = records_fingerprint(self.lake, replace(self.snapshot.during(days), contracts=contracts))
+        return digest_of([_TABLES, records])
 
     def is_current(self, exported: ExportedExperiment) -> bool:
         """Return whether a new comparison would give the exported rows."""

@@ -1,4 +1,4 @@
-"""One export of all four tables."""
+"""One export of all tables."""
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
@@ -16,13 +16,14 @@ from operations.readouts.isolation.child import call_for_reply
 from operations.results.export import ExportDestination
 from operations.table_export.comparison_files import ComparisonFiles, ComparisonTask
 from operations.table_export.comparisons import ComparisonLane, ComparisonsExport
+from operations.table_export.daily import DailyExport
 from operations.table_export.destination import TableDestination
-from operations.table_export.events import EventsExport
+from operations.table_export.erasure import Erasure
 from operations.table_export.lake_state import LakeState, read_erasure
-from operations.table_export.table import TABLES
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
-from sinks.committing.lineage import read_lake_id
+from sinks.committing.cached_files import drop_unlisted
+from sinks.committing.lineage import newest_manifests, read_lake_id
 from sinks.exports import TableFormat, TablesExport, record_export
 from sinks.storage import location_of, open_storage
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -59,8 +60,10 @@ class TableExport:
         self.destination = TableDestination(
             ExportDestination(place, settings.lake), table_format, clock.now, new_id=lambda: uuid4().hex[:12]
         )
-        self.events = EventsExport(location_of(settings.lake), self.destination)
+        self._location = location_of(settings.lake)
+        self.daily = DailyExport(self._location, self.destination, clock.now)
         self.comparisons = ComparisonsExport(settings, self.destination, clock.now)
+        self.erasure = Erasure(self.lake, self.destination, self.comparisons, lambda: self.daily.erasure, clock.now)
         self._has_warned = False
 
     def open(self) -> None:
@@ -75,6 +78,7 @@ class TableExport:
         lane = ComparisonLane("any", partial(_compute_here, progress))
         while True:
             state = LakeState.read(self.lake)
+            self.daily.sweep(progress)
             while not self.update_events(progress):
                 pass
             while not self.update_comparisons(lane):
@@ -82,7 +86,9 @@ class TableExport:
             if read_erasure(self.lake) == state.erasure:
                 break
 
-        problems = [*self.events.problems.values(), *lane.problems.values(), *self.tidy(state.erasure.__ne__)]
+        self.tidy()
+        withdrawn = self.erasure.enforce(deadline=0)  # no later round will come
+        problems = [*self.daily.problems.values(), *lane.problems.values(), *self.erasure.problems, *withdrawn]
         self.record(complete_through=state.complete_through, problem=next(iter(problems), ""))
         tables = self.destination.tables
         return ExportedTables(
@@ -94,23 +100,18 @@ class TableExport:
         )
 
     def update_events(self, progress: Progress = no_progress) -> bool:
-        """Continue a round of events, and return whether it is complete."""
-        return self.events.update(read_erasure(self.lake), partial(self._timer(), 0), progress)
+        """Continue a round of the daily tables, and return whether it is over."""
+        return self.daily.update(partial(self._timer(), 0), progress)
 
     def update_comparisons(self, lane: ComparisonLane) -> bool:
         """Continue a lane's round of comparisons, and return whether it is complete."""
         return self.comparisons.update(lane, self._timer())
 
-    def tidy(self, is_overdue: Callable[[str], bool]) -> list[str]:
-        """Delete old files, and call `ComparisonsExport.withdraw`. Return a message for each withdrawn experiment."""
+    def tidy(self) -> None:
+        """Delete the files that readers no longer need, and the local copies of files that have left the lake."""
         self.destination.claim(read_lake_id(self.lake))
-        withdrawn = self.comparisons.withdraw(is_overdue)
-        for spec in TABLES:
-            self.destination.delete_unused(spec)
-        return [
-            f"the units of {exported.experiment_key} are removed until its next comparison, since some may be forgotten"
-            for exported in withdrawn
-        ]
+        drop_unlisted(self._location, newest_manifests(self.lake))
+        self.destination.delete_unused()
 
     def record(self, **state: object) -> None:
         """Record this export in the lake, with further fields of `TablesExport`. A read-only lake is no error."""

@@ -1,6 +1,6 @@
 """A table of plain Parquet files. A file's name is its key, so replacing it is one atomic step."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -8,13 +8,19 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from operations.table_export.place import read_tail
-from operations.table_export.table import FILE_KEY, TableFile, TableSpec, describe_file
+from operations.table_export.cache_file import CacheFile
+from operations.table_export.place import ListedFile, list_files, read_tail
+from operations.table_export.specs import TableSpec
+from operations.table_export.table import FILE_KEY, TableFile, describe_file
 from sinks.storage import Storage, parallel_map
 
 _EXTENSION: Final = ".parquet"
 _TAIL_BYTES: Final = 64 * 2**10
 """The metadata of most files is within this many bytes of their end."""
+
+
+_Descriptions = dict[str, tuple[ListedFile, TableFile | None]]
+"""The version and the content of each file, by key. None stands for another program's file."""
 
 
 class ParquetTable:
@@ -25,15 +31,19 @@ class ParquetTable:
         self._place = place
         self.spec = spec
         self._storage = storage
-        self._by_version: dict[tuple[str, str], TableFile | None] = {}
+        self._cache = CacheFile(storage, spec.name, _Descriptions)
+        self._known: _Descriptions | None = None
 
     def files(self) -> dict[str, TableFile]:
-        return {key: file for key, file in self._describe_all().items() if file is not None}
+        described = self._describe_all(list_files(self._place, self.spec.name))
+        return {key: file for key, (_, file) in described.items() if file is not None}
 
-    def foreign(self, names: Iterable[str]) -> list[str]:
+    def foreign(self) -> list[str]:
         """See `Table.foreign`. A name alone proves nothing: `snapshot-202606011230` could be an experiment's key."""
-        foreign_keys = {key for key, file in self._describe_all().items() if file is None}
-        return [name for name in names if (key := _key_of(name)) is None or key in foreign_keys]
+        listing = list_files(self._place, self.spec.name)
+        own = {key + _EXTENSION for key, (_, file) in self._describe_all(listing).items() if file is not None}
+        others = sorted(listing.keys() - own)
+        return [name for name in others if not name.startswith("_") and not name.endswith("$folder$")]  # readers skip
 
     def read(self, key: str) -> bytes | None:
         with suppress(FileNotFoundError):
@@ -44,20 +54,26 @@ class ParquetTable:
         parallel_map(lambda key: self._storage.replace(self._name(key), new[key]), new)
         self._storage.delete(*map(self._name, removed))
 
-    def delete_unused(self, *, at_once: bool = False) -> None:
-        """Do nothing: a replaced file is gone at once."""
+    def delete_unused(self, *, at_once: bool = False) -> None:  # noqa: ARG002 - a replaced file is gone at once
+        """Only store the digests of the hours, which the next start would otherwise read one by one."""
+        if self.spec.is_daily and self._known is not None:
+            self._cache.write(self._known)
 
-    def _describe_all(self) -> dict[str, TableFile | None]:
-        versions = {}
-        for name, version in self._storage.versions(self.spec.name).items():
-            if key := _key_of(name.removeprefix(f"{self.spec.name}/")):
-                versions[key] = version
+    def _describe_all(self, listing: Mapping[str, ListedFile]) -> _Descriptions:
+        known = self._known if self._known is not None else self._cache.read() or {}
+        described = {}
+        unread = {}
+        for name, listed in listing.items():
+            key = name.removesuffix(_EXTENSION)
+            if key != name and key in known and known[key][0] == listed:
+                described[key] = known[key]
+            elif key != name and FILE_KEY.fullmatch(key):
+                unread[key] = listed
 
-        known = self._by_version
-        unread = [item for item in versions.items() if item not in known]
-        known = known | dict(zip(unread, parallel_map(self._describe, [key for key, _ in unread]), strict=True))
-        self._by_version = {item: known[item] for item in versions.items()}
-        return {key: known[key, version] for key, version in versions.items()}
+        for key, file in zip(unread, parallel_map(self._describe, unread), strict=True):
+            described[key] = unread[key], file
+        self._known = described
+        return described
 
     def _describe(self, key: str) -> TableFile | None:
         """Return a file's digest and rows; None for another program's file.
@@ -78,9 +94,3 @@ class ParquetTable:
 
     def _name(self, key: str) -> str:
         return f"{self.spec.name}/{key}{_EXTENSION}"
-
-
-def _key_of(name: str) -> str | None:
-    """Return the key of a file, given its name within the table; None if no export writes such a name."""
-    key = name.removesuffix(_EXTENSION)
-    return key if key != name and FILE_KEY.fullmatch(key) else None

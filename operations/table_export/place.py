@@ -1,13 +1,29 @@
-"""The two reads of a destination that `Storage` lacks, because no lake needs them."""
+"""The reads of a destination that `Storage` lacks, because no lake needs them."""
 
 # ruff: noqa: PLC0415 - buckets are an extra
 
 import os
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from contracts.errors import StorageUnavailable
 from sinks.storage import is_bucket
+
+
+class ListedFile(NamedTuple):
+    """A file in a listing."""
+
+    size: int
+    version: str
+    """Changes when another file gets its name."""
+
+
+def list_files(place: str, folder: str) -> dict[str, ListedFile]:
+    """Return the files below a folder of the place, by their names within that folder. Hidden files are left out."""
+    files = _list_bucket(place, folder) if is_bucket(place) else _list_directory(f"{place}/{folder}", "")
+    return {name: file for name, file in files if "/." not in f"/{name}"}
 
 
 def top_names(place: str) -> list[str]:
@@ -23,9 +39,7 @@ def top_names(place: str) -> list[str]:
         with suppress(FileNotFoundError):
             return sorted(path.name for path in Path(place).iterdir())
     except OSError as error:
-        raise StorageUnavailable(
-            f"cannot list {place}: {error.strerror}; name a folder that this user may use"
-        ) from error
+        raise _listing_error(place, error) from error
     return []
 
 
@@ -41,3 +55,33 @@ def read_tail(place: str, name: str, count: int) -> bytes:
     with Path(place, name).open("rb") as file:
         file.seek(max(os.fstat(file.fileno()).st_size - count, 0))
         return file.read()
+
+
+def _list_bucket(place: str, folder: str) -> Iterator[tuple[str, ListedFile]]:
+    from sinks.storage.bucket import client_of, translate_store_errors
+
+    with translate_store_errors("list", f"{place}/{folder}"):
+        for entry in (entry for page in client_of(place).list(f"{folder}/") for entry in page):
+            # Consoles and mounts add an empty object for a folder, and the listing drops its final slash.
+            is_folder = not entry["size"] and "." not in entry["path"].rpartition("/")[2]
+            if not is_folder:
+                version = f"{entry['e_tag']} {entry['last_modified']}"
+                yield entry["path"].removeprefix(f"{folder}/"), ListedFile(entry["size"], version)
+
+
+def _list_directory(directory: str, prefix: str) -> Iterator[tuple[str, ListedFile]]:
+    try:
+        with suppress(FileNotFoundError), os.scandir(directory) as entries:
+            for entry in entries:
+                if entry.is_dir():
+                    yield from _list_directory(entry.path, f"{prefix}{entry.name}/")
+                    continue
+                with suppress(FileNotFoundError):
+                    status = entry.stat()
+                    yield prefix + entry.name, ListedFile(status.st_size, f"{status.st_ino} {status.st_mtime_ns}")
+    except OSError as error:
+        raise _listing_error(directory, error) from error
+
+
+def _listing_error(directory: str, error: OSError) -> StorageUnavailable:
+    return StorageUnavailable(f"cannot list {directory}: {error.strerror}; name a folder that this user may use")

@@ -1,7 +1,7 @@
 """Repeats an export until it is stopped.
 
-Three lanes work side by side: events, quick comparisons and slow comparisons. Comparisons run in child processes, as in
-the responder. The main thread looks for deletions, which make all lanes due at once.
+Five lanes work side by side: the daily tables, their sweeps, quick comparisons, slow comparisons, and deletions. Sweeps
+and comparisons run in child processes. The main thread looks for deletions, which make all lanes due at once.
 """
 
 import logging
@@ -32,9 +32,6 @@ PORT: Final = 6063
 POLL_INTERVAL: Final = 30 * SECOND
 """How often it looks for deletions, and retries a round that has failed, unless rounds are more frequent."""
 
-ERASURE_DEADLINE: Final = 40 * MINUTE
-"""Units that were compared before an `evidence forget` stay this long at most, if no new comparison replaces them."""
-
 _RECORD_INTERVAL: Final = MINUTE
 _TIDY_INTERVAL: Final = 5 * MINUTE
 
@@ -51,6 +48,8 @@ class Lane:
     """What the last round could not update."""
     succeeded_at: Instant
     """When the last round without a problem began, by the monotonic clock; at first, when the process began."""
+    pause: Duration
+    """From the start of one round to the next."""
     may_take_long: bool = False
     wake: threading.Event = field(default_factory=threading.Event)
 
@@ -67,12 +66,18 @@ class ExportProcess:
             ReadoutProcesses(1, settings.readout_disk_limit),
             ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=True),
         ]
+        self._new_sweeper = partial(ReadoutProcesses, 1, settings.readout_disk_limit, has_low_priority=True)
+        self._sweeper = self._new_sweeper()
         self._began = self.clock.mono()
         quick = ComparisonLane("quick", partial(_compute_in_child, self._children[0]))
         slow = ComparisonLane("slow", partial(_compute_in_child, self._children[1]))
         self.lanes: Mapping[str, Lane] = {
             "events": Lane(
-                "export events", self._advance_events, lambda: [*export.events.problems.values()], self._began
+                "export events", self._advance_events, lambda: [*export.daily.problems.values()], self._began, every
+            ),
+            "sweep": Lane("sweep the lake", self._sweep, list, self._began, every, may_take_long=True),
+            "deletions": Lane(
+                "delete old files", self._delete, lambda: export.erasure.problems, self._began, self._poll_interval
             ),
             "quick": self._comparison_lane("export comparisons", quick),
             "slow": self._comparison_lane("export slow comparisons", slow),
@@ -80,11 +85,9 @@ class ExportProcess:
 
         self._threads: list[threading.Thread] = []
         self._deletions: object = None
-        self._erasures: dict[str, Instant] = {}
-        """When each `LakeState.erasure` was last seen to be the newest."""
         self._recorded_at: Instant | None = None
         self._recorded_problem = ""
-        self._tidied_at = self._began
+        self._tidied_at: Instant | None = None
         self.complete_through: Instant | None = None
         self.polled_at = self._began
         self.events_progressed_at: Instant | None = None
@@ -105,7 +108,7 @@ class ExportProcess:
             stop.set()
             for lane in self.lanes.values():
                 lane.wake.set()
-            for children in self._children:
+            for children in (*self._children, self._sweeper):
                 children.stop()
             self._record(has_stopped=True)
 
@@ -116,10 +119,10 @@ class ExportProcess:
         return not any(thread.is_alive() for thread in self._threads)
 
     def delay_of(self, lane: Lane) -> Duration:
-        """Return by how much a lane's round is overdue. A slow comparison is late only while it fails."""
+        """Return by how much a lane's round is overdue. A sweep or a slow comparison is late only while it fails."""
         if lane.may_take_long and not self._problems_of(lane):
             return 0
-        return max(self.clock.mono() - lane.succeeded_at - self._every, 0)
+        return max(self.clock.mono() - lane.succeeded_at - lane.pause, 0)
 
     @property
     def problems(self) -> list[str]:
@@ -138,7 +141,8 @@ class ExportProcess:
 
     def _comparison_lane(self, task: str, lane: ComparisonLane) -> Lane:
         advance = partial(self._export.update_comparisons, lane)
-        return Lane(task, advance, lambda: [*lane.problems.values()], self._began, may_take_long=lane.speed == "slow")
+        is_slow = lane.speed == "slow"
+        return Lane(task, advance, lambda: [*lane.problems.values()], self._began, self._every, may_take_long=is_slow)
 
     def _await_lake(self, stop: threading.Event) -> bool:
         """Open the lake and the destination, and return whether that has succeeded before the stop."""
@@ -173,25 +177,44 @@ class ExportProcess:
                 log.warning("%s", problem)
             reported = lane.problems()
 
-            pause = self._poll_interval if self._failures.problem(lane.task) else self._every
+            pause = self._poll_interval if self._failures.problem(lane.task) else lane.pause
             lane.wake.wait(max(began + pause - self.clock.mono(), 0) / SECOND)
 
     def _advance_events(self) -> bool:
         state = LakeState.read(self._export.lake)
         self._note_progress("", None)
         try:
-            is_complete = self._export.update_events(self._note_progress)
+            is_over = self._export.update_events(self._note_progress)
         finally:
             self.events_progressed_at = None
-        if is_complete and not self._export.events.problems:
+        if self._export.daily.is_current and not self._export.daily.problems:
             self.complete_through = state.complete_through
-        return is_complete
+        self.lanes["sweep"].wake.set()
+        return is_over
+
+    def _sweep(self) -> bool:
+        if self._export.daily.sweep_with(partial(self._sweeper.run, "the sweep")):
+            self.lanes["events"].wake.set()
+            self._sweeper.stop()  # an idle child would keep its memory for a day
+            self._sweeper = self._new_sweeper()
+        return True
+
+    def _delete(self) -> bool:
+        now = self.clock.mono()
+        is_tidy_due = self._tidied_at is None or now - self._tidied_at >= _TIDY_INTERVAL
+        if self._export.erasure.notice() or is_tidy_due:
+            for message in self._export.erasure.enforce():
+                log.warning("%s", message)
+        if is_tidy_due:
+            self._export.tidy()
+            self._tidied_at = now
+        return True
 
     def _note_progress(self, _step: str, _share: float | None) -> None:
         self.events_progressed_at = self.clock.mono()
 
     def _poll(self) -> None:
-        """Wake all lanes after a deletion, enforce its deadline, and tell the lake that this export runs."""
+        """Wake all lanes after a deletion, and tell the lake that this export runs."""
         now = self.polled_at = self.clock.mono()
         is_due = self._recorded_at is None or now - self._recorded_at >= _RECORD_INTERVAL - POLL_INTERVAL // 2
         if is_due or self._first_problem != self._recorded_problem:
@@ -199,22 +222,11 @@ class ExportProcess:
             self._record()
 
         with self._failures.attempt("follow deletions"):
-            erasure = read_erasure(self._export.lake)
-            deletions = erasure, last_deletion(newest_manifests(self._export.lake))
+            deletions = read_erasure(self._export.lake), last_deletion(newest_manifests(self._export.lake))
             if deletions != self._deletions:
                 self._deletions = deletions
                 for lane in self.lanes.values():
                     lane.wake.set()
-
-            self._erasures[erasure] = now
-
-            if now - self._tidied_at >= _TIDY_INTERVAL:
-                self._tidied_at = now
-                for message in self._export.tidy(self._is_overdue):
-                    log.warning("%s", message)
-
-    def _is_overdue(self, erasure: str) -> bool:
-        return self.clock.mono() - self._erasures.get(erasure, self._began) > ERASURE_DEADLINE
 
     def _record(self, *, has_stopped: bool = False) -> None:
         self._recorded_problem = self._first_problem

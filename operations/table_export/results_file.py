@@ -14,7 +14,8 @@ import pyarrow.parquet as pq
 from contracts.wire.columns import TIMESTAMP
 from operations.table_export.digests import digest_of
 from operations.table_export.experiments import ExportedExperiment
-from operations.table_export.table import RESULTS, Table, open_file
+from operations.table_export.specs import RESULTS
+from operations.table_export.table import Table, open_file
 
 KEY: Final = "results"
 REMOVED: Final = "removed"
@@ -32,23 +33,31 @@ class ResultsFile:
 
     @classmethod
     def read(cls, table: Table) -> Self:
-        """Return the table's content. A file that is missing, damaged or of other columns has no experiment."""
+        """Return the table's content. A missing or damaged file has no experiment. New columns are null."""
         content = table.read(KEY) if KEY in table.files() else None
         with suppress(pa.ArrowException, OSError, KeyError, ValueError, msgspec.DecodeError):
             file = pq.ParquetFile(pa.BufferReader(content or b""))
             experiments = msgspec.json.decode(file.metadata.metadata[_EXPERIMENTS], type=dict[str, ExportedExperiment])
-            rows = file.read().select(RESULTS.schema.names)
+            rows = pa.concat_tables([RESULTS.schema.empty_table(), file.read()], promote_options="default")
             return cls(experiments, {key: rows.filter(_is_of(exported)) for key, exported in experiments.items()})
         return cls()
 
     @property
     def digest(self) -> str:
-        return digest_of(self.experiments)
+        return digest_of([RESULTS.definition, self.experiments])
 
     def keep_only(self, experiments: Mapping[str, ExportedExperiment]) -> None:
         """Replace the experiments, and drop the rows of all others."""
         self.experiments = dict(experiments)
         self.rows = {key: self.rows[key] for key in experiments}
+
+    def withdraw(self, key: str, erasure: str) -> None:
+        """Note that an experiment's units are removed. Its figures stay, but its sentences could name a unit."""
+        self.experiments[key] = msgspec.structs.replace(self.experiments[key], digest="", erasure=erasure)
+        rows = self.rows[key]
+        for name in ("headline", "explanation"):
+            rows = rows.set_column(rows.column_names.index(name), name, pa.nulls(len(rows), pa.string()))
+        self.rows[key] = rows
 
     def write(self, path: Path) -> None:
         ordered = sorted(self.experiments, key=lambda key: (self.experiments[key].flag_key, key))

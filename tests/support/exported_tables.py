@@ -10,7 +10,7 @@ from deltalake import DeltaTable
 from contracts.times import to_microseconds
 from operations.forget.request import ErasureRequest
 from operations.table_export.export import TableExport
-from operations.table_export.table import TABLES
+from operations.table_export.specs import TABLES
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from sinks.committing.commit import recover_partition

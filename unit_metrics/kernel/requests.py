@@ -68,8 +68,12 @@ class Requests:
     def of(cls, attempts: Attempts, outcomes: CallOutcomes) -> Self:
         """Assemble the requests, given events without duplicates."""
         attempt = outcomes.find_attempts(attempts)
-        outcomes = outcomes.at(attempt >= 0)
-        attempt = attempt[attempt >= 0]
+        requests, _ = cls.of_paired(attempts, outcomes.at(attempt >= 0), attempt[attempt >= 0])
+        return requests
+
+    @classmethod
+    def of_paired(cls, attempts: Attempts, outcomes: CallOutcomes, attempt: Integers) -> tuple[Self, Integers]:
+        """Return the requests, and the request of each attempt, given the row of each outcome's `attempt`."""
         latency = outcomes.preferred_values(outcomes.latency)
         cost = outcomes.preferred_values(outcomes.cost)
 
@@ -79,8 +83,8 @@ class Requests:
         final = attempts.at(is_final)
         first_start = attempts.time[groups.first[is_final]]
         request_of_attempt = (np.cumsum(is_final) - 1)[final_attempt]
-        by_attempt = _RequestMembers(request_of_attempt, len(final))
-        by_outcome = _RequestMembers(request_of_attempt[attempt], len(final))
+        by_attempt = RequestMembers(request_of_attempt, len(final))
+        by_outcome = RequestMembers(request_of_attempt[attempt], len(final))
 
         # An outcome of the whole request belongs to its first attempt, but lasts into its final attempt.
         began = attempts.time[attempt]
@@ -98,7 +102,7 @@ class Requests:
 
         has_cost = ~np.isnan(cost)
         fell_back = (CallMark.FALLBACK_USED | CallMark.OTHER_MODEL).is_in(attempts.marks)
-        return cls(
+        requests = cls(
             last_attempt=np.flatnonzero(is_final),
             unit=final.unit,
             variation=final.variation,
@@ -117,6 +121,7 @@ class Requests:
             cost=by_outcome.sum(cost, where=has_cost),
             is_cached=by_outcome.any(outcomes.is_cached) & ~by_outcome.any(has_cost & ~outcomes.is_cached),
         )
+        return requests, request_of_attempt
 
     @property
     def is_answered(self) -> Booleans:
@@ -143,7 +148,7 @@ class Requests:
         return type(self)(*(getattr(self, name)[rows] for name in self.__dataclass_fields__))
 
 
-class _RequestMembers(NamedTuple):
+class RequestMembers(NamedTuple):
     """Aggregates attempts, or outcomes, by request. A maximum or a sum of no values is NaN."""
 
     request: Integers

@@ -16,8 +16,9 @@ from contracts.errors import ReadoutAborted
 from operations.demo.broker import free_port
 from operations.forget.external_data import copies_outside
 from operations.table_export import process as export_process
+from operations.table_export.erasure import ERASURE_DEADLINE
 from operations.table_export.metrics import EXPORT_METRICS, monitor_of
-from operations.table_export.process import ERASURE_DEADLINE, ExportProcess
+from operations.table_export.process import ExportProcess
 from pipeline.runtime.settings import Settings
 from sinks.exports import MAX_DELAY, TablesExport, read_exports, record_export
 from sinks.maintenance.delta_log import STORAGE_OPTIONS

@@ -5,7 +5,7 @@ import polars as pl
 import pytest
 from deltalake import DeltaTable
 
-from operations.table_export.table import TABLES
+from operations.table_export.specs import TABLES
 from tests.support.exported_tables import Exported
 from tests.support.readout.ramp import nearly, played
 from tests.support.readout.releases import COST, SOLVED, Play, at

@@ -9,7 +9,7 @@ import pytest
 from contracts.durations import DAY
 from contracts.wire.markers import DELETED_MARKER, MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from operations.table_export import event_digests, events
-from operations.table_export.table import EVENTS
+from operations.table_export.specs import EVENTS
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.generations import GenerationChange, NextGeneration

@@ -1,11 +1,11 @@
-"""Reads some hours of the view `events_once` in one query, and hands out their rows hour by hour.
+"""Reads the rows of some hours together, and hands them out hour by hour.
 
-The rows wait in a temporary file. `ORDER BY` would do the same, but DuckDB's sort of a million such rows needs over
-400 MB even when it spills.
+The rows wait in a temporary file. `ORDER BY` would do the same, but DuckDB's sort of a million events needs over 400 MB
+even when it spills.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -14,15 +14,18 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import HOUR
-from operations.table_export.table import EVENTS
+from operations.table_export.file_rows import FileRows, hours_of_rows
+from operations.table_export.specs import EVENTS, TableSpec
 from sinks.committing.manifest import merge_ranges
-from sinks.formats.arrays import is_run_start, to_microseconds
+from sinks.formats.arrays import is_run_start
 from sinks.formats.parquet import ROW_GROUP_ROWS
 from sinks.query_streams import stream_batches
 from sinks.sql_text import quote_identifier
+from sinks.storage import open_storage
 from sinks.storage.temporary import translate_temporary_file_errors
 from unit_metrics.files.session import configure_for_entries
 from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
+from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.tasks.progress import no_progress
 from unit_metrics.tasks.reader import LakePart
 from unit_metrics.views.surplus_copies import create_surplus_copies
@@ -32,18 +35,16 @@ _COMPRESSED: Final = pa.ipc.IpcWriteOptions(compression="lz4", use_threads=False
 
 
 @contextmanager
-def read_hours(lake: LakePart, hours: Sequence[int], scratch: Path) -> Iterator[Callable[[int], Iterator[pa.Table]]]:
-    """Yield a function that returns the rows of one of these hours, in pieces."""
+def divide_by_hour(
+    spec: TableSpec, batches: Iterable[pa.RecordBatch], scratch: Path
+) -> Iterator[Callable[[int], Iterator[pa.Table]]]:
+    """Yield a function that returns a table's rows of one hour, in pieces."""
     pieces_of_hour = defaultdict[int, list[int]](list)
     path = str(scratch / "hours.arrow")
-    with (
-        _query(lake, hours) as batches,
-        translate_temporary_file_errors(),
-        pa.ipc.new_file(path, EVENTS.schema, options=_COMPRESSED) as writer,
-    ):
+    with translate_temporary_file_errors(), pa.ipc.new_file(path, spec.schema, options=_COMPRESSED) as writer:
         pieces = (piece for batch in batches for piece in _split_by_hour(batch))
         for number, (hour, rows) in enumerate(pieces):
-            writer.write_batch(rows.cast(EVENTS.schema))
+            writer.write_batch(rows.cast(spec.schema))
             pieces_of_hour[hour].append(number)
 
     with pa.OSFile(path) as file:
@@ -51,12 +52,12 @@ def read_hours(lake: LakePart, hours: Sequence[int], scratch: Path) -> Iterator[
         yield lambda hour: (pa.table(stored.get_batch(number)) for number in pieces_of_hour[hour])
 
 
-@contextmanager
-def _query(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatchReader]:
+def read_events(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch]:
+    """Yield some hours of the view `events_once`."""
     spans = merge_ranges((hour * HOUR, (hour + 1) * HOUR) for hour in hours)
     is_in_span = "event_time >= make_timestamptz({}) AND event_time < make_timestamptz({})".format
     query = f"""
-        SELECT {", ".join(map(quote_identifier, EVENTS.schema.names))}
+        SELECT {", ".join(map(quote_identifier, EVENTS.columns))}
         FROM events_once
         WHERE {is_in_span(spans[0][0], spans[-1][1])} AND ({" OR ".join(is_in_span(*span) for span in spans)})
     """  # noqa: S608 - our own names, and numbers
@@ -65,11 +66,20 @@ def _query(lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatchReade
         connection.execute("SET threads = 1")  # each thread has buffers of its own
         configure_for_entries(connection, connections=1)
         create_surplus_copies(connection, lake, no_progress)
-        yield stream_batches(connection.sql(query), _BATCH_ROWS)
+        yield from stream_batches(connection.sql(query), _BATCH_ROWS)
+
+
+def read_stored(spec: TableSpec, lake: LakePart, hours: Sequence[int]) -> Iterator[pa.RecordBatch]:
+    """Yield some hours of `facts` or `record_problems`."""
+    reader = FileRows(open_storage(lake.location), lake.snapshot)
+    for file in lake.snapshot.files:
+        with translated_file_errors(lake.location, file.name):
+            for rows in reader.read(spec, file):
+                yield from rows.filter(np.isin(hours_of_rows(rows), hours)).to_batches()
 
 
 def _split_by_hour(batch: pa.RecordBatch) -> Iterator[tuple[int, pa.RecordBatch]]:
-    hours = to_microseconds(batch["event_time"]) // HOUR
+    hours = hours_of_rows(batch)
     order = np.argsort(hours, kind="stable")
     for rows in np.split(order, np.flatnonzero(is_run_start(hours[order])))[1:]:
         yield int(hours[rows[0]]), batch.take(rows)

@@ -1,0 +1,187 @@
+"""What the export remembers of each file of the lake: sums of hashes by hour, and the traits of its calls."""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from functools import cached_property, lru_cache
+from typing import Final
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from contracts.durations import DAY, HOUR
+from operations.table_export.file_rows import FileRows, hours_of_rows
+from operations.table_export.record_hashes import HOURS_PER_DAY, Hasher, RecordMark, Records, with_event_columns
+from operations.table_export.request_rules import CallRecords, Trait
+from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
+from sinks.committing.manifest import FileRef, SegmentRef
+from sinks.formats.arrays import Integers, is_run_start
+from sinks.formats.tables import day_of, read_table_file
+from sinks.snapshot import LakeSnapshot
+from sinks.storage import Storage
+from sinks.time_selection import event_times_of
+from unit_metrics.lake.batches import combine_batches
+from unit_metrics.lake.decided_offsets import DECIDED_TABLES
+from unit_metrics.lake.segment_rows import SegmentRows
+
+LakeFile = FileRef | SegmentRef
+
+SUM: Final = np.dtype([("hour", "<u4"), ("part", "u1"), ("count", "<u4"), ("sum", "<u8")])
+"""The number of the rows of one `Part` in one hour, and the sum of their hashes. A close or compaction changes none."""
+
+Sums = npt.NDArray[np.void]
+
+
+class Part(IntEnum):
+    """Rows that are summed up."""
+
+    EVENTS = 0
+    VERSIONS = 1
+    CALLS = 2
+    """Exposures and call outcomes, and the versions that may replace them."""
+    UNPAIRED = 3
+    FACTS = 4
+    PROBLEMS = 5
+
+
+_MARKS_OF_PART: Final = {
+    Part.VERSIONS: RecordMark.HAS_VERSION,
+    Part.CALLS: RecordMark.IS_CALL | RecordMark.HAS_VERSION,
+    Part.UNPAIRED: RecordMark.IS_UNPAIRED,
+}
+
+
+class FileSummary(msgspec.Struct, frozen=True, array_like=True):
+    """A table file, or the open events of a segment."""
+
+    packed_sums: bytes
+    traits: dict[int, bytes]
+    """For each day, a list of `Trait`s. Most files have the same lists, so `decode_traits` reads each only once."""
+    days: list[int]
+    """The days of its events."""
+    ledger_size: int | None = None
+    """If it has dead letters: the `FileRows.ledger_size` that their statuses reflect."""
+
+    @property
+    def sums(self) -> Sums:
+        return np.frombuffer(self.packed_sums, SUM)
+
+
+@dataclass(frozen=True)
+class FileReader:
+    """Reads the files of a snapshot. Raises the errors of `read_table_file`."""
+
+    storage: Storage
+    snapshot: LakeSnapshot
+    hasher: Hasher
+
+    @cached_property
+    def rows(self) -> FileRows:
+        return FileRows(self.storage, self.snapshot)
+
+    def summarize(self, file: LakeFile) -> tuple[FileSummary, Records]:
+        """Return a file's summary, and the hashes of its events. For a segment, both include the decided events."""
+        traits = defaultdict[int, set[Trait]](set)
+        records = self.hash_events(file, traits)
+        sums = [sum_events(records)]
+        ledger_size = None
+        if isinstance(file, FileRef):
+            ledger_size = self.rows.ledger_size if file.table in {"refused", "unjoined"} else None
+            for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
+                pieces = self.rows.read(spec, file)
+                sums += (_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)) for rows in pieces)
+
+        totals = add_up(sums)
+        has_problems = (totals["part"] == Part.PROBLEMS).any()
+        summary = FileSummary(
+            totals.tobytes(),
+            traits={day: msgspec.json.encode(sorted(of_day)) for day, of_day in traits.items()},
+            days=np.unique(records.hour // HOURS_PER_DAY).tolist(),
+            ledger_size=ledger_size if has_problems else None,
+        )
+        return summary, records
+
+    def hash_events(self, file: LakeFile, traits: defaultdict[int, set[Trait]] | None = None) -> Records:
+        """Return the hashes of a file's events, in their order. Add the traits of each day to `traits`."""
+        pieces = [Records(np.empty(0, np.uint32), np.empty(0, np.uint32), np.empty((0, 3), np.uint64))]
+        for rows in map(pa.table, combine_batches(self._read_events(file))):
+            calls = CallRecords(rows)
+            pieces.append(self.hasher.hash_events(rows, calls))
+            if traits is not None:
+                for day, trait in calls.traits_by_day():
+                    traits[day].add(trait)
+        return Records._make(map(np.concatenate, zip(*pieces, strict=True)))
+
+    def _read_events(self, file: LakeFile) -> Iterator[pa.RecordBatch]:
+        if isinstance(file, SegmentRef):
+            stored = ["record_partition" if name == "partition" else name for name in EVENTS.columns]
+            for rows in SegmentRows(self.storage, with_only(self.snapshot, {file.name})).read(stored):
+                yield rows.rename_columns([*EVENTS.columns])
+        elif file.table in {*DECIDED_TABLES, "unit_events"}:
+            for table in read_table_file(self.storage, file, EVENTS.columns):
+                yield from map(with_event_columns, table.to_batches())
+
+
+def sum_events(records: Records) -> Sums:
+    sums = [_sum_by_hour(Part.EVENTS, records.hour, records.content)]
+    for part, marks in _MARKS_OF_PART.items():
+        is_marked = records.content & marks.value > 0
+        sums.append(_sum_by_hour(part, records.hour[is_marked], records.content[is_marked]))
+    return np.concatenate(sums)
+
+
+def join_sums(pieces: Iterable[Sums]) -> Sums:
+    """Like `np.concatenate`, which takes 20 µs for each small array of this type."""
+    return np.frombuffer(b"".join(pieces), SUM)  # type: ignore[arg-type]
+
+
+def add_up(pieces: Iterable[Sums]) -> Sums:
+    """Return one row for each hour and part, in their order."""
+    sums = join_sums(pieces)
+    keys = sums["hour"].astype(np.int64) * len(Part) + sums["part"]
+    order = np.argsort(keys, kind="stable")
+    starts = np.flatnonzero(is_run_start(keys[order]))
+    totals = sums[order[starts]]
+    for name in ("count", "sum"):
+        totals[name] = np.add.reduceat(sums[name][order], starts)
+    return totals
+
+
+@lru_cache(maxsize=4_096)
+def decode_traits(encoded: bytes) -> frozenset[Trait]:
+    return msgspec.json.decode(encoded, type=frozenset[Trait])
+
+
+def possible_hours(file: LakeFile, snapshot: LakeSnapshot) -> range:
+    """Return the hours in which a file may have rows, without reading it."""
+    if isinstance(file, SegmentRef):
+        first, last = file.min_event_time, file.max_event_time
+    elif file.table in {"facts", "refused"}:
+        first, last = day_of(file), day_of(file) + DAY - 1
+    else:
+        first, last = event_times_of(file, snapshot.fact_window)
+    return range(first // HOUR, last // HOUR + 1)
+
+
+def with_only(snapshot: LakeSnapshot, names: Collection[str]) -> LakeSnapshot:
+    return replace(
+        snapshot,
+        files=[file for file in snapshot.files if file.name in names],
+        segments=[(manifest, segment) for manifest, segment in snapshot.segments if segment.name in names],
+    )
+
+
+def _sum_by_hour(part: Part, hours: Integers | npt.NDArray[np.uint32], hashes: npt.NDArray[np.unsignedinteger]) -> Sums:
+    first = int(hours.min(initial=2**32 - 1))
+    positions = hours.astype(np.int64) - first
+    counts = np.bincount(positions)
+    totals = np.zeros(len(counts), np.uint64)
+    np.add.at(totals, positions, hashes.astype(np.uint64))
+
+    used = np.flatnonzero(counts)
+    sums = np.empty(len(used), SUM)
+    sums["hour"], sums["part"], sums["count"], sums["sum"] = used + first, part, counts[used], totals[used]
+    return sums

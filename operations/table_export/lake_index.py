@@ -1,0 +1,219 @@
+"""What the export knows of a lake without reading it again. It works at two speeds.
+
+A *round* reads the new files, and compares each day that has changed with the days near it. So its cost does not depend
+on the lake's age. A *sweep* compares the changed days with all days, and so finds the rare copy, correction or retry
+that is dated days from its original. For that, it reads the whole lake once.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Self
+
+import msgspec
+import numpy as np
+
+from contracts.durations import DAY, Duration, Instant
+from contracts.errors import DamagedFile
+from operations.table_export.digests import digest_of
+from operations.table_export.file_summaries import FileReader, LakeFile, Part, Sums, add_up, join_sums
+from operations.table_export.links import Links
+from operations.table_export.record_hashes import Hasher, HashStore
+from operations.table_export.shards import NEAR_DAYS, DaySums, Shard, ShardUpdate, sum_days
+from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
+from sinks.formats.arrays import Integers
+from sinks.formats.parquet import writer_partition
+from sinks.snapshot import LakeSnapshot, take_snapshot
+from sinks.storage import open_storage
+from unit_metrics.lake.retries import retry_on_compaction
+from unit_metrics.tasks.progress import Progress
+
+SWEEP_INTERVAL: Final = DAY
+"""A new version of an event makes a sweep due at once, since corrections are often dated when they are sent."""
+
+SWEEP_PAUSE_FACTOR: Final = 10
+"""The next sweep waits this many times the CPU time of the last one."""
+
+_FORMAT: Final = 1
+"""Raise it when summaries or links are computed in another way."""
+
+_ACROSS_PARTITIONS: Final = -1
+"""The shard of the files whose subjects may span partitions."""
+
+
+class IndexState(msgspec.Struct):
+    """All that an index knows. It has no IDs."""
+
+    format: str
+    shards: dict[int, Shard] = {}
+    swept_at: Instant | None = None
+    """When the last sweep ended. Before the first sweep, rounds read only the recent days."""
+    sweep_cost: Duration = 0
+
+
+@dataclass(frozen=True)
+class IndexedShard:
+    """A shard after an update, in the form that plans need."""
+
+    names: Sequence[str]
+    sums: Sums
+    file_of_sum: Integers
+    totals: Sums
+    links: Links
+    overused: frozenset[int]
+    traits: Mapping[int, set[bytes]]
+    damaged: Sequence[tuple[LakeFile, DamagedFile]]
+    first_known_hour: int
+    is_swept: bool
+    has_unswept_versions: bool
+
+    @classmethod
+    def of(cls, update: ShardUpdate) -> Self:
+        shard = update.shard
+        pieces = [summary.sums for summary in shard.files.values()]
+        traits = defaultdict[int, set[bytes]](set)
+        for summary in shard.files.values():
+            for day, encoded in summary.traits.items():
+                traits[day].add(encoded)
+
+        sums = join_sums(pieces)
+        totals = add_up([sums])
+        days, _ = sum_days(totals)
+        first_known_hour = update.first_known_hour()
+        return cls(
+            names=[*shard.files],
+            sums=sums,
+            file_of_sum=np.repeat(np.arange(len(pieces)), [*map(len, pieces)]),
+            totals=totals,
+            links=shard.links,
+            overused=frozenset(shard.overused),
+            traits=traits,
+            damaged=[(update.files[name], error) for name, error in update.damaged.items()],
+            first_known_hour=first_known_hour,
+            is_swept=days == shard.swept and not first_known_hour,
+            has_unswept_versions=any(
+                versions != shard.swept.get(day, (0, 0))[1] for day, (_, versions) in days.items()
+            ),
+        )
+
+    def files_with(self, part: Part, hours: Sequence[int]) -> set[str]:
+        is_wanted = (self.sums["part"] == part) & np.isin(self.sums["hour"], hours)
+        return {self.names[number] for number in np.unique(self.file_of_sum[is_wanted]).tolist()}
+
+
+class LakeIndex:
+    """The index of one process. Use it from one thread."""
+
+    def __init__(self, lake: str, clock: Callable[[], Instant]) -> None:
+        self._lake = lake
+        self._storage = open_storage(lake)
+        self._clock = clock
+        self._hasher = Hasher()
+        self._store = HashStore()
+        self.state = IndexState("")
+        self._indexed: dict[int, tuple[object, IndexedShard]] = {}
+        """Each shard after its last update, with what that update has depended on."""
+
+    def adopt(self, state: IndexState | None) -> None:
+        """Continue from what an earlier process or a sweep knew, unless its hashes are of another kind."""
+        own_format = digest_of(
+            [_FORMAT, self._hasher.fingerprint(), [spec.definition for spec in (EVENTS, FACTS, PROBLEMS)]]
+        )
+        self.state = state if state and state.format == own_format else IndexState(own_format)
+        self._indexed = {}
+
+    def distrust(self, error: DamagedFile) -> None:
+        """Let the next round read again, and so verify, the file that an error names."""
+        for shard in self.state.shards.values():
+            shard.files = {name: summary for name, summary in shard.files.items() if name not in str(error)}
+        self._indexed = {}
+
+    def update(
+        self, snapshot: LakeSnapshot, erasure: str, has_time: Callable[[], bool], progress: Progress
+    ) -> list[IndexedShard]:
+        """Follow the recent days of a snapshot, and then earlier days while there is time. Raises FilesReplaced."""
+        reader = FileReader(self._storage, snapshot, self._hasher)
+        updates = self._prepare(reader, progress)
+        behind = []
+        for number, update in updates.items():
+            inputs = update.files.keys(), snapshot.missing, reader.rows.ledger_size, erasure, update.first_recent_day
+            known_inputs, indexed = self._indexed.get(number, (None, None))
+            if not indexed or indexed.damaged or indexed.first_known_hour or inputs != known_inputs:
+                update.run(update.first_recent_day, erasure)
+                behind.append((number, inputs))
+
+        for number, inputs in behind:
+            if self.state.swept_at is not None and has_time() and updates[number].first_known_hour():
+                updates[number].run(0, erasure, has_time)
+            self._indexed[number] = inputs, IndexedShard.of(updates[number])
+
+        shards = [self._indexed[number][1] for number in updates]
+        if self.state.swept_at is None and all(shard.is_swept for shard in shards):  # a young lake needs no sweep
+            self.state.swept_at = self._clock()
+        return shards
+
+    def sweep(self, erasure: str, progress: Progress) -> None:
+        """Bring all days up to date. Each shard gets a new snapshot, because a sweep may take hours."""
+
+        def prepare() -> dict[int, ShardUpdate]:
+            return self._prepare(FileReader(self._storage, take_snapshot(self._storage), self._hasher), progress)
+
+        def sweep_shard(number: int) -> None:
+            try:
+                if update := prepare().get(number):
+                    update.run(0, erasure, sweeps=True)
+            except DamagedFile as error:
+                self.distrust(error)
+                raise
+
+        swept_before = self._swept_days()
+        self._indexed = {}
+        for number in retry_on_compaction(prepare):
+            retry_on_compaction(partial(sweep_shard, number))
+        if self.state.swept_at is None or self._swept_days() != swept_before:
+            self.state.swept_at = self._clock()
+
+    def is_sweep_due(self) -> bool:
+        """Return whether the last update has left something for a sweep, and the sweep's pause is over."""
+        shards = [shard for _, shard in self._indexed.values()]
+        if all(shard.is_swept for shard in shards):
+            return False
+        if self.state.swept_at is None:
+            return True
+        age = abs(self._clock() - self.state.swept_at)
+        is_wanted = age >= SWEEP_INTERVAL or any(shard.has_unswept_versions for shard in shards)
+        return is_wanted and age >= SWEEP_PAUSE_FACTOR * self.state.sweep_cost
+
+    def _swept_days(self) -> dict[int, DaySums]:
+        return {number: dict(shard.swept) for number, shard in self.state.shards.items()}
+
+    def _prepare(self, reader: FileReader, progress: Progress) -> dict[int, ShardUpdate]:
+        """Return an update for each shard of a snapshot, and drop all other shards and files."""
+        parts = _divide(reader.snapshot)
+        self.state.shards = {number: self.state.shards.get(number) or Shard() for number in parts}
+        self._indexed = {number: known for number, known in self._indexed.items() if number in parts}
+
+        # Records that are a day late are common, and their day is compared with the days before it.
+        first_recent_day = self._clock() // DAY - NEAR_DAYS - 1
+        updates = {
+            number: ShardUpdate(shard, self._lake, reader, parts[number], self._store, first_recent_day, progress)
+            for number, shard in self.state.shards.items()
+        }
+        self._store.trim({name: None for name in self._store if not any(name in files for files in parts.values())})
+        return updates
+
+
+def _divide(snapshot: LakeSnapshot) -> dict[int, dict[str, LakeFile]]:
+    """Return the files of each shard by name. The newest files come first, because workers replace them soonest.
+
+    A unit's events are in one partition, until the topics change. A relayed row may move to another unit.
+    """
+    by_partition = snapshot.generation == 1
+    shards = defaultdict[int, dict[str, LakeFile]](dict)
+    for manifest, segment in snapshot.segments:
+        shards[manifest.partition if by_partition else _ACROSS_PARTITIONS][segment.name] = segment
+    for file in sorted(snapshot.files, key=lambda file: file.name.partition("/dt=")[2], reverse=True):
+        is_local = by_partition and file.table != "unit_events"
+        shards[writer_partition(file.name) if is_local else _ACROSS_PARTITIONS][file.name] = file
+    return dict(shards)

@@ -1,0 +1,187 @@
+"""What all of an experiment's calls decide about each of its requests.
+
+An exposure without a route is a flag evaluation if other exposures name a route. A latency counts only if no preferred
+outcome has a latency. A readout decides this from the whole experiment, but a round reads only some hours. So the index
+keeps the distinct *traits* of each file's calls, and the kernel's rules are applied to these.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import IntFlag
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from contracts.durations import DAY
+from contracts.events import UNNAMED
+from contracts.flag_files.changes import is_shared_change
+from contracts.flags import Contract, Route
+from contracts.metrics.request_fields import CALL_FIELDS, COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
+from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
+from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
+from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
+from unit_metrics.kernel.calls import NO_KEY, CallMark, find_evaluations, read_reported_marks, read_request_keys
+from unit_metrics.kernel.event_readings import NamedEvents
+
+
+class Reports(IntFlag):
+    """The values that a call outcome reports. Each comes from the most preferred outcomes that have it."""
+
+    LATENCY = 1
+    COST = 2
+    FAULTS = 4
+    INPUT_TOKENS = 8
+    OUTPUT_TOKENS = 16
+    OTHER = 32
+
+
+_REPORTS_OF_FIELD: Final = (
+    dict.fromkeys(CALL_FIELDS, Reports.OTHER)
+    | dict.fromkeys(FAULT_FIELDS, Reports.FAULTS)
+    | {LATENCY_FIELD: Reports.LATENCY, COST_FIELD: Reports.COST}
+    | {"inputTokens": Reports.INPUT_TOKENS, "outputTokens": Reports.OUTPUT_TOKENS}
+)
+
+
+class Trait(NamedTuple):
+    """A kind of exposure, or of call outcome."""
+
+    contract_version: str
+    variation: str
+    event: str
+    marks: int
+    """The reported `CallMark`s of an exposure."""
+    reports: int
+    """The `Reports` of an outcome; 0 for an exposure."""
+
+
+class CallRecords:
+    """What some events say about calls. Columns have an element for each event."""
+
+    def __init__(self, rows: pa.Table) -> None:
+        self.events = NamedEvents(rows)
+        has_flag = is_set(rows["flag_key"].is_valid())
+        self.is_exposure = self.events.kinds.where("exposure".__eq__)
+        self.reports = np.zeros(len(rows), np.int64)
+        for field, bit in _REPORTS_OF_FIELD.items():
+            self.reports[~np.isnan(self.events.numbers(field)) & self.events.is_outcome & has_flag] |= bit.value
+
+        self.is_call: Booleans = self.is_exposure | (self.reports > 0)
+        self.owner = hash_owners(rows)
+        self.call_id, is_from_client = hash_call_ids(rows["event_id"], self.events.names, self.events.is_outcome)
+        self.is_unpaired: Booleans = (self.reports > 0) & ~is_from_client
+        self.request_key: Integers = np.where(self.is_exposure, read_request_keys(rows), NO_KEY)
+
+    def traits(self) -> DictionaryColumn:
+        """Return the fields of each event's `Trait`. They mean nothing for an event that is no call."""
+        rows = self.events.rows
+        marks = read_reported_marks(rows).astype(np.int64) * self.is_exposure
+        version, variation = (DictionaryColumn.encode(rows[name]) for name in ("contract_version", "variation"))
+        numbers = (DictionaryColumn.encode(pa.array(column)) for column in (marks, self.reports))
+        return version.zip_with(variation, self.events.names, *numbers)
+
+    def traits_by_day(self) -> Iterator[tuple[int, Trait]]:
+        """Yield the distinct traits of the calls, each with a day since 1970 on which it occurs."""
+        days = DictionaryColumn.encode(pa.array(to_microseconds(self.events.rows["event_time"]) // DAY))
+        dated = self.traits().zip_with(days)
+        for code in np.unique(dated.codes[self.is_call]).tolist():
+            *fields, day = dated.values[code]
+            yield day, Trait(*fields)
+
+
+@dataclass(frozen=True)
+class RequestRules:
+    """How to read the calls that workers have read under one version of a flag file."""
+
+    experiment_key: str | None
+    planned: Mapping[str, Sequence[Route]]
+    """The routes that each variation may run without drift, beginning with the route of that version."""
+    evaluations: frozenset[tuple[str, str]]
+    """The variation and name of the exposures that are flag evaluations, unless they name a route."""
+    sources: Mapping[str, int]
+    """For the name of each outcome, the `Reports` that count."""
+
+    def is_evaluation(self, trait: Trait) -> bool:
+        return not trait.marks & CallMark.NAMES_ROUTE and (trait.variation, trait.event) in self.evaluations
+
+    def has_drifted(self, variation: str, *reported: str | None) -> bool:
+        return all(route.drift(*reported) for route in self.planned.get(variation, [Route()]))
+
+    def planned_model(self, variation: str, model: str | None) -> str | None:
+        """Return the model of the planned route. If a deploy came before the edit, that is the route that ran."""
+        routes = self.planned.get(variation, [Route()])
+        return next((route for route in routes if model and route.accepts_model(model)), routes[0]).model_route
+
+    def model_name(self, variation: str, model: str | None) -> str | None:
+        """Return the flag file's name for a reported model: `gpt-4.1` for `gpt-4.1-2025-04-14`."""
+        if model in {None, UNNAMED}:
+            return self.planned_model(variation, None)
+        declared = [route for routes in self.planned.values() for route in routes]
+        exact = [route for route in declared if route.model_route == model]
+        named = (route for route in (*exact, *self.planned.get(variation, ()), *declared) if route.model_route)
+        return next((route.model_route for route in named if route.accepts_model(str(model))), model)
+
+
+def hash_owners(rows: pa.Table) -> Integers:
+    """Return a hash of each event's flag, unit and variation. A request has events of only one owner."""
+    return hash_rows(*(hash_texts(rows[name]) for name in ("flag_key", "unit_id", "variation")))
+
+
+def read_rules(contracts: Iterable[Contract], traits: Collection[Trait]) -> dict[str, RequestRules]:
+    """Return the rules of each version. The newest version of a flag must be its last."""
+    experiments = defaultdict[tuple[str, str | None], list[Contract]](list)
+    for contract in contracts:
+        experiments[contract.flag_key, contract.experiment_key].append(contract)
+    traits_of_version = defaultdict[str, list[Trait]](list)
+    for trait in traits:
+        traits_of_version[trait.contract_version].append(trait)
+
+    rules = {}
+    for (_, experiment_key), versions in experiments.items():
+        used = [trait for version in versions for trait in traits_of_version.get(version.version, ())]
+        evaluations = _find_evaluations([trait for trait in used if not trait.reports])
+        sources = _find_sources(versions[-1], [trait for trait in used if trait.reports])
+        for position, version in enumerate(versions):
+            planned = _planned_routes(version, versions[:position], versions[position + 1 :])
+            rules[version.version] = RequestRules(experiment_key, planned, evaluations, sources)
+    return rules
+
+
+def _planned_routes(own: Contract, earlier: Sequence[Contract], later: Sequence[Contract]) -> dict[str, list[Route]]:
+    """Return a version's routes, then those of later versions, and earlier routes that continue the same test."""
+    planned: dict[str, list[Route]] = {}
+    for name, route in own.variations.items():
+        candidates = own.candidates if name == own.control else [name]
+        of_same_test = [
+            version for version in earlier if any(is_shared_change(version, own, key) for key in candidates)
+        ]
+        routes = [route, *(version.variations.get(name, route) for version in (*later, *of_same_test))]
+        planned[name] = [*{(route.models, *route.parts.items()): route for route in routes}.values()]
+    return planned
+
+
+def _find_evaluations(exposures: Sequence[Trait]) -> frozenset[tuple[str, str]]:
+    marks = np.array([trait.marks for trait in exposures], np.int64)
+    is_evaluation = find_evaluations(
+        DictionaryColumn.encode(pa.array([trait.variation for trait in exposures], pa.string())).codes,
+        DictionaryColumn.encode(pa.array([trait.event for trait in exposures], pa.string())).codes,
+        names_route=CallMark.NAMES_ROUTE.is_in(marks),
+        fell_back=CallMark.FALLBACK_USED.is_in(marks),
+        is_unanswered=CallMark.UNANSWERED.is_in(marks),
+    )
+    return frozenset((exposures[row].variation, exposures[row].event) for row in np.flatnonzero(is_evaluation).tolist())
+
+
+def _find_sources(contract: Contract, outcomes: Sequence[Trait]) -> dict[str, int]:
+    preferences = outcome_preferences(contract, contract.call_event)
+    sources = defaultdict[str, int](int)
+    for report in Reports:
+        names = {trait.event for trait in outcomes if trait.reports & report}
+        ranks = {name: preferences.get(name, OutcomePreference.OTHER_NAME) for name in names}
+        for name, rank in ranks.items():
+            may_count = report is not Reports.FAULTS or rank > OutcomePreference.OTHER_NAME
+            if rank == max(ranks.values()) and may_count:
+                sources[name] |= report.value
+    return dict(sources)
