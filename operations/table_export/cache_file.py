@@ -19,7 +19,7 @@ class CacheFile(Generic[_T]):
 
     def __init__(self, storage: Storage, name: str, value_type: type[_T]) -> None:
         self._storage = storage
-        self._name = f"{CACHE_FOLDER}/{name}"
+        self._name = f"{CACHE_FOLDER}/{name}.zlib"
         self._type = value_type
         self._checksum: int | None = None
 

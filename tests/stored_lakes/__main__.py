@@ -2,7 +2,8 @@
 
 Workers of `EVIDENCE` read a small stream, in several runs, and compact. In `tests/stored_lakes/NAME`, `lake` is what
 they leave, with open events; `expected.jsonl` is what they make of the rest, `letters.json` has a dead letter of each
-reason, `readout.json` is a saved readout, and `formats.json` has all columns and fields of the version at hand.
+reason, `readout.json` is a saved readout, `tables.zip` has the export of `lake` in both formats, and `formats.json` has
+all columns and fields of the version at hand.
 """
 
 import json
@@ -20,6 +21,7 @@ from typing import Any, Final
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from operations.demo.broker import embedded_broker
+from operations.table_export.specs import TABLES
 from sinks.committing.manifest import SCHEMA_VERSION
 from tests.support.lake.formats import formats
 from tests.support.lake.release_stream import FLAG, FLAG_LATER, Sent, rounds
@@ -55,9 +57,24 @@ def main(name: str, evidence: str) -> None:
             release = json.loads(file.read_text())
             file.write_text(json.dumps(release | {"source": "worker:flags/route.yaml"}))
         _run(variables, evidence, "readout", "route", "--save", str(target / "readout.json"))
+        store_tables(target, evidence)
         _run(variables, evidence, "worker", "--stop-at-end", "--close-windows")
         (target / "expected.jsonl").write_text("\n".join(results(home / "lake" / "tables")) + "\n")
         (target / "letters.json").write_text(json.dumps(_letters(bootstrap), indent=1) + "\n")
+
+
+def store_tables(target: Path, evidence: str) -> None:
+    """Export a stored lake to `tables.zip`, with each table's `TableSpec.version`."""
+    with tempfile.TemporaryDirectory() as directory:
+        lake, tables = shutil.copytree(target / "lake", Path(directory, "lake")), Path(directory, "tables")
+        for name in ("parquet", "delta"):
+            options = ["--to", str(tables / name), "--format", name]
+            _run({"EVIDENCE_LAKE": str(lake)}, evidence, "export", "tables", *options)
+        for commit in tables.glob("delta/*/_delta_log/*.json"):  # the first commit names its directory
+            commit.write_text(commit.read_text().replace(directory, ""))
+        versions = {spec.name: spec.version for spec in TABLES if (tables / "parquet" / spec.name).exists()}
+        (tables / "versions.json").write_text(json.dumps(versions))
+        shutil.make_archive(str(target / "tables"), "zip", tables)
 
 
 def _run(variables: dict[str, str], *command: str) -> None:

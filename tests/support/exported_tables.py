@@ -1,6 +1,7 @@
 """A release whose tables are exported, and readers of these tables."""
 
 import itertools
+import pickle
 from contextlib import suppress
 
 import duckdb
@@ -15,8 +16,11 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from sinks.committing.commit import recover_partition
 from sinks.maintenance.retention import RetentionEnforcer, RetentionPolicy
+from sinks.views import connect
 from tests.support.lake.searching import plain
 from tests.support.readout.releases import at
+from unit_metrics.kernel.call_events import CallEvents
+from unit_metrics.kernel.requests import Ending
 
 _ids = itertools.count(0xA000)
 
@@ -55,9 +59,7 @@ class Exported:
         """Export, and return the files that were written, without what Delta adds to their names."""
         before = self.versions()
         self.result = self.export.run()
-        return sorted(
-            name.partition(".")[0] for name, version in self.versions().items() if before.get(name) != version
-        )
+        return self._written_since(before)
 
     def versions(self):
         files = (file for file in self.folder.rglob("*.parquet") if file.parent.name != "_delta_log")
@@ -65,8 +67,25 @@ class Exported:
             file.relative_to(self.folder).as_posix(): (file.stat().st_ino, file.stat().st_mtime_ns) for file in files
         }
 
-    def ask(self, sql):
-        with connect_to_tables(self.folder, self.format) as connection:
+    def round(self):
+        """Run one round of the daily tables, as `--every` does, and return the files that it has written."""
+        before = self.versions()
+        while not self.export.update_events():
+            pass
+        return self._written_since(before)
+
+    def sweep(self):
+        """Run a sweep if one is due, as a child process would, and return whether one was."""
+        return self.export.daily.sweep_with(lambda task: pickle.loads(pickle.dumps(task))())  # noqa: S301
+
+    def _written_since(self, before):
+        return sorted(
+            name.partition(".")[0] for name, version in self.versions().items() if before.get(name) != version
+        )
+
+    def ask(self, sql, *tables):
+        """Query all tables, or only the named tables."""
+        with connect_to_tables(self.folder, self.format, tables) as connection:
             return connection.sql(sql).fetchall()
 
     def files_with(self, text):
@@ -78,14 +97,14 @@ class Exported:
         return names
 
 
-def connect_to_tables(folder, table_format="parquet"):
+def connect_to_tables(folder, table_format="parquet", names=()):
     connection = duckdb.connect(config={"threads": 1})
     connection.execute("SET TimeZone = 'UTC'")
-    for spec in TABLES:
+    for name in names or [spec.name for spec in TABLES]:
         if table_format == "delta":
-            connection.register(spec.name, pa.table(DeltaTable(f"{folder}/{spec.name}").scan()))
+            connection.register(name, pa.table(DeltaTable(f"{folder}/{name}").scan()))
         else:
-            connection.sql(f"FROM '{folder}/{spec.name}/**/*.parquet'").create_view(spec.name)
+            connection.sql(f"FROM '{folder}/{name}/**/*.parquet'").create_view(name)
     return connection
 
 
@@ -98,3 +117,28 @@ def expire(play, **periods):
     policy = RetentionPolicy(**periods)
     enforcer = RetentionEnforcer(play.storage, policy, clock=lambda: to_microseconds(at(play.now)), new_id=new_id)
     enforcer.expire(recover_partition(play.storage, 0))
+
+
+REQUEST_ROWS = """
+    SELECT unit_id, epoch_us(requested_at), ending, attempts, round(latency_ms, 3), round(cost, 6)
+    FROM requests ORDER BY ALL NULLS LAST
+"""
+
+
+def requests_of_kernel(play):
+    """Return `REQUEST_ROWS` as the kernel finds them in the whole lake at once."""
+    with connect(play.root) as lake:
+        events = lake.sql("SELECT *, \"offset\"::INTEGER AS checksum FROM events_once WHERE flag_key = 'route'")
+        events = events.to_arrow_table()
+    found = CallEvents.of(play.contract(), events).requests()
+    requests = pa.table(  # noqa: F841 - the query names it
+        {
+            "unit_id": events["unit_id"].take(found.last_attempt),
+            "requested_at": pa.array(found.first_start, pa.timestamp("us")),
+            "ending": pa.array([Ending(ending).name.lower() for ending in found.ending], pa.string()),
+            "attempts": found.attempts,
+            "latency_ms": pa.array(found.latency, from_pandas=True),
+            "cost": pa.array(found.cost, from_pandas=True),
+        }
+    )
+    return duckdb.sql(REQUEST_ROWS).fetchall()

@@ -56,7 +56,8 @@ def test_it_prints_the_rows_of_each_table(play, tmp_path, monkeypatch):
     assert json.loads(export(play, "--to", "out", "--json").stdout) == {
         "directory": "out",
         "format": "parquet",
-        "rows": {"events_once": 6, "units": 3, "unit_metrics": 4, "results": 2},
+        "rows": {"events_once": 6, "units": 3, "unit_metrics": 4, "results": 2}
+        | {"requests": 3, "facts": 2, "record_problems": 0},
         "complete_through": None,
         "problems": [],
     }
@@ -156,10 +157,10 @@ def test_the_process_follows_the_lake_serves_its_metrics_and_stops(play, tmp_pat
     with running(
         variables, "export", "tables", "--to", str(exported.folder), "--every", "1s", log=tmp_path / "log"
     ) as child:
-        until(lambda: exported.folder.is_dir() and len(exported.files_with("cy_99")) == 2, 120)
+        until(lambda: exported.folder.is_dir() and len(exported.files_with("cy_99")) == 3, 120)
         play.call(2.2, "dan_11", "candidate")
         play.work()
-        until(lambda: len(exported.files_with("dan_11")) == 2, 120)
+        until(lambda: len(exported.files_with("dan_11")) == 3, 120)
         assert json.loads(get("livez"))["live"]
         assert "evidence_export_problems 0.0" in get("metrics")
         assert advice(play)[0].startswith("nothing")
@@ -192,7 +193,7 @@ def process_of(exported, monkeypatch, compute=lambda _children, task: task()):
 def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch):
     exported = Exported(play, tmp_path / "out")
     with process_of(exported, monkeypatch):
-        until(lambda: len(exported.files_with("ada_77")) == 3)
+        until(lambda: len(exported.files_with("ada_77")) == 5)
         forget(play, "ada_77")
         until(lambda: not exported.files_with("ada_77"))
     assert exported.ask("SELECT count(*) FROM units") == [(2,)]

@@ -73,7 +73,8 @@ def test_a_flag_file_without_metrics_has_its_units(tmp_path):
     exported = Exported(play, tmp_path / "tables")
     exported.run()
     assert dict(exported.ask("SELECT variation, count(*) FROM units GROUP BY ALL")) == units
-    assert exported.result.rows == {"events_once": 40, "units": 20, "unit_metrics": 0, "results": 0}
+    of_join = {"requests": 20, "facts": 0, "record_problems": 0}
+    assert exported.result.rows == {"events_once": 40, "units": 20, "unit_metrics": 0, "results": 0} | of_join
 
 
 @pytest.mark.nightly
@@ -82,6 +83,8 @@ def test_a_flag_file_without_metrics_has_its_units(tmp_path):
 def test_pandas_polars_and_duckdb_find_the_same_rows_and_columns(tmp_path, table_format, units):
     play = Play(tmp_path / "lake")
     play.traffic(0, 2, units, ran={"attributes": {"plan": "free"}})
+    if units:
+        play.send("outcomes", 1, "u1", "misspelt", event="done")
     play.work()
     exported = Exported(play, tmp_path / "my tables", table_format)
     exported.run()

@@ -3,18 +3,31 @@
 
 import os
 import random
+import shutil
 
 import pytest
 
 from contracts.durations import DAY
 from contracts.wire.markers import DELETED_MARKER, MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
-from operations.table_export import event_digests, events
-from operations.table_export.specs import EVENTS
+from contracts.wire.positions import PositionSet
+from operations.table_export import hourly, lake_index, request_rows, shards
+from operations.table_export.cache_file import CACHE_FOLDER
+from operations.table_export.specs import EVENTS, FACTS
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.generations import GenerationChange, NextGeneration
+from sinks.replay_ledger import ReplayLedger
 from sinks.sql_text import quote_identifier
-from tests.support.exported_tables import Exported, expire, forget, new_id
+from sinks.views import connect
+from tests.support.exported_tables import (
+    REQUEST_ROWS,
+    Exported,
+    connect_to_tables,
+    expire,
+    forget,
+    new_id,
+    requests_of_kernel,
+)
 from tests.support.pipeline.lab import TOPICS, new_partition
 from tests.support.readout.ramp import nearly
 from tests.support.readout.releases import COST, MINUTE, SOLVED, Play, metric
@@ -23,7 +36,18 @@ pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 SEEDS = range(int(os.environ.get("HYPOTHESIS_EXAMPLES", "20")) // 10)
 EVENT_ROWS = f"SELECT ({', '.join(map(quote_identifier, EVENTS.schema.names))})::TEXT FROM events_once ORDER BY 1"
+FACT_ROWS = f"SELECT ({', '.join(map(quote_identifier, FACTS.schema.names))})::TEXT FROM facts ORDER BY 1"
+PROBLEMS = 'SELECT problem, unit_id, generation, topic, "offset" FROM {} ORDER BY ALL'
+PROBLEMS_OF_LAKE = """(
+    SELECT reason AS problem, * FROM refused WHERE reason <> 'rerouted'
+    UNION ALL BY NAME SELECT reason AS problem, * FROM unjoined WHERE reason <> 'duplicate'
+    UNION ALL BY NAME SELECT 'variation_mismatch' AS problem, * FROM events WHERE mismatched
+)"""
+DAILY_TABLES = ("events_once", "requests", "facts", "record_problems")
 OTHER_ROWS = (
+    "SELECT requests::TEXT FROM requests ORDER BY 1",
+    FACT_ROWS,
+    "SELECT record_problems::TEXT FROM record_problems ORDER BY 1",
     "SELECT units::TEXT FROM units ORDER BY 1",
     "SELECT * REPLACE (entered_at::TEXT AS entered_at) FROM unit_metrics ORDER BY experiment_key, metric, unit_id",
     "SELECT experiment_key, name, state, units, value, low, verdict FROM results ORDER BY ALL",
@@ -43,15 +67,49 @@ class History:
         self.play = Play(root, metrics=METRICS, attributes=["plan", "friend"], factWindow="6h")
         self.users = {}
         self.payments = []
+        self.requests = []
         self.experiments = 1
 
     def traffic(self):
         play, chance = self.play, self.chance
-        for day, unit, variation in play.units(play.now, play.now + chance.uniform(0.1, 0.8), 6):
+        for day, unit, variation in play.units(play.now, play.now + chance.uniform(0.1, 1.6), 6):
             attributes = {"plan": chance.choice("ab"), "unlisted": "x", "friend": chance.choice([*self.users, "none"])}
             self.users[f"user_{unit}"] = variation
             play.call(day, f"user_{unit}", variation, ran=chance.choice([{}, {"attributes": attributes}]))
             self._pay(day + 2 * MINUTE, f"user_{unit}")
+
+    def attempts(self):
+        """Publish requests that begin just before a full hour. Some go on for hours, and some are older requests."""
+        play, chance = self.play, self.chance
+        for _ in range(8):
+            number = len(self.requests)
+            unit = chance.choice([*self.users][-3:])
+            key = chance.choice([{"userRequestId": f"request {number}"}, {"traceId": f"trace {number}"}, {}])
+            unit, key = chance.choice([(unit, key), (unit, key), *self.requests[-9:][:1]])
+            self.requests.append((unit, key))
+
+            day = (chance.randrange(max(int(play.now * 24) - 5, 1), int(play.now * 24) + 2) * 3600 - 2) / 86400
+            for attempt in range(chance.randint(1, 3)):
+                day += chance.choice([0, 3, 40, 5000]) / 86400 + chance.uniform(0.1, 0.9) / 86400
+                name = f"call {number} {attempt}"
+                play.expose(day, unit, self.users[unit], eventId=name, failed=chance.random() < 0.3, **key)
+                identity = chance.choice([{"eventId": f"{name}.call"}, {"eventId": f"{name}#ai_model_call"}, {}])
+                cost = {"event": "ai_model_call", "latencyMs": 2500, "estimatedCost": chance.randrange(100), **identity}
+                self.payments.append((day + chance.choice([2.5, 3000, 9000]) / 86400, unit, self.users[unit], cost))
+                play.send("outcomes", *self.payments[-1][:3], **cost)
+
+    def faults(self):
+        play, unit = self.play, self.chance.choice([*self.users])
+        other = "control" if self.users[unit] == "candidate" else "candidate"
+        play.expose(play.now, unit, self.users[unit])
+        for name, variation in ((unit, "misspelt"), (unit, other), ("stranger", "control")):
+            play.send("outcomes", play.now + MINUTE, name, variation, event="done", solved=True)
+
+    def dismissal(self):
+        letters = self.play.ask('SELECT generation, topic, partition, "offset" FROM refused ORDER BY ALL')
+        ledger = ReplayLedger(self.play.storage, new_id())
+        ledger.read_sent()
+        ledger.dismiss(PositionSet(letters[:1]), 1)
 
     def late_records(self):
         for unit in self.chance.sample([*self.users], 2):
@@ -112,26 +170,51 @@ class History:
     def steps(self):
         """Yield the name of each step after it has happened. Every kind happens, in a random order."""
         kinds = [name for name in vars(History) if not name.startswith("_") and name != "steps"]
-        kinds += ["traffic", "copies", "corrections"]
-        for kind in ["traffic", *self.chance.sample(kinds, len(kinds))]:
+        kinds += ["traffic", "traffic", "attempts", "copies", "corrections"]
+        for kind in ["traffic", "faults", *self.chance.sample(kinds, len(kinds))]:
             getattr(self, kind)()
             self.play.work(close=self.chance.random() < 0.6)
             yield kind
 
 
+def assert_equal_to_views(kept, step):
+    play = kept.play
+    with connect_to_tables(kept.folder, kept.format, DAILY_TABLES) as tables, connect(play.root) as lake:
+        for query in (EVENT_ROWS, FACT_ROWS):
+            assert tables.sql(query).fetchall() == lake.sql(query).fetchall(), step
+        problems = tables.sql(PROBLEMS.format("record_problems")).fetchall()
+        assert problems == lake.sql(PROBLEMS.format(PROBLEMS_OF_LAKE)).fetchall(), step
+        assert tables.sql(REQUEST_ROWS).fetchall() == requests_of_kernel(play), step
+        assert tables.sql("SELECT count(*) FROM events_once WHERE dt <> event_time::DATE").fetchall() == [(0,)]
+
+
+def spans_days(play):
+    """Return whether the lake has so many days that a round may not have compared all of them."""
+    [(days,)] = play.ask("SELECT max(event_time::DATE) - min(event_time::DATE) FROM events_once")
+    return days > shards.NEAR_DAYS
+
+
 @pytest.mark.parametrize("seed", SEEDS)
-def test_events_equal_the_view_after_each_step(tmp_path, seed, monkeypatch):
-    monkeypatch.setattr(events, "RECORDS_PER_QUERY", 40)
-    monkeypatch.setattr(event_digests, "ENTRIES_PER_PASS", 50)
+def test_daily_tables_equal_the_views_at_both_speeds(tmp_path, seed, monkeypatch):
+    """Rounds and sweeps take turns, with restarts and deleted caches. In a young lake, a round suffices."""
+    monkeypatch.setattr(lake_index, "SWEEP_INTERVAL", 0)
+    monkeypatch.setattr(lake_index, "SWEEP_PAUSE_FACTOR", 0)
+    monkeypatch.setattr(hourly, "RECORDS_PER_QUERY", 40)
+    monkeypatch.setattr(request_rows, "RECORDS_PER_PASS", 25)
+    monkeypatch.setattr(shards, "RECORDS_PER_COMPARISON", 50)
     history = History(tmp_path / "lake", seed)
     kept = Exported(history.play, tmp_path / "kept", ("parquet", "delta")[seed % 2])
     for number, step in enumerate(history.steps()):
-        if number:
-            assert kept.export.update_events()
-        else:
-            kept.run()
-        assert kept.ask(EVENT_ROWS) == history.play.ask(EVENT_ROWS), step
-        assert kept.ask("SELECT count(*) FROM events_once WHERE dt <> event_time::DATE") == [(0,)]
+        if number % 7 == 6:
+            shutil.rmtree(kept.folder / CACHE_FOLDER)
+        if number % 7 in {3, 6}:
+            kept = kept.anew()
+
+        kept.round()
+        if kept.sweep():
+            assert spans_days(history.play)
+            kept.round()
+        assert_equal_to_views(kept, step)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -87,11 +87,11 @@ def test_a_round_writes_only_the_hours_that_have_changed(exported):
     play.call(2.3, "dan", "control", eventId="order of dan")
     play.send("outcomes", 2.3, "ada_77", "control", event="done", eventId="order of ada_77", **{VERSION_MARKER: 1})
     play.work()
-    assert [name for name in exported.run() if "dt=" in name] == [hour_of(0.1), hour_of(2.3)]
+    assert [name for name in exported.run() if name.startswith("events_once")] == [hour_of(0.1), hour_of(2.3)]
 
     play.call(2.3, "bob_88", "candidate")  # a returning user has other events without an ID
     play.work()
-    assert [name for name in exported.run() if "dt=" in name] == [hour_of(2.3)]
+    assert [name for name in exported.run() if name.startswith("events_once")] == [hour_of(2.3)]
 
 
 @pytest.mark.nightly
@@ -307,9 +307,11 @@ def test_a_backlog_is_published_in_steps_with_the_newest_hours_first(exported, t
         new.clock.ahead += PUBLISH_AFTER
 
     assert not new.export.update_events(take_long)
-    assert sorted(new.versions()) == [f"{hour_of(day)}.parquet" for day in (1.1, 2.1)]
+    newest = [f"{hour_of(day)}.parquet" for day in (1.1, 2.1)]
+    assert sorted(name for name in new.versions() if name.startswith("events_once")) == newest
+    assert new.ask("SELECT unit_id FROM requests ORDER BY 1", "requests") == [("bob_88",), ("cy_99",)]
     assert new.export.update_events(take_long)
-    assert len(new.versions()) == 3
+    assert len([name for name in new.versions() if name.startswith(("events_once", "requests"))]) == 6
 
 
 @pytest.mark.nightly

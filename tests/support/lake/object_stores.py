@@ -126,3 +126,12 @@ def new_lake(endpoint: str) -> str:
     request = urllib.request.Request(f"{endpoint}/{name}", method="PUT")  # noqa: S310 - the address is ours
     urllib.request.urlopen(request).close()  # noqa: S310
     return f"s3://{name}/lake"
+
+
+def put_folder(endpoint: str, url: str) -> None:
+    """Create the empty object by which a console shows a folder. `url` ends with a slash."""
+    import boto3  # noqa: PLC0415 - few tests need it
+
+    client = boto3.client("s3", "us-east-1", endpoint_url=endpoint)
+    bucket, _, key = url.removeprefix("s3://").partition("/")
+    client.put_object(Bucket=bucket, Key=key, Body=b"")

@@ -1,0 +1,194 @@
+"""A round and a start read only the recent days. A sweep finds what is dated days from its original."""
+
+import shutil
+
+import pytest
+
+from contracts.durations import DAY, HOUR
+from contracts.wire.markers import VERSION_MARKER
+from operations.table_export import shards
+from operations.table_export.cache_file import CACHE_FOLDER
+from operations.table_export.file_summaries import FileReader
+from operations.table_export.lake_index import SWEEP_PAUSE_FACTOR
+from sinks.storage.temporary import process_directory
+from tests.support.exported_tables import Exported, forget
+from tests.support.readout.releases import Play, at
+
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+
+ORDERS = "SELECT event_id, values['cost'] FROM events_once WHERE event = 'ordered' ORDER BY ALL"
+
+
+def order(play, day, number, cost=1, **more):
+    play.send("outcomes", day, "ada_77", "control", event="ordered", eventId=f"order {number}", cost=cost, **more)
+
+
+def orders(exported):
+    return exported.ask(ORDERS, "events_once")
+
+
+def lake_of(root, days):
+    """Return a lake with a call on each day, and orders on the first day and on the last."""
+    play = Play(root)
+    order(play, 0.2, 1)
+    for day in range(days):
+        play.call(day + 0.1, "ada_77", "control")
+    order(play, days - 0.8, 2)
+    play.work()
+    return play
+
+
+@pytest.fixture
+def exported(tmp_path):
+    exported = Exported(lake_of(tmp_path / "lake", 12), tmp_path / "tables")
+    exported.run()
+    return exported.anew()
+
+
+@pytest.fixture
+def hashed(monkeypatch):
+    """Give the names of the files whose events are read for the index."""
+    names = []
+    hash_events = FileReader.hash_events
+    monkeypatch.setattr(
+        FileReader,
+        "hash_events",
+        lambda reader, file, *more: names.append(file.name) or hash_events(reader, file, *more),
+    )
+    return names
+
+
+def test_a_start_and_a_round_read_and_keep_as_much_at_any_age(tmp_path, hashed):
+    def cost(days):
+        play = lake_of(tmp_path / f"lake {days}", days)
+        Exported(play, tmp_path / f"tables {days}").run()
+        restarted = Exported(play, tmp_path / f"tables {days}")
+        stored_before = {*process_directory().glob("hashes-*/*")}
+        reads = []
+        for _ in range(2):
+            hashed.clear()
+            play.call(play.now + 0.001, "bob_88", "candidate")
+            play.work(close=False)
+            assert [name.partition("/")[0] for name in restarted.round()] == ["events_once", "requests"]
+            reads.append(len(hashed))
+        return reads, len({*process_directory().glob("hashes-*/*")} - stored_before), restarted.sweep()
+
+    young, old = cost(6), cost(30)
+    assert young == old
+    assert young[0][1] == 1  # only the new segment
+
+
+@pytest.mark.parametrize(("number", "day"), [(2, 13.2), (2, 9.2), (1, 2.2)], ids=["later", "earlier", "both are old"])
+def test_a_round_finds_a_copy_that_is_two_days_from_its_original(exported, number, day):
+    order(exported.play, day, number)
+    exported.play.work()
+    exported.round()
+    assert orders(exported) == [("order 1", 1), ("order 2", 1)]
+
+
+def test_a_distant_copy_waits_for_the_daily_sweep(exported):
+    order(exported.play, 3.2, 1)
+    exported.play.work()
+    exported.clock.ahead += DAY - 1
+    exported.round()
+    assert (len(orders(exported)), exported.sweep()) == (3, False)
+
+    exported.clock.ahead += 1
+    exported.round()
+    assert exported.sweep()
+    exported.round()
+    assert orders(exported) == [("order 1", 1), ("order 2", 1)]
+    assert (exported.sweep(), exported.anew().round(), exported.anew().run()[:1]) == (False, [], ["results/results"])
+
+
+def test_a_distant_correction_makes_a_sweep_due_at_once_but_not_within_its_pause(exported):
+    play = exported.play
+
+    def correct(version):
+        order(play, play.now, 1, cost=10 * version, **{VERSION_MARKER: version})
+        play.work()
+        exported.round()
+
+    def take_an_hour(task):
+        state = task()
+        state.sweep_cost = HOUR
+        return state
+
+    correct(1)
+    assert exported.export.daily.sweep_with(take_an_hour)
+    exported.round()
+    assert orders(exported) == [("order 1", 10), ("order 2", 1)]
+
+    exported.clock.ahead += SWEEP_PAUSE_FACTOR * HOUR
+    correct(2)
+    assert not exported.sweep()
+    exported.clock.ahead += HOUR
+    exported.round()
+    assert exported.sweep()
+    exported.round()
+    assert orders(exported) == [("order 1", 20), ("order 2", 1)]
+
+
+def test_new_traffic_does_not_read_the_distant_day_of_a_correction_again(exported, hashed):
+    play = exported.play
+    order(play, play.now, 1, cost=10, **{VERSION_MARKER: 1})
+    play.work()
+    exported.run()
+
+    hashed.clear()
+    play.call(play.now + 0.1, "bob_88", "candidate")
+    play.work(close=False)
+    assert {name.split("/")[1] for name in exported.round()} == {f"dt={at(play.now).date()}"}
+    assert [name.partition("/")[0] for name in hashed] == ["segments"]
+
+
+@pytest.mark.parametrize("damage", [shutil.rmtree, lambda folder: (folder / "index.zlib").write_bytes(b"x")])
+def test_without_its_cache_an_export_writes_new_events_first_and_undoes_no_correction(exported, hashed, damage):
+    play = exported.play
+    order(play, play.now, 1, cost=10, **{VERSION_MARKER: 1})
+    play.work()
+    exported.run()
+    damage(exported.folder / CACHE_FOLDER)
+
+    hashed.clear()
+    restarted = exported.anew()
+    play.call(play.now + 0.1, "bob_88", "candidate")
+    play.work(close=False)
+    assert restarted.round() == [f"{table}/{at(play.now):dt=%Y-%m-%d/%H}" for table in ("events_once", "requests")]
+    assert not any(f"dt={at(1).date()}" in name for name in hashed)
+    assert (orders(exported), restarted.export.daily.is_current) == ([("order 1", 10), ("order 2", 1)], False)
+
+    assert restarted.sweep()
+    assert [name for name in restarted.round() if not name.startswith("requests")] == []
+    assert restarted.export.daily.is_current
+
+
+def test_a_large_backfill_is_compared_in_several_steps(exported, monkeypatch):
+    monkeypatch.setattr(shards, "RECORDS_PER_COMPARISON", 1)
+    for day in range(1, 11, 2):
+        for distance in (0.3, 1.3):
+            order(exported.play, day + distance, f"of day {day}")
+    exported.play.work()
+
+    def take_long(_step, _share):
+        exported.clock.ahead += HOUR
+
+    steps = 1
+    while not exported.export.update_events(take_long):
+        assert len(orders(exported)) == len({*orders(exported)})  # no hour is written before its links are known
+        steps += 1
+    assert (steps > 2, len(orders(exported))) == (True, 7)
+
+
+def test_a_round_removes_a_forgotten_id_that_a_distant_correction_has_brought_to_an_old_hour(exported):
+    play = exported.play
+    play.call(play.now, "bob_88", "candidate")
+    order(play, play.now, 1, attributes={"gift_for": "bob_88"}, **{VERSION_MARKER: 1})
+    play.work()
+    exported.run()
+    [(day,)] = exported.ask("SELECT dt FROM events_once WHERE attributes['gift_for'] = 'bob_88'")
+    assert day == at(0).date()
+
+    forget(play, "bob_88")
+    exported.round()
+    assert exported.ask("SELECT count(*) FROM events_once WHERE events_once::TEXT LIKE '%bob_88%'") == [(0,)]

@@ -1,0 +1,84 @@
+"""A Delta table is repaired, or its error names the cause. Its log describes its files and columns."""
+
+import json
+
+import pyarrow.parquet as pq
+import pytest
+from deltalake import DeltaTable
+
+from contracts.errors import StorageUnavailable
+from operations.table_export.specs import TABLES
+from tests.support.commands import run_here
+from tests.support.exported_tables import Exported
+from tests.support.lake.object_stores import put_folder
+from tests.support.readout.releases import Play
+
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+
+
+@pytest.fixture
+def exported(tmp_path):
+    play = Play(tmp_path / "lake")
+    play.traffic(0, 1, 4)
+    play.work()
+    exported = Exported(play, tmp_path / "tables", "delta")
+    exported.run()
+    return exported
+
+
+def cut(file):
+    file.write_bytes(file.read_bytes()[:-40])
+
+
+def empty_checkpoint(table):
+    DeltaTable(table).create_checkpoint()
+    next(table.glob("_delta_log/*.checkpoint.parquet")).write_bytes(b"")
+
+
+@pytest.mark.parametrize(
+    ("damage", "cause"),
+    [
+        (empty_checkpoint, r"_delta_log/0+1\.checkpoint\.parquet is damaged"),
+        (lambda table: cut(max(table.glob("_delta_log/*.json"))), r"_delta_log/0+1\.json is damaged"),
+        (lambda table: min(table.glob("_delta_log/*.json")).unlink(), "its version 0 is missing"),
+    ],
+    ids=["checkpoint", "commit", "gap"],
+)
+def test_a_damaged_log_is_named_with_its_fix(exported, damage, cause):
+    damage(exported.folder / "units")
+    with pytest.raises(StorageUnavailable, match=f"tables/units: {cause}; delete that folder"):
+        exported.anew().run()
+
+
+def test_a_truncated_file_is_written_again_and_its_removal_has_its_size(exported):
+    [file] = exported.folder.glob("units/*.parquet")
+    size = file.stat().st_size
+    cut(file)
+    exported.anew().run()
+    assert exported.ask("SELECT count(*) FROM units") == [(4,)]
+
+    actions = map(json.loads, max(exported.folder.glob("units/_delta_log/*.json")).read_text().splitlines())
+    assert [action["remove"]["size"] for action in actions if "remove" in action] == [size]
+
+
+def test_each_column_has_a_comment_in_the_log_and_in_the_files(exported):
+    for spec in TABLES:
+        comments = {
+            field.name: field.metadata["comment"] for field in DeltaTable(exported.folder / spec.name).schema().fields
+        }
+        file = next(
+            file for file in (exported.folder / spec.name).rglob("*.parquet") if file.parent.name != "_delta_log"
+        )
+        in_file = {field.name: field.metadata[b"comment"].decode() for field in pq.read_schema(file)}
+        assert in_file == {name: comment for name, comment in comments.items() if name != "dt"}
+        assert all(comment.endswith(".") and "\n" not in comment for comment in comments.values())
+
+
+@pytest.mark.parametrize("table_format", ["parquet", "delta"])
+def test_the_empty_objects_of_folders_stop_no_export(exported, s3, bucket_lake, table_format):
+    for folder in ("", "units/", "events_once/dt=2020-01-01/", "results/_delta_log/")[: 3 + (table_format == "delta")]:
+        put_folder(s3, f"{bucket_lake}/{folder}")
+    for _ in range(2):
+        options = ["--to", bucket_lake, "--format", table_format, "--json"]
+        done = run_here({"EVIDENCE_LAKE": str(exported.play.root)}, "export", "tables", *options)
+        assert json.loads(done.stdout or "{}").get("rows") == exported.result.rows, done.stderr
