@@ -138,7 +138,7 @@ class _Event(BaseModel):
     segments: tuple[Name, ...] | None = Field(None, description="The segments the unit belongs to.")
     trace_id: Name | None = Field(None, description="The trace of the request, such as OpenTelemetry's 32 digits.")
 
-    @field_validator("event_id")
+    @field_validator("event_id", "reason", check_fields=False)
     @classmethod
     def _empty_is_absent(cls, value: str | None) -> str | None:
         return value or None
@@ -188,6 +188,10 @@ class Outcome(_Event):
 
     __pydantic_extra__: dict[Name, Number]
 
+    user_request_id: Name | Number | None = Field(
+        None, description="The request that the result is about. A number is also stored as a metric value."
+    )
+
     @property
     def metrics(self) -> dict[str, bool | float]:
         """The metrics by their wire name."""
@@ -201,6 +205,7 @@ class Guardrail(_Event):
     value: Number
     severity: Literal["info", "warning", "severe"]
     confirmed: bool | None = Field(None, description="Whether a person or a second system confirmed it.")
+    user_request_id: Name | None = Field(None, description="The request that was checked.")
 
 
 Event = Exposure | Outcome | Guardrail

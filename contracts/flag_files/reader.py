@@ -39,7 +39,7 @@ from contracts.flag_files.fields import (
 from contracts.flag_files.misplaced_fields import describe_misplaced_field, describe_unknown_field
 from contracts.metrics.aggregates import AGGREGATES, CALL_AGGREGATES, aggregate_traits
 from contracts.text.lookalikes import hidden_in_name, hidden_in_text
-from contracts.wire.forms import FIELD_READERS
+from contracts.wire.forms import standard_only_fields
 from contracts.yaml.lines import YamlFile, read_yaml
 
 FieldPath = tuple[str | int, ...]
@@ -412,7 +412,7 @@ def _check_conditions(metric: MetricDefinition, path: FieldPath) -> Iterator[Fie
     Conditions can only read an event's attributes and custom values.
     """
     if metric.table is None:
-        fields = FIELD_READERS["outcome"].keys() | ({"guardrail"} if metric.guardrail else set())
+        fields = standard_only_fields("outcome") | ({"guardrail"} if metric.guardrail else set())
         for name in sorted(fields & metric.where.keys()):
             yield (*path, "where", name), "is a standard field of events; filter on a custom field or an attribute"
 

@@ -53,16 +53,15 @@ EVENT: Final = pa.schema(
         pa.field("value", pa.binary(), nullable=False),
         pa.field("key", pa.binary()),
         pa.field("headers", pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))),
-        # exposures: the trace of the request
         pa.field("trace_id", pa.string()),
-        pa.field("cancelled", pa.bool_()),
+        pa.field("cancelled", pa.bool_()),  # exposures
         # The signed CRC-32 of `value`. For events without an ID, the checksum and the event time identify duplicates.
         pa.field("checksum", pa.int32()),
         # Where the event was read, if it was carried over from an earlier generation; null for other events.
         pa.field("origin_generation", pa.int32()),
         pa.field("origin_partition", pa.int32()),
         pa.field("settings", _DICTIONARY),  # exposures: a JSON object of texts
-        pa.field("user_request_id", pa.string()),  # exposures
+        pa.field("user_request_id", pa.string()),  # only those of exposures group attempts into requests
     ]
 )
 

@@ -61,7 +61,13 @@ FieldReader = Callable[[Json, list[OddField]], Json]
 
 NO_FALLBACK: Final = OddField("fallbackUsed", "left out, read as false")
 
-FIELDS_KEPT_AS_VALUES: Final = frozenset({"eventId", "traceId", "timestamp"})
+REQUEST_ID: Final = "userRequestId"
+"""In outcomes and guardrails, this standard field is also a custom field, because flag files may read it as one.
+
+So an outcome with `"userRequestId": 7` names the request "7" and has the value 7, and `where` may use the field.
+"""
+
+FIELDS_KEPT_AS_VALUES: Final = frozenset({"eventId", "traceId", REQUEST_ID, "timestamp"})
 """An outcome with `"trace_id": 7` has the trace ID "7". It also has the value `trace_id`, which a metric may read."""
 
 
@@ -192,9 +198,14 @@ def is_other_kind(kind: Kind, raw: Mapping[str, Json]) -> bool:
 
     numbers = {name for name, value in raw.items() if is_number(value)}
     return any(
-        required <= raw.keys() and numbers <= FIELD_READERS[other].keys()
+        required <= raw.keys() and numbers <= standard_only_fields(other)
         for other, required in _DISTINCTIVE_FIELDS.items()
     )
+
+
+def standard_only_fields(kind: Kind) -> set[str]:
+    """Return the standard fields of a kind of event that are never custom fields; see `REQUEST_ID`."""
+    return FIELD_READERS[kind].keys() - (() if kind == "exposure" else {REQUEST_ID})
 
 
 # ── Forms of single values ────────────────────────────────────────────────────────────────────────────────────────────
@@ -329,7 +340,7 @@ _SPECIAL_READERS: Final[Mapping[str, FieldReader]] = {
     "cancelled": _read_cancelled,
     "reason": _text_reader(_MAX_REASON_LENGTH, "reason"),
     "traceId": _text_reader(MAX_NAME_LENGTH, "traceId"),
-    "userRequestId": _text_reader(MAX_NAME_LENGTH, "userRequestId"),
+    REQUEST_ID: _text_reader(MAX_NAME_LENGTH, REQUEST_ID),
 }
 FIELD_READERS: Final[Mapping[Kind, Mapping[str, FieldReader]]] = {
     kind: {

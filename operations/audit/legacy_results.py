@@ -167,7 +167,10 @@ def _allow_shares(fact: TableRow, events: RowList, stored_values: Mapping[str, f
 
 
 def allow_ignored_request_ids(unit_rows: Mapping[str, Any]) -> None:
-    """Remove `userRequestId` from a unit's events if their stored rows lack it. Releases before 0.8.0 ignored it."""
+    """Remove `userRequestId` from a unit's events if their stored rows lack it.
+
+    Releases before 0.8.0 ignored it, and releases up to 0.13.0 kept it only in exposures.
+    """
     with_id = {(event.topic, event.offset): event for event in unit_rows["records"] if event.user_request_id}
     for row in chain(unit_rows["events"], unit_rows["unjoined"]) if with_id else ():
         if row["user_request_id"] is None and (event := with_id.get(position(row))):

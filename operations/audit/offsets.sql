@@ -32,7 +32,8 @@ CREATE VIEW renamed WITH (defer_binding) AS
 SELECT topic, "offset" FROM events WHERE is_renamed(unit_id)
 UNION ALL SELECT topic, "offset" FROM unjoined WHERE is_renamed(unit_id)
 UNION ALL SELECT topic, "offset" FROM unit_events
-WHERE is_renamed(unit_id) OR regexp_matches(concat(event_id, attributes::VARCHAR, "values"::VARCHAR), 'forgotten-[0-9a-f]{32}');
+WHERE is_renamed(unit_id)
+    OR regexp_matches(concat(event_id, trace_id, user_request_id, attributes::VARCHAR, "values"::VARCHAR), 'forgotten-[0-9a-f]{32}');
 
 -- A row is a unit of which rows were removed, renamed or read in an earlier generation, so that its other rows do not
 -- follow from the topics.
@@ -164,7 +165,9 @@ SELECT
         list_sort(map_entries("values")),
         -- Whether such an event kept a text depends on the flag files at that moment, which the lake does not record.
         list_sort(list_filter(coalesce(map_entries(attributes), []), lambda entry: NOT list_contains(names, entry.key)))
-    ) AS content
+    ) AS content,
+    trace_id,
+    user_request_id
 FROM query_table(events), (SELECT coalesce(list(name), []) AS names FROM named_fields);
 
 CREATE VIEW check_unit_events WITH (defer_binding) AS
@@ -185,6 +188,9 @@ SELECT
         WHEN kept.content IS NULL THEN 'missing'
         WHEN sent.content IS NULL THEN 'extra'
         WHEN sent.content IS DISTINCT FROM kept.content THEN 'different'
+        -- Rows from before lake format 10 have neither ID.
+        WHEN coalesce(kept.trace_id, kept.user_request_id) IS NOT NULL
+            AND (sent.trace_id, sent.user_request_id) IS DISTINCT FROM (kept.trace_id, kept.user_request_id) THEN 'different'
     END AS fault
 FROM sent FULL JOIN kept USING (topic, "offset") JOIN starts USING (topic)
 WHERE "offset" >= start_offset;

@@ -184,8 +184,9 @@ class RecordReader:
         if self._kind == "exposure":
             for dimension in ROUTE_DIMENSIONS:
                 other_forms.update(events["offset"].filter(events[dimension].is_null()).to_pylist())
-        else:  # the first version refused a trace ID in outcomes and guardrails
-            other_forms.update(record.offset for record in records if b'"traceId"' in (record.value or b""))
+        else:  # the first version refused a trace ID or request ID in outcomes and guardrails
+            for field in b'"traceId"', b'"userRequestId"':
+                other_forms.update(record.offset for record in records if field in (record.value or b""))
 
         # A worker refuses an event that is not in its unit's partition, and copies it there.
         if self._topic.partitions > 1 and len(events):

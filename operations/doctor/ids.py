@@ -124,7 +124,8 @@ def _copy_key(event: SampledEvent) -> tuple[str | None, ...]:
 def _content(event: SampledEvent, text_fields: Sequence[str]) -> tuple[object, ...]:
     ending = bool(event.failed), bool(event.cancelled), bool(event.fallback)
     fields = frozenset(event.values.items()), *map(event.attributes.get, text_fields)
-    return event.name, event.variation, event.model, _request_id(event), ending, fields
+    is_exposure = event.fallback is not None  # copies of other events may differ in the request that they name
+    return event.name, event.variation, event.model, is_exposure and _request_id(event), ending, fields
 
 
 def _request_id(exposure: SampledEvent) -> str | None:

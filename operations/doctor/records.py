@@ -12,6 +12,7 @@ from contracts.flags import ContractBook
 from contracts.text.formatting import count_of
 from contracts.text.lookalikes import closest_name
 from contracts.text.one_line import safe_bytes, shorten
+from contracts.wire.forms import standard_only_fields
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.partitioners import crc32_partition, fnv1a_partition, murmur2_partition
 from operations.doctor.clocks import wrong_time_unit
@@ -250,8 +251,8 @@ def check_fields(sample: TopicsSample) -> Iterator[CheckResult]:
     custom_fields: list[str] = []
     for topic in sample.topics:
         counts = Counter(odd_field for event in topic.accepted for odd_field in event.odd_fields)
-        standard_fields = {str(field.alias) for field in MODELS[topic.kind].model_fields.values()}
-        absent = _absent_fields(topic) if counts else set()
+        standard_fields = standard_only_fields(topic.kind)
+        absent = _absent_fields(topic) & standard_fields if counts else set()
         for odd_field, count in counts.most_common():
             share = SampleShare(count, len(topic.accepted))
             if odd_field.name == _FALLBACK:

@@ -80,7 +80,7 @@ class SampledEvent(NamedTuple):
     flag: str
     unit: str
     variation: str
-    fallback: bool | None  # exposures only, as are the next four
+    fallback: bool | None  # exposures only, as are the next three
     failed: bool | None
     cancelled: bool | None
     model: str | None

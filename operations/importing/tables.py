@@ -242,15 +242,13 @@ class TableImport:
     def _exposure_entry(self) -> EventEntry:
         """Return the mapping from rows to exposures.
 
-        It sets `modelRoute`, `failed` and `userRequestId` only if the table has such columns.
+        It sets `modelRoute` and `failed` only if the table has such columns.
         """
         fields = {f"{ATTRIBUTE_PREFIX}{name}": f"a{index}" for index, name in enumerate(self.attribute_columns)}
         if "model" in self.layout.roles:
             fields["modelRoute"] = "model"
         if "failed" in self.layout.roles:
             fields["failed"] = "failed"
-        if "request" in self.layout.roles:
-            fields["userRequestId"] = "request"
         unit = self.layout.roles.get("unit")
         kind_of_unit = self.contract.unit or (unit and unit_kind(unit.column.title)) or "row"
         return self._entry("exposure", _EXPOSURE, fields, assignmentUnit=kind_of_unit)
@@ -289,6 +287,8 @@ class TableImport:
     def _entry(self, kind: Kind, event: str, fields: Mapping[str, str], **constants: str) -> EventEntry:
         """Return the source file entry that maps rows to one event. `fields` maps its fields to columns of `parsed`."""
         paths = {**fields, "eventId": "identity", "unitId": "unit_id", "timestamp": "moment"}
+        if "request" in self.layout.roles:
+            paths.setdefault("userRequestId", "request")
         constants["event"] = event
         if self.has_exposures:
             paths["variation"] = "variation"

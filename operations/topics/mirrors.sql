@@ -20,7 +20,7 @@ SEMI JOIN known
         agrees(known.event, arrived.event)
         AND agrees(known.variation, arrived.variation)
         AND agrees(known.guardrail, arrived.guardrail)
-        AND agrees(known.trace_id, arrived.trace_id)
+        AND (known.kind <> 'exposure' OR agrees(known.trace_id, arrived.trace_id))
         AND (agrees(known.event_id, arrived.event_id) OR contains(known.event_id, 'forgotten-'))
         AND (known."values" IS NULL OR sorted_entries(known."values") = sorted_entries(arrived."values"))
     );

@@ -27,8 +27,19 @@ from contracts.flags import ContractBook
 from contracts.records import Headers, Record, strip_registry_framing
 from contracts.times import MAX_TIME, MIN_TIME, UNSET_TIMES, parse_times
 from contracts.wire.columns import EVENT, Kind
-from contracts.wire.forms import OddField, OddText, unix_time
+from contracts.wire.forms import (
+    FIELD_READERS,
+    REQUEST_ID,
+    Json,
+    OddField,
+    OddText,
+    as_number,
+    is_number,
+    read_extra_field,
+    unix_time,
+)
 from contracts.wire.numeric_ids import is_guessed_id
+from contracts.wire.spellings import canonical_field
 from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope, repair_text
 from pipeline.decode.event_batch import NameCombinations, ValidRecords, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
@@ -104,6 +115,7 @@ class BatchDecoder:
         self._spellings = {kind: SpellingReader(kind, reader) for kind, reader in self._readers.items()}
         self._insights = {kind: InsightReader(reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
+        self._is_request_id_named = any(_is_request_id(name) for contract in book for name in contract.named_fields)
 
     def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant) -> DecodedBatch:
         """Decode records of one partition of one topic, given in offset order.
@@ -135,6 +147,10 @@ class BatchDecoder:
         checksums = checksums_of(texts)
         plain = self._plain_texts(texts, values, headers)
         structs, refused, odd = self._read(kind, records, plain, now_us)
+        if kind != "exposure":
+            for row in self._find_custom_request_ids(structs, odd):
+                structs[row], texts_as_sent = self._read_custom_request_id(kind, records[row], structs[row])
+                odd[row] = (*odd.get(row, ()), *texts_as_sent)
 
         record_times, event_times, is_invalid = self._read_times(records, headers, structs, now_us)
         names = self._names[kind]
@@ -168,10 +184,31 @@ class BatchDecoder:
     def _keep_quoted_fields(self, kind: Kind, record: Record, event: Struct, names: Sequence[str]) -> None:
         """Add these fields to an outcome's attributes if they are text. This parses the record again, but is rare."""
         if kind == "outcome" and names and record.value:
-            envelope = open_envelope(kind, record.value, record.headers, self.book) or EnvelopeContent(record.value)
-            fields = from_json(envelope.text)
+            fields = self._parse_again(kind, record)
             if texts := {name: fields[name] for name in names if isinstance(fields.get(name), str) and fields[name]}:
                 event.attributes = {**(event.attributes or {}), **texts}
+
+    def _find_custom_request_ids(self, structs: Sequence[Struct], odd: Mapping[int, Sequence[OddField]]) -> set[int]:
+        """Return the rows whose `REQUEST_ID` may matter as a custom field: it is numeric, odd, or read by `where`."""
+        ids = {row: struct.user_request_id for row, struct in enumerate(structs) if struct.user_request_id is not None}
+        rows = {row for row, sent in ids.items() if self._is_request_id_named or is_number(as_number(sent))}
+        return rows | {row for row, fields in odd.items() for field in fields if field.name == REQUEST_ID}
+
+    def _read_custom_request_id(self, kind: Kind, record: Record, event: Struct) -> tuple[Struct, list[OddField]]:
+        """Return the event with a numeric `REQUEST_ID` as text and as a value, and the texts that `where` may read."""
+        texts: list[OddField] = []
+        for name, sent in self._parse_again(kind, record).items():
+            if _is_request_id(name) and (number := read_extra_field(kind, name, sent, texts)) is not None:
+                event = self._readers[kind].with_values(event, {name: number})
+                if is_number(event.user_request_id):  # a fast reader has rounded it to a double
+                    event.user_request_id = FIELD_READERS[kind][REQUEST_ID](sent, [])
+        return event, texts if self._is_request_id_named else []
+
+    def _parse_again(self, kind: Kind, record: Record) -> dict[str, Json]:
+        """Return the fields of a valid event as they were sent."""
+        value = record.value or b""
+        envelope = open_envelope(kind, value, record.headers, self.book) or EnvelopeContent(value)
+        return cast("dict[str, Json]", from_json(envelope.text))
 
     def _plain_texts(
         self, texts: list[bytes | None], values: pa.BinaryArray, headers: Sequence[Headers]
@@ -334,6 +371,10 @@ def _stated_times(timestamps: Sequence[str | int | None]) -> npt.NDArray[np.int6
         text = cast("str", timestamps[row])
         times[row] = _NO_TIME if text in UNSET_TIMES else unix_time(text) or 0
     return times
+
+
+def _is_request_id(name: str) -> bool:
+    return canonical_field("outcome", name) == REQUEST_ID
 
 
 def _keep_texts(event: Struct, odd: Sequence[OddField], named: frozenset[str]) -> tuple[OddField, ...]:

@@ -177,6 +177,8 @@ def build_event_batch(
         "event_time": pa.array(rows.event_times).view(TIMESTAMP),
         "unit_id": pa.array([struct.unit_id for struct in structs], pa.string()),
         "event_id": pa.array([struct.event_id or None for struct in structs], pa.string()),
+        "trace_id": pa.array([struct.trace_id for struct in structs], pa.string()),
+        "user_request_id": pa.array([struct.user_request_id for struct in structs], pa.string()),
         "attributes": _map_column([struct.attributes for struct in structs]),
         "segments": _list_column([struct.segments for struct in structs]),
         "value": rows.values,
@@ -190,8 +192,6 @@ def build_event_batch(
             columns["fallback_used"] = pa.array([struct.fallback_used for struct in structs], pa.bool_())
             columns["failed"] = pa.array([struct.failed for struct in structs], pa.bool_())
             columns["cancelled"] = pa.array([struct.cancelled for struct in structs], pa.bool_())
-            columns["trace_id"] = pa.array([struct.trace_id for struct in structs], pa.string())
-            columns["user_request_id"] = pa.array([struct.user_request_id for struct in structs], pa.string())
             columns["settings"] = _json_column([struct.settings for struct in structs])
         case "outcome":
             columns["values"] = _metric_column(structs, reader)

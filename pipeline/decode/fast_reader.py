@@ -108,8 +108,9 @@ class FastReader:
         return self.wide_struct(**fields, others={name: metrics[name] for name in metrics if name not in self.metrics})
 
     def with_values(self, event: Struct, values: dict[str, float]) -> Struct:
-        """Return a copy of a result of `validate` with further values, which have no struct field."""
-        return self.wide_struct(**msgspec.structs.asdict(event), others=values)
+        """Return a copy of a valid event with further values, which have no struct field."""
+        fields = {field.attribute: getattr(event, field.attribute) for field in self.fields.values()}
+        return self.wide_struct(**fields, others=getattr(event, "others", {}) | values)
 
     def _define_structs(self) -> None:
         self.fields = {str(info.alias): self._define_field(name) for name, info in self._model.model_fields.items()}

@@ -81,14 +81,14 @@ def timeline(under_flag: UnitUnderFlag) -> Iterator[TimelineLine]:
     entries.sort(key=itemgetter(0))  # a window's end comes before a record of the same time
 
     record_numbers = count(1)
-    attempts_by_request = Counter(record.user_request_id for record in under_flag.records if record.user_request_id)
+    attempts_by_request = Counter(record.user_request_id for record in under_flag.records if record.kind == "exposure")
     for (time, entry), brackets in zip(entries, _brackets(entries, under_flag.windows), strict=True):
         if isinstance(entry, UnitWindow):
             details = f"{entry.variation} · {'ends' if entry.is_open else 'ended'}"
             yield TimelineLine(time, brackets, number=None, kind="window", fate="", details=details)
         else:
             details = " · ".join(filter(None, _details(entry)))
-            if attempts_by_request[entry.user_request_id or ""] > 1:
+            if entry.user_request_id and attempts_by_request[entry.user_request_id] > 1:
                 details += f" · part of the request {entry.user_request_id}"
             fate = entry.fate.replace("_", " ")
             yield TimelineLine(time, brackets, next(record_numbers), entry.kind or "", fate, details, entry.trace_id)

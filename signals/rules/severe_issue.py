@@ -48,7 +48,7 @@ ORDER BY event_time"""
 _FIRST_REPORTS: Final = """\
 WITH reports AS ({reports}), traces AS (
   SELECT unit_id, event_time, trace_id FROM all_events
-  WHERE flag_key = {flag} AND trace_id IS NOT NULL AND unit_id IN (SELECT unit_id FROM reports)
+  WHERE flag_key = {flag} AND kind = 'exposure' AND trace_id IS NOT NULL AND unit_id IN (SELECT unit_id FROM reports)
 )
 SELECT count(*) OVER (), count(DISTINCT unit_id) OVER (), epoch_us(reports.event_time), unit_id, guardrail, trace_id
 FROM reports ASOF LEFT JOIN traces USING (unit_id, event_time)  -- the last call before each report

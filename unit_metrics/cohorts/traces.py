@@ -25,7 +25,9 @@ TRACES_PER_VARIATION: Final = 3
 _MAX_UNITS_SEARCHED: Final = 500
 """The limit per variation. It is high because services may trace only a sample of their calls."""
 
-_HAS_TRACES: Final = "SELECT 1 FROM source.records WHERE flag_key = ? AND trace_id IS NOT NULL LIMIT 1"
+_HAS_TRACES: Final = """
+    SELECT 1 FROM source.records WHERE flag_key = ? AND kind = 'exposure' AND trace_id IS NOT NULL LIMIT 1
+"""
 
 
 class UnitTrace(NamedTuple):

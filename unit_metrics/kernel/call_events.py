@@ -28,6 +28,7 @@ from unit_metrics.kernel.call_outcomes import (
 )
 from unit_metrics.kernel.calls import (
     ATTEMPT_COLUMNS,
+    NO_KEY,
     Attempts,
     CallMark,
     Codes,
@@ -83,7 +84,7 @@ class CallEvents(Attempts, CallOutcomes):
             **vars(rows),
             **columns,
             arrival=_arrival_times(events, rows.time),
-            request_key=read_request_keys(events),
+            request_key=np.where(is_exposure, read_request_keys(events), NO_KEY),
             marks=_read_marks(contract, events),
             checksum=checksum,
             is_exposure=is_exposure,

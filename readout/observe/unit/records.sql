@@ -41,7 +41,7 @@ unit_records AS (
     UNION ALL BY NAME
     SELECT
         'by_unit' AS fate, topic, partition, "offset", event_time AS time, kind, event, "values", guardrail, severity,
-        confirmed, attributes, generation
+        confirmed, attributes, generation, trace_id, user_request_id
     FROM unit_events
     WHERE unit_id = $unit
     UNION ALL BY NAME

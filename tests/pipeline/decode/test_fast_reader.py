@@ -43,7 +43,7 @@ def _plain(event: Event) -> dict[str, Any]:
 
 def _plain_struct(reader: FastReader, kind: Kind, struct: Struct) -> dict[str, Any]:
     fields = {name: getattr(struct, name) for name in MODELS[kind].model_fields}
-    fields["event_id"] = fields["event_id"] or None
+    fields |= {name: fields[name] or None for name in ("event_id", "reason") if name in fields}
     fields["segments"] = None if fields["segments"] is None else tuple(fields["segments"])
     if fields["timestamp"] is not None:
         times, read = parse_times(pa.array([fields["timestamp"]]))
