@@ -6,7 +6,14 @@ import type { Kind, Message } from "./publisher.ts";
 
 export type Metrics = Record<string, number | boolean | null | undefined>;
 
-export interface EventOptions {
+/** Names the request that an event belongs to, or is about. */
+export interface RequestNames {
+  /** For an outcome or guardrail: the `userRequestId` of the request's run. */
+  userRequestId?: string;
+  traceId?: string;
+}
+
+export interface EventOptions extends RequestNames {
   /** The event time. Default: now. */
   at?: Date;
   /** With an ID, an event that is recorded twice counts once. */
@@ -29,8 +36,6 @@ export interface Exposure extends Route {
   fallbackUsed: boolean;
   ending: "answered" | "failed" | "cancelled";
   settings: Record<string, string>;
-  traceId?: string;
-  userRequestId?: string;
 }
 
 const FIELDS = /^(event|eventId|flagKey|experimentKey|unitId|variation|timestamp|attributes|segments)$/;
@@ -46,9 +51,15 @@ export function exposure(assignment: Assignment, ran: Exposure, options: EventOp
     cancelled: ran.ending === "cancelled" || undefined,
     settings: unlessEmpty(ran.settings),
     reason: assignment.reason ? text(assignment.reason, "reason", 1024) : undefined,
-    traceId: ran.traceId ? text(ran.traceId, "traceId") : undefined,
-    userRequestId: ran.userRequestId ? text(ran.userRequestId, "userRequestId") : undefined,
   });
+}
+
+/** Returns the fields that name an event's trace and request. Throws for an invalid ID. */
+export function requestNames({ traceId, userRequestId }: RequestNames): RequestNames {
+  return {
+    traceId: traceId ? text(traceId, "traceId") : undefined,
+    userRequestId: userRequestId ? text(userRequestId, "userRequestId") : undefined,
+  };
 }
 
 /** Builds an outcome. Only numbers and booleans are kept, so that no text leaves the service. */
@@ -64,7 +75,7 @@ export function outcome(
     if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
   }
   const fields = { ...Object.fromEntries(values), ...versionField(options) };
-  return encode("outcome", unit, event, { at: options.at, eventId: options.eventId ?? defaultId }, fields);
+  return encode("outcome", unit, event, { ...options, eventId: options.eventId ?? defaultId }, fields);
 }
 
 function versionField({ version, eventId, at }: OutcomeOptions): object {
@@ -110,6 +121,7 @@ function encode(kind: Kind, unit: Assignment | string, event: string, options: E
     eventId: text(options.eventId ?? randomUUID(), "eventId"),
     unitId: key,
     ...(typeof unit === "string" ? {} : flagFields(unit)),
+    ...requestNames(options),
     ...fields,
     timestamp: (options.at ?? new Date()).toISOString(),
   };

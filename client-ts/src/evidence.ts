@@ -12,13 +12,14 @@ import { awaitHeaders, isApiPromise } from "./openai.ts";
 import { type Prices, Pricing } from "./prices.ts";
 import type { Counts, Message, Publisher } from "./publisher.ts";
 import { Request } from "./request.ts";
-import { RequestIds } from "./request-ids.ts";
+import { RequestIds, RunIds } from "./request-ids.ts";
 import { followReturned, type InRun } from "./returned-streams.ts";
 import { Run } from "./run.ts";
 import { checkOptions, warnOnce } from "./warnings.ts";
 
 const FLUSH_MS = 10_000;
 const LONGEST_POLL_MS = 500;
+const EVENT_OPTIONS = ["at", "eventId", "userRequestId", "traceId"];
 
 export interface EvidenceOptions {
   /** Your own prices, which take precedence over the list prices. */
@@ -76,8 +77,9 @@ export class Evidence {
     const request: Request = new Request(promisedRoute(assignment), Boolean(options?.allowEmpty), () => {
       this.#open.delete(request);
       unfinished.requests.delete(request);
-      this.#record(assignment, request, options ?? {});
+      this.#record(assignment, request, ids);
     });
+    const ids = new RunIds(this.#requestIds, request, assignment, options ?? {});
     this.#open.add(request);
     unfinished.requests.add(request);
     this.#keepRunning(request);
@@ -96,7 +98,7 @@ export class Evidence {
       throw error;
     };
     try {
-      const result = inRun(() => handler(new Run(request, () => this.#skipOutsideRun())));
+      const result = inRun(() => handler(new Run(request, () => this.#skipOutsideRun(), this, ids)));
       if (isApiPromise(result)) {
         awaitHeaders(result, request);
         return onReturn(result); // with its methods `withResponse` and `asResponse`
@@ -121,21 +123,21 @@ export class Evidence {
 
   /** Records numbers and booleans by the field names that the flag file's metrics read, at any time after the run. */
   outcome(unit: Unit, event: string, metrics: events.Metrics = {}, options: events.OutcomeOptions = {}): void {
-    checkOptions("evidence.outcome()", options, ["at", "eventId", "version"]);
+    checkOptions("evidence.outcome()", options, [...EVENT_OPTIONS, "version"]);
     this.#publish<Assignment | string>(unit, (known, newId) => {
       for (const [name, value] of Object.entries(metrics)) {
         if (!events.isValue(value ?? 0)) this.#publisher.skip("odd_value", `${name} should be a number or a boolean`);
       }
-      return [events.outcome(known, event, metrics, options, newId)];
+      return [events.outcome(known, event, metrics, this.#withValidIds(options), newId)];
     });
     this.#keepRunning();
   }
 
   /** Records the result of a check for something that must not happen. */
   guardrail(unit: Unit, name: string, value: number | boolean, options: events.Guardrail): void {
-    checkOptions("evidence.guardrail()", options, ["severity", "confirmed", "at", "eventId"]);
+    checkOptions("evidence.guardrail()", options, ["severity", "confirmed", ...EVENT_OPTIONS]);
     this.#publish<Assignment | string>(unit, (known, newId) => [
-      events.guardrail(known, name, value, { ...options, eventId: options.eventId ?? newId }),
+      events.guardrail(known, name, value, { ...this.#withValidIds(options), eventId: options.eventId ?? newId }),
     ]);
     this.#keepRunning();
   }
@@ -186,28 +188,32 @@ export class Evidence {
     if (!isSent) this.#publisher.warnOfUnsent();
   }
 
-  #record(assignment: Assignments, request: Request, options: RunOptions): void {
+  /** Returns the options of an outcome or guardrail. If an ID of its request is invalid, it names no request. */
+  #withValidIds<T extends events.RequestNames>(options: T): T {
+    try {
+      events.requestNames(options);
+      return options;
+    } catch (error) {
+      this.#publisher.skip("odd_value", String(error));
+      return { ...options, traceId: undefined, userRequestId: undefined };
+    }
+  }
+
+  #record(assignment: Assignments, request: Request, ids: RunIds): void {
     if (!request.hasRun) {
       this.#publisher.skip("not_executed", "use evidence.middleware(), run.answered() or run.executed() in the run");
       return;
     }
-    this.#publish<Assignment>(assignment, (known, eventId) => {
+    this.#publish<Assignment>(assignment, (known) => {
       this.#heartbeats.noteExposure(known.flagKey, Date.now());
-      const { traceId } = options;
-      const userRequestId = options.userRequestId || this.#requestId(known, request, eventId, traceId);
+      const { eventId } = ids;
       return [
-        events.exposure(known, { ...request.exposure(), traceId, userRequestId }, { eventId, at: request.beganAt }),
+        events.exposure(known, request.exposure(), { ...ids.end(known), eventId, at: request.beganAt }),
         events.outcome(known, "ai_model_call", request.measure(this.#pricing), {}, `${eventId}.call`),
       ];
     });
     const isUnassigned = !asList(assignment).every(Boolean);
     if (isUnassigned && request.ending === "answered") this.#publish(request, () => this.#dueHeartbeats(request));
-  }
-
-  #requestId({ flagKey, unitId, variation }: Assignment, request: Request, runId: string, traceId?: string): string {
-    if (!traceId) return runId;
-    const trace = JSON.stringify([traceId, flagKey, unitId, variation]);
-    return this.#requestIds.assign(runId, trace, request);
   }
 
   #dueHeartbeats(request: Request): Message[] {

@@ -1,5 +1,8 @@
 /** Gives each run the ID of its request. */
 
+import { randomUUID } from "node:crypto";
+import { type Assignment, type Assignments, asList } from "./assignments.ts";
+import type { RequestNames } from "./events.ts";
 import type { Request } from "./request.ts";
 
 const MAX_BACKOFF_MS = 60_000;
@@ -22,6 +25,62 @@ interface Trace {
   answeredAt: number;
 }
 
+/** The IDs of one run. Feedback may need them before the run ends. */
+export class RunIds {
+  readonly eventId = randomUUID();
+  readonly #traces: RequestIds;
+  readonly #request: Request;
+  readonly #assignments: Assignments;
+  readonly #given: RequestNames;
+  /** By trace and assignment. They differ only if the run is a retry under some of its flags. */
+  readonly #requestIds = new Map<string, string>();
+
+  constructor(
+    traces: RequestIds,
+    request: Request,
+    assignments: Assignments,
+    { traceId, userRequestId }: RequestNames,
+  ) {
+    this.#traces = traces;
+    this.#request = request;
+    this.#assignments = assignments;
+    this.#given = { traceId, userRequestId };
+  }
+
+  /** Returns the assignments with the IDs of their exposures. Nearly always, all have the same IDs. */
+  byRequest(): [Assignments, RequestNames][] {
+    const each = asList(this.#assignments).flatMap((one): [Assignment, RequestNames][] =>
+      one ? [[one, this.#of(one)]] : [],
+    );
+    const first = each[0]?.[1] ?? this.#given;
+    return each.every(([, ids]) => ids.userRequestId === first.userRequestId) ? [[this.#assignments, first]] : each;
+  }
+
+  /** Returns the IDs of the run's events under one flag. The first call decides them. */
+  #of(assignment: Assignment): RequestNames {
+    const { traceId, userRequestId } = this.#given;
+    if (userRequestId || !traceId) return { traceId, userRequestId: userRequestId || this.eventId };
+
+    const key = this.#key(assignment);
+    const requestId = this.#requestIds.get(key) ?? this.#traces.assign(this.eventId, key, this.#request);
+    this.#requestIds.set(key, requestId);
+    return { traceId, userRequestId: requestId };
+  }
+
+  /** Returns the IDs of an exposure of the run, which has just ended. */
+  end(assignment: Assignment): RequestNames {
+    const names = this.#of(assignment);
+    const key = this.#key(assignment);
+    const requestId = this.#requestIds.get(key);
+    if (requestId) this.#traces.noteEnd(requestId, key, this.#request);
+    return names;
+  }
+
+  #key({ flagKey, unitId, variation }: Assignment): string {
+    return [this.#given.traceId, flagKey, unitId, variation].map(String).join("\0");
+  }
+}
+
 /**
  * Names a request after its first run. A run is a request of its own, unless it is a retry: it begins within a minute
  * after a failed run of its trace has ended. Once a trace has had an answer, it may span a conversation, so a later run
@@ -30,8 +89,8 @@ interface Trace {
 export class RequestIds {
   readonly #traces = new Map<string, Trace>();
 
-  /** Returns the request ID of a run that has just ended. `key` stands for its trace and its assignment. */
-  assign(runId: string, key: string, { beganAt, startedAt, endedAt, ending }: Request): string {
+  /** Returns the request ID of a run; call it once per run. `key` stands for its trace and its assignment. */
+  assign(runId: string, key: string, { beganAt, startedAt }: Request): string {
     const trace = this.#use(key);
     const earlier = trace.failures.findLast(
       (failure) => failure.endedAt <= startedAt && beganAt.getTime() <= failure.retryUntil,
@@ -39,10 +98,15 @@ export class RequestIds {
     const requestId = earlier && startedAt < trace.answeredAt ? earlier.requestId : runId;
 
     trace.failures = trace.failures.filter((failure) => failure.requestId !== requestId);
+    return requestId;
+  }
+
+  /** Remembers how a run has just ended. */
+  noteEnd(requestId: string, key: string, { endedAt, ending }: Request): void {
+    const trace = this.#use(key);
     if (ending === "answered") trace.answeredAt = Math.min(trace.answeredAt, endedAt);
     else trace.failures.push({ requestId, endedAt, retryUntil: Date.now() + MAX_BACKOFF_MS });
     if (trace.failures.length > MAX_FAILURES) trace.failures.shift();
-    return requestId;
   }
 
   #use(key: string): Trace {

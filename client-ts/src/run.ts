@@ -1,9 +1,12 @@
 /** The methods with which a service reports on the request that it is answering. No method throws. */
 
 import { ROUTE_FIELDS, type Route } from "./assignments.ts";
+import type { Guardrail, Metrics, OutcomeOptions } from "./events.ts";
+import type { Evidence } from "./evidence.ts";
 import { measure } from "./openai.ts";
 import type { Role, Usage } from "./reply.ts";
 import type { Request } from "./request.ts";
+import type { RunIds } from "./request-ids.ts";
 import { checkOptions } from "./warnings.ts";
 
 const USAGE_FIELDS = [
@@ -19,10 +22,31 @@ const USAGE_FIELDS = [
 export class Run {
   readonly #state: Request;
   readonly #onLateCall: () => void;
+  readonly #evidence: Evidence;
+  readonly #ids: RunIds;
 
-  constructor(request: Request, onLateCall: () => void) {
+  constructor(request: Request, onLateCall: () => void, evidence: Evidence, ids: RunIds) {
     this.#state = request;
     this.#onLateCall = onLateCall;
+    this.#evidence = evidence;
+    this.#ids = ids;
+  }
+
+  /** The ID of the run's request, to pass with later feedback. Without an assignment, only a given ID. */
+  get userRequestId(): string | undefined {
+    return this.#ids.byRequest()[0]?.[1].userRequestId;
+  }
+
+  /** Records an outcome of the run's request, now or later; see `Evidence.outcome`. */
+  outcome(event: string, metrics?: Metrics, options?: OutcomeOptions): void {
+    for (const [unit, ids] of this.#ids.byRequest())
+      this.#evidence.outcome(unit, event, metrics, { ...options, ...ids });
+  }
+
+  /** Records the result of a check of the run's request, now or later; see `Evidence.guardrail`. */
+  guardrail(name: string, value: number | boolean, options: Guardrail): void {
+    for (const [unit, ids] of this.#ids.byRequest())
+      this.#evidence.guardrail(unit, name, value, { ...options, ...ids });
   }
 
   get #request(): Request {

@@ -11,6 +11,7 @@ from evidence_client.bills import Bill
 from evidence_client.events import NOT_USED
 from evidence_client.prices import Prices
 from evidence_client.reading import ReplyReader
+from evidence_client.request_ids import RunIds
 from evidence_client.responses import ModelReply, RequestMemory
 from evidence_client.runners import log_of
 
@@ -27,6 +28,7 @@ class CallState:
     trace_id: str | None
     allows_empty: bool = False
     user_request_id: str | None = None
+    ids: RunIds = field(default_factory=RunIds)
     started: float = field(default_factory=time.perf_counter)
     memory: RequestMemory = field(default_factory=RequestMemory)
     reported: Route | None = None

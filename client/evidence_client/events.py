@@ -84,7 +84,7 @@ def exposure(  # noqa: PLR0913  # the fields of an exposure
 
 
 def request_ids(trace_id: object, user_request_id: object) -> Body:
-    """Return the fields that name the trace and the request of an exposure, unless None. Raises InvalidEvent."""
+    """Return the fields that name the trace and the request of an event, unless None. Raises InvalidEvent."""
     ids = {"traceId": trace_id, "userRequestId": user_request_id}
     return {field: _validate_text(value, field) for field, value in ids.items() if value is not None}
 

@@ -21,7 +21,7 @@ from evidence_client.loops import watch_loops
 from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
 from evidence_client.recent import ExpiringCache
-from evidence_client.request_ids import RequestIds
+from evidence_client.request_ids import RequestIds, assignment_key
 from evidence_client.run import Run
 
 EXPOSURE: Final = "ai_model_route_exposure"
@@ -63,7 +63,7 @@ class Evidence:
         """
         self._publisher = publisher
         self._exposure_event = exposure_event
-        self._recent_exposures: ExpiringCache[bytes, bool] = ExpiringCache(repeat_entries, repeat_s)
+        self._recent_exposures: ExpiringCache[bytes, str] = ExpiringCache(repeat_entries, repeat_s)
         self._request_ids = RequestIds(_MAX_TRACES)
         self._heartbeats = heartbeats.HeartbeatSchedule()
         self._new_id = new_id
@@ -108,11 +108,15 @@ class Evidence:
         at: datetime | None = None,
         event_id: str | None = None,
         version: float | None = None,
+        user_request_id: str | None = None,
+        trace_id: str | None = None,
     ) -> None:
         """Record an outcome. The keys of `metrics` are the field names that the flag file's metrics read.
 
         Call it at any time after the run, in any process that has the assignment. `at` is when it happened; default:
         now. If you pass an `event_id`, an outcome that is recorded twice counts once.
+
+        To name the request that the outcome is about, pass the `user_request_id` of its run, or else its `trace_id`.
 
         To correct an outcome, record all its metrics again, with the same `event_id` and `at`, and a higher `version`.
 
@@ -124,6 +128,7 @@ class Evidence:
             return
         values, problems = events.validate_metrics(metrics)
         values |= events.version_field(version, event_id, at)
+        values = self._feedback_ids(trace_id, user_request_id) | values
         self._publish("outcome", units, lambda unit: events.outcome(unit, event, values), event_id, at)
         for problem in problems:
             self.skip("odd_value", problem)
@@ -140,6 +145,8 @@ class Evidence:
         event: str = GUARDRAIL,
         at: datetime | None = None,
         event_id: str | None = None,
+        user_request_id: str | None = None,
+        trace_id: str | None = None,
     ) -> None:
         """Record the result of a check for something that must not happen; `severity` is info, warning or severe.
 
@@ -149,7 +156,8 @@ class Evidence:
             build = partial(
                 events.guardrail, event=event, name=name, value=value, severity=severity, confirmed=confirmed
             )
-            self._publish("guardrail", units, build, event_id, at)
+            ids = self._feedback_ids(trace_id, user_request_id)
+            self._publish("guardrail", units, lambda unit: build(unit) | ids, event_id, at)
 
     def counts(self) -> Counts:
         """Return how many events were acknowledged, queued, dropped and skipped so far."""
@@ -170,7 +178,7 @@ class Evidence:
 
         The measurements' event ID contains the exposure's ID, because timestamps cannot pair a unit's concurrent calls.
         """
-        event_id = self._new_id()
+        event_id = call.ids.event_id
         exposed = []
         for assignment in assignments:
             try:
@@ -182,11 +190,12 @@ class Evidence:
                     failed=call.failed,
                     cancelled=call.cancelled,
                     trace_id=call.trace_id,
-                    may_repeat=call.is_measured,
+                    may_repeat=call.is_measured or call.ids.is_read,
                     event_id=event_id,
                     settings=call.settings(route),
                     user_request_id=call.user_request_id,
                     hedged=hedged,
+                    request_ids=call.ids.request_ids,
                 )
             except InvalidEvent as error:  # the other flags still get their events
                 self.fail(error)
@@ -218,8 +227,12 @@ class Evidence:
         settings: Mapping[str, str] | None = None,
         user_request_id: str | None = None,
         hedged: bool = False,
+        request_ids: dict[str, str] | None = None,
     ) -> None:
-        """Record the exposure of a run, unless it repeats a recent exposure. Raises InvalidEvent."""
+        """Record the exposure of a run, unless it repeats a recent exposure. Raises InvalidEvent.
+
+        `request_ids` is as in `RunIds`. After a repetition, it has the ID of the exposure that stands for the run.
+        """
         if assignment is None:
             self._skip_unassigned()
             if not (failed or cancelled):
@@ -239,20 +252,31 @@ class Evidence:
         body |= events.request_ids(trace_id, user_request_id)
         is_answered = not (failed or cancelled)
 
-        request_id = user_request_id or event_id
+        request_ids = {} if request_ids is None else request_ids
+        request_id = user_request_id or self._request_id(assignment, event_id, trace_id, began_at, request_ids)
         if trace_id is not None and user_request_id is None:
-            trace = (trace_id, assignment.flag_key, assignment.experiment_key, assignment.unit_id, assignment.variation)
-            request_id = self._request_ids.assign(event_id, trace, began_at, self.now(), is_answered=is_answered)
+            trace = (trace_id, assignment_key(assignment))
+            self._request_ids.note_end(request_id, trace, self.now(), is_answered=is_answered)
         if not hedged:  # hedged calls end in any order, so only their trace shows that they belong together
             body["userRequestId"] = request_id
         message = events.encode("exposure", body, event_id, events.time_of(None, began_at))
 
         # Publish every attempt: if a retry were skipped as a repetition, the request would count as failed.
         may_repeat |= request_id != event_id or (trace_id is not None and not is_answered)
-        if not may_repeat and not self._recent_exposures.put_new(key, True):  # noqa: FBT003  # used as a set
+        if not may_repeat and not self._recent_exposures.put_new(key, request_id):
+            request_ids[assignment_key(assignment)] = self._recent_exposures.get(key) or request_id
             self.skip("repeated", "")
         elif not self._publisher.publish(message):
             self._recent_exposures.forget(key)
+
+    def _request_id(
+        self, assignment: Assignment, run_id: str, trace_id: str | None, began_at: float, known: dict[str, str]
+    ) -> str:
+        """Return the request ID of a run that was given none. The first call decides it, and adds it to `known`."""
+        key = assignment_key(assignment)
+        if key not in known and isinstance(trace_id, str):
+            known.setdefault(key, self._request_ids.assign(run_id, (trace_id, key), began_at))
+        return known.setdefault(key, run_id)
 
     def skip(self, reason: SkipReason, why: str) -> None:
         """Count a call that should not publish an event."""
@@ -271,6 +295,14 @@ class Evidence:
 
     def _skip_unassigned(self) -> None:
         self.skip("no_assignment", "no flag assigned a variation, or its assignment was not kept")
+
+    def _feedback_ids(self, trace_id: str | None, user_request_id: str | None) -> events.Body:
+        """Return the fields by which an outcome or guardrail names its request; none if an ID is invalid."""
+        try:
+            return events.request_ids(trace_id or None, user_request_id or None)
+        except InvalidEvent as problem:
+            self.skip("odd_value", str(problem))
+            return {}
 
     def _known_units(self, assignment: Assignment | AssignmentList | str | None) -> list[Assignment | str]:
         units: list[Assignment | str] = [unit for unit in as_list(assignment) if unit is not None]

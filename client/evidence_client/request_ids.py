@@ -2,13 +2,30 @@
 
 import math
 from collections.abc import Hashable
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from evidence_client.assignments import DAY_S
+from evidence_client.assignments import DAY_S, Assignment
 from evidence_client.recent import ExpiringCache
 
 MAX_BACKOFF_S: Final = 60.0
 _MAX_FAILURES: Final = 100
+
+
+@dataclass
+class RunIds:
+    """The IDs of one `with` block of a run. Feedback may need them before the block ends."""
+
+    event_id: str = ""
+    request_ids: dict[str, str] = field(default_factory=dict)
+    """By `assignment_key`. They differ only if the run is a retry under some of its flags."""
+    is_read: bool = False
+    """Whether the service has read the request ID."""
+
+
+def assignment_key(assignment: Assignment) -> str:
+    """Return what a run and its retry have in common, besides their trace."""
+    return repr((assignment.flag_key, assignment.experiment_key, assignment.unit_id, assignment.variation))
 
 
 class _Failure(NamedTuple):
@@ -40,17 +57,22 @@ class RequestIds:
         """Remember this many traces."""
         self._traces: ExpiringCache[Hashable, _Trace] = ExpiringCache(max_traces, DAY_S)
 
-    def assign(self, run_id: str, trace: Hashable, began_at: float, ended_at: float, *, is_answered: bool) -> str:
-        """Return the request ID of a run that has ended. `trace` stands for its trace and its assignment."""
+    def assign(self, run_id: str, trace: Hashable, began_at: float) -> str:
+        """Return the request ID of a run; call it once per run. `trace` stands for its trace and its assignment."""
         failures, answered_at = self._traces.get(trace) or _Trace()
         earlier = [failure for failure in failures if 0 <= began_at - failure.ended_at <= MAX_BACKOFF_S]
-        is_retry = bool(earlier) and began_at < answered_at
-        request_id = earlier[-1].request_id if is_retry else run_id
+        if not earlier or began_at >= answered_at:
+            return run_id
 
-        failures = tuple(failure for failure in failures if failure.request_id != request_id)
+        retried = earlier[-1]
+        self._traces.put(trace, _Trace(tuple(failure for failure in failures if failure != retried), answered_at))
+        return retried.request_id
+
+    def note_end(self, request_id: str, trace: Hashable, ended_at: float, *, is_answered: bool) -> None:
+        """Remember how a run has ended."""
+        failures, answered_at = self._traces.get(trace) or _Trace()
         if is_answered:
             answered_at = min(answered_at, ended_at)
         else:
             failures = (*failures, _Failure(request_id, ended_at))[-_MAX_FAILURES:]
         self._traces.put(trace, _Trace(failures, answered_at))
-        return request_id

@@ -18,6 +18,7 @@ from evidence_client.events import Metrics
 from evidence_client.guard import never_raises
 from evidence_client.loops import watch_loops
 from evidence_client.reading import ReplyReader
+from evidence_client.request_ids import RunIds
 from evidence_client.streams import observe
 
 if TYPE_CHECKING:
@@ -80,6 +81,21 @@ class Run:
     def promised(self) -> Route:
         """The route that the service should run for this variation; empty without an assignment."""
         return promised_route(self._assignments)
+
+    @property
+    def user_request_id(self) -> str | None:
+        """The ID of the run's request. Pass it to `Evidence.outcome` or `Evidence.guardrail` with later feedback.
+
+        It can be read before, in and after the block. Unless the run was given an ID, it is None for a hedged run, and
+        without an assignment.
+        """
+        try:
+            request_id = next(iter(self._assignments_by_request()))
+        except Exception as error:  # noqa: BLE001 - the request must continue
+            self._on_error(error)
+            return None
+        self._call.ids.is_read = True
+        return request_id
 
     @property
     def _assignments(self) -> AssignmentList:
@@ -163,8 +179,10 @@ class Run:
         event_id: str | None = None,
         version: float | None = None,
     ) -> None:
-        """Record an outcome, now or later; see `Evidence.outcome`."""
-        self._evidence.outcome(self._assignments, event, metrics, at=at, event_id=event_id, version=version)
+        """Record an outcome of the run's request, now or later; see `Evidence.outcome`."""
+        record = partial(self._evidence.outcome, at=at, event_id=event_id, version=version)
+        for request_id, assignments in self._assignments_by_request().items():
+            record(assignments, event, metrics, user_request_id=request_id, trace_id=self._call.trace_id)
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
@@ -178,17 +196,12 @@ class Run:
         at: datetime | None = None,
         event_id: str | None = None,
     ) -> None:
-        """Record the result of a check; see `Evidence.guardrail`."""
-        self._evidence.guardrail(
-            self._assignments,
-            name,
-            value,
-            severity=severity,
-            confirmed=confirmed,
-            event=event,
-            at=at,
-            event_id=event_id,
+        """Record the result of a check of the run's request; see `Evidence.guardrail`."""
+        record = partial(
+            self._evidence.guardrail, severity=severity, confirmed=confirmed, event=event, at=at, event_id=event_id
         )
+        for request_id, assignments in self._assignments_by_request().items():
+            record(assignments, name, value, user_request_id=request_id, trace_id=self._call.trace_id)
 
     def __enter__(self) -> "Run":
         """Start the run."""
@@ -240,8 +253,36 @@ class Run:
             if self._entered > 1:
                 self._overlapping = True
                 return
-            trace_id = self._given_trace or _current_trace()
-            self._call = CallState(self._evidence.now(), trace_id, self._allow_empty, self._user_request_id or None)
+            self._start_call()
+
+    def _start_call(self) -> None:
+        """Create the state of a block. The block keeps the IDs that were needed before it was entered."""
+        ids = self._call.ids
+        if self._call.has_exited or not ids.event_id:
+            ids = RunIds(self._evidence._new_id())  # noqa: SLF001 - internal
+        trace_id = self._given_trace or _current_trace()
+        self._call = CallState(self._evidence.now(), trace_id, self._allow_empty, self._user_request_id or None, ids)
+
+    def _assignments_by_request(self) -> Mapping[str | None, AssignmentList]:
+        """Return the assignments by the request ID of their exposures. Nearly always, all have the same ID."""
+        with self._lock:
+            if not self._call.ids.event_id:
+                self._start_call()
+            call = self._call
+
+        assignments = [assignment for assignment in self._assignments if assignment is not None]
+        if call.user_request_id or self._hedged or not assignments:
+            return {call.user_request_id: self._assignments}
+
+        groups: dict[str | None, list[Assignment]] = {}
+        for assignment in assignments:
+            request_id = None
+            if isinstance(assignment, Assignment):
+                request_id = self._evidence._request_id(  # noqa: SLF001 - internal
+                    assignment, call.ids.event_id, call.trace_id, call.began_at, call.ids.request_ids
+                )
+            groups.setdefault(request_id, []).append(assignment)
+        return groups
 
     def _measure(self, response: Response, cost: SupportsFloat | None, route: Route | None) -> Response:
         """Read a response, stream or coroutine; `route` is None for a helper call."""

@@ -1,0 +1,79 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { type Assignment, Evidence, MemoryPublisher, type Run } from "../src/index.ts";
+
+const assignment = { flagKey: "route", unitId: "u", variation: "candidate", assignmentUnit: "user" };
+const otherFlag = { ...assignment, flagKey: "other" };
+
+function recording() {
+  const published = new MemoryPublisher();
+  const evidence = new Evidence(published);
+  const feedback = () => [...published.outcomes, ...published.guardrails].filter((e) => e.event !== "ai_model_call");
+  const fail = (failing: Assignment) => {
+    const handler = (run: Run) => {
+      run.failed();
+      return run.userRequestId;
+    };
+    return evidence.run(failing, handler, { traceId: "t" });
+  };
+  return { published, evidence, feedback, fail };
+}
+
+function ids(events: Record<string, unknown>[]) {
+  return events.map(({ userRequestId, traceId }) => [userRequestId, traceId]);
+}
+
+for (const options of [{}, { traceId: "t" }, { userRequestId: "r" }]) {
+  for (const isRetry of [false, true]) {
+    test(`feedback in and after a run has the IDs of its exposure: ${JSON.stringify({ ...options, isRetry })}`, () => {
+      const { published, evidence, feedback, fail } = recording();
+      const failed = isRetry ? fail(assignment) : "none";
+      const handler = (run: Run) => {
+        run.guardrail("pii", true, { severity: "warning" });
+        run.executed({ modelRoute: "a" });
+        return run;
+      };
+      const run = evidence.run(assignment, handler, options);
+      run.outcome("thumbs", { down: true });
+
+      const [exposed] = ids(published.exposures.slice(-1));
+      assert.deepEqual(ids(feedback()), [exposed, exposed]);
+      assert.equal(run.userRequestId, exposed?.[0]);
+      assert.equal(run.userRequestId === failed, isRetry && "traceId" in options);
+      assert.deepEqual(evidence.counts().skipped, {});
+    });
+  }
+}
+
+test("each flag's copy has the ID of that flag's exposure", () => {
+  const { published, evidence, feedback, fail } = recording();
+  const failed = fail(otherFlag);
+  const handler = (run: Run) => {
+    run.outcome("thumbs");
+    run.executed({ modelRoute: "a" });
+  };
+  evidence.run([assignment, otherFlag], handler, { traceId: "t" });
+  assert.deepEqual(ids(feedback()), ids(published.exposures.slice(1)));
+  assert.deepEqual(
+    feedback().map((event) => event.userRequestId === failed),
+    [false, true],
+  );
+});
+
+test("a run without an assignment has no request", () => {
+  assert.equal(
+    recording().evidence.run(undefined, (run) => run.userRequestId),
+    undefined,
+  );
+});
+
+test("another process names the request, and a bad ID loses no event", () => {
+  const { evidence, feedback } = recording();
+  for (const userRequestId of ["r1", "", "r".repeat(257)]) {
+    evidence.outcome("u", "thumbs", {}, { userRequestId });
+    evidence.guardrail(assignment, "pii", true, { severity: "warning", userRequestId });
+  }
+  const sent = feedback().map((event) => event.userRequestId);
+  assert.deepEqual(sent, ["r1", undefined, undefined, "r1", undefined, undefined]);
+  assert.deepEqual(evidence.counts().skipped, { odd_value: 2 });
+});

@@ -1,0 +1,119 @@
+"""A run's outcomes and guardrails have the request ID of its exposure, and a service can pass that ID on."""
+
+import json
+from contextlib import suppress
+from dataclasses import replace
+from uuid import UUID
+
+import pytest
+
+from contracts.events import Guardrail, Outcome
+from evidence_client import Evidence, MemoryPublisher, Route
+from tests.support.client.assignments import assigned
+
+ASSIGNMENT = assigned(promised=Route("a", "p1", "r1"))
+OTHER_FLAG = replace(ASSIGNMENT, flag_key="other")
+
+
+@pytest.fixture
+def published():
+    return MemoryPublisher()
+
+
+@pytest.fixture
+def evidence(published):
+    return Evidence(published)
+
+
+def ids(events):
+    return [(event.get("userRequestId"), event.get("traceId")) for event in events]
+
+
+def fail(evidence, assignment=ASSIGNMENT):
+    with suppress(TimeoutError), evidence.run(assignment, trace_id="t") as run:
+        raise TimeoutError
+    return run.user_request_id
+
+
+@pytest.mark.parametrize("moment", ["before", "inside", "after"])
+@pytest.mark.parametrize("is_retry", [False, True])
+@pytest.mark.parametrize(
+    "options", [{}, {"trace_id": "t"}, {"user_request_id": "r"}, {"trace_id": "t", "hedged": True}], ids=str
+)
+def test_feedback_has_the_ids_of_the_exposure(evidence, published, moment, is_retry, options):
+    failed = fail(evidence) if is_retry else "none"
+    run = evidence.run(ASSIGNMENT, **options)
+    read = []
+
+    def give_feedback(now):
+        if now == moment:
+            run.outcome("thumbs", {"down": True})
+            run.guardrail("pii", value=True, severity="warning")
+            read.append(run.user_request_id)
+
+    give_feedback("before")
+    with run:
+        give_feedback("inside")
+        run.executed(model_route="a")
+    give_feedback("after")
+
+    [(request_id, trace_id)] = ids(published.exposures[is_retry:])
+    assert ids(published.outcomes + published.guardrails) == [(request_id, trace_id)] * 2
+    assert read == [request_id] == [run.user_request_id]
+    assert (request_id == failed) == (is_retry and options == {"trace_id": "t"})
+    Outcome.model_validate_json(json.dumps(published.outcomes[0]))
+    Guardrail.model_validate_json(json.dumps(published.guardrails[0]))
+
+
+def test_only_one_of_two_open_runs_retries_a_failure(evidence):
+    failed = fail(evidence)
+    with evidence.run(ASSIGNMENT, trace_id="t") as first, evidence.run(ASSIGNMENT, trace_id="t") as second:
+        assert first.user_request_id == failed != second.user_request_id
+
+
+def test_each_block_of_a_run_is_a_request(evidence, published):
+    run = evidence.run(ASSIGNMENT)
+    for model in "ab":
+        with run:
+            run.executed(model_route=model)
+        run.outcome("thumbs", {})
+    assert ids(published.outcomes) == ids(published.exposures)
+    assert len(set(ids(published.outcomes))) == 2
+
+
+@pytest.mark.parametrize("is_retry_under_one_flag", [False, True])
+def test_each_flag_s_copy_has_the_id_of_that_flag_s_exposure(evidence, published, is_retry_under_one_flag):
+    if is_retry_under_one_flag:
+        fail(evidence, OTHER_FLAG)
+    with evidence.run([None, ASSIGNMENT, OTHER_FLAG], trace_id="t") as run:
+        run.outcome("thumbs", {})
+        run.executed(model_route="a")
+    assert ids(published.outcomes[:2]) == ids(published.exposures[-2:])
+    assert len(set(ids(published.outcomes[:2]))) == 1 + is_retry_under_one_flag
+    assert run.user_request_id == published.outcomes[0]["userRequestId"]
+
+
+@pytest.mark.parametrize(("is_read_inside", "exposures"), [(False, 1), (True, 2)])
+def test_the_id_of_a_repeated_run_has_an_exposure(evidence, published, is_read_inside, exposures):
+    for _ in range(2):
+        with evidence.run(ASSIGNMENT) as run:
+            run.executed(model_route="a")
+            assert not is_read_inside or run.user_request_id
+    assert len(published.exposures) == exposures
+    assert run.user_request_id == published.exposures[-1]["userRequestId"]
+
+
+def test_a_run_without_an_assignment_has_no_request(evidence):
+    with evidence.run(None) as run:
+        assert run.user_request_id is None
+
+
+@pytest.mark.parametrize("unit", [ASSIGNMENT, "ada"], ids=["assignment", "unit"])
+@pytest.mark.parametrize(
+    ("given", "sent"), [("r1", "r1"), ("", None), pytest.param("r" * 257, None, id="long"), (UUID(int=1), None)]
+)
+def test_another_process_names_the_request_and_a_bad_id_loses_no_event(evidence, published, unit, given, sent):
+    evidence.outcome(unit, "thumbs", user_request_id=given)
+    evidence.guardrail(unit, "pii", value=True, severity="warning", user_request_id=given)
+    assert ids(published.outcomes + published.guardrails) == [(sent, None)] * 2
+    assert evidence.counts().skipped.get("odd_value", 0) == (2 if given and not sent else 0)
