@@ -34,6 +34,7 @@ from contracts.wire.forms import (
     OddField,
     OddText,
     as_number,
+    as_text,
     is_number,
     read_extra_field,
     unix_time,
@@ -146,11 +147,9 @@ class BatchDecoder:
             raise MemoryError("more than 2 GiB of values in one call; decode fewer records at a time")  # noqa: TRY004
         checksums = checksums_of(texts)
         plain = self._plain_texts(texts, values, headers)
-        structs, refused, odd = self._read(kind, records, plain, now_us)
+        structs, refused, odd = parsed = self._read(kind, records, plain, now_us)
         if kind != "exposure":
-            for row in self._find_custom_request_ids(structs, odd):
-                structs[row], texts_as_sent = self._read_custom_request_id(kind, records[row], structs[row])
-                odd[row] = (*odd.get(row, ()), *texts_as_sent)
+            self._read_custom_request_ids(kind, records, parsed)
 
         record_times, event_times, is_invalid = self._read_times(records, headers, structs, now_us)
         names = self._names[kind]
@@ -188,21 +187,34 @@ class BatchDecoder:
             if texts := {name: fields[name] for name in names if isinstance(fields.get(name), str) and fields[name]}:
                 event.attributes = {**(event.attributes or {}), **texts}
 
-    def _find_custom_request_ids(self, structs: Sequence[Struct], odd: Mapping[int, Sequence[OddField]]) -> set[int]:
-        """Return the rows whose `REQUEST_ID` may matter as a custom field: it is numeric, odd, or read by `where`."""
-        ids = {row: struct.user_request_id for row, struct in enumerate(structs) if struct.user_request_id is not None}
-        rows = {row for row, sent in ids.items() if self._is_request_id_named or is_number(as_number(sent))}
-        return rows | {row for row, fields in odd.items() for field in fields if field.name == REQUEST_ID}
+    def _read_custom_request_ids(self, kind: Kind, records: Sequence[Record], parsed: _ParsedRows) -> None:
+        """Read `REQUEST_ID` as a custom field too, in the rows where it is numeric, odd, or named by `where`.
 
-    def _read_custom_request_id(self, kind: Kind, record: Record, event: Struct) -> tuple[Struct, list[OddField]]:
-        """Return the event with a numeric `REQUEST_ID` as text and as a value, and the texts that `where` may read."""
-        texts: list[OddField] = []
-        for name, sent in self._parse_again(kind, record).items():
-            if _is_request_id(name) and (number := read_extra_field(kind, name, sent, texts)) is not None:
-                event = self._readers[kind].with_values(event, {name: number})
-                if is_number(event.user_request_id):  # a fast reader has rounded it to a double
-                    event.user_request_id = FIELD_READERS[kind][REQUEST_ID](sent, [])
-        return event, texts if self._is_request_id_named else []
+        A number becomes both the ID and a value. A named text becomes an odd field, which `_keep_texts` then stores.
+        """
+        structs, _, odd = parsed
+        rows = {row for row, fields in odd.items() for field in fields if field.name == REQUEST_ID}
+        ids = [struct.user_request_id for struct in structs]
+        for row, sent in enumerate(ids) if ids.count(None) < len(ids) else ():
+            if sent is not None and (self._is_request_id_named or is_number(as_number(sent))):
+                rows.add(row)
+
+        for row in rows:
+            event = structs[row]
+            fields = {REQUEST_ID: event.user_request_id}
+            if row in odd or not isinstance(as_text(event.user_request_id), str):  # respelt, or a rounded integer
+                fields = {
+                    name: sent for name, sent in self._parse_again(kind, records[row]).items() if _is_request_id(name)
+                }
+
+            texts: list[OddField] = []
+            for name, sent in fields.items():
+                if (number := read_extra_field(kind, name, sent, texts)) is not None:
+                    event = structs[row] = self._readers[kind].with_values(event, {name: number})
+                    if is_number(event.user_request_id):
+                        event.user_request_id = FIELD_READERS[kind][REQUEST_ID](sent, [])
+            if self._is_request_id_named:
+                odd[row] = (*odd.get(row, ()), *texts)
 
     def _parse_again(self, kind: Kind, record: Record) -> dict[str, Json]:
         """Return the fields of a valid event as they were sent."""

@@ -109,7 +109,9 @@ class FastReader:
 
     def with_values(self, event: Struct, values: dict[str, float]) -> Struct:
         """Return a copy of a valid event with further values, which have no struct field."""
-        fields = {field.attribute: getattr(event, field.attribute) for field in self.fields.values()}
+        fields = msgspec.structs.asdict(event)
+        if len(fields) > len(self.fields):  # it has values already, or fields of a producer's spelling
+            fields = {field.attribute: fields[field.attribute] for field in self.fields.values()}
         return self.wide_struct(**fields, others=getattr(event, "others", {}) | values)
 
     def _define_structs(self) -> None:
