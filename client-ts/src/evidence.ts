@@ -191,7 +191,7 @@ export class Evidence {
   /** Returns the options of an outcome or guardrail. If an ID of its request is invalid, it names no request. */
   #withValidIds<T extends events.RequestNames>(options: T): T {
     try {
-      events.requestNames(options);
+      events.requestNames({ ...options });
       return options;
     } catch (error) {
       this.#publisher.skip("odd_value", String(error));
