@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from pydantic_core import from_json
 
 from contracts.durations import Instant
-from contracts.events import MODELS, Event
+from contracts.events import MODELS, Event, Outcome
 from contracts.times import UNSET_TIMES, epoch_time, format_time
 from contracts.wire.columns import Kind
 from contracts.wire.limits import MAX_NAME_LENGTH
@@ -83,7 +83,17 @@ def read_event(kind: Kind, text: bytes) -> tuple[Event, tuple[OddField, ...]]:
     if not isinstance(raw, dict):
         return MODELS[kind].model_validate_json(text), ()  # which raises the error that says why
     fields, odd = standardize(kind, raw)
-    return MODELS[kind].model_validate(fields), odd
+    event = MODELS[kind].model_validate(fields)
+    if isinstance(event, Outcome):
+        for name in filter(is_request_id, raw):
+            if (number := read_extra_field(kind, name, raw[name], [])) is not None:
+                event.metrics[name] = number
+    return event, odd
+
+
+def is_request_id(name: str) -> bool:
+    """Return whether a name is any spelling of `REQUEST_ID`."""
+    return canonical_field("outcome", name) == REQUEST_ID
 
 
 def standardize(kind: Kind, raw: Mapping[str, Json]) -> tuple[dict[str, Json], tuple[OddField, ...]]:

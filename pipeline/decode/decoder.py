@@ -36,11 +36,11 @@ from contracts.wire.forms import (
     as_number,
     as_text,
     is_number,
+    is_request_id,
     read_extra_field,
     unix_time,
 )
 from contracts.wire.numeric_ids import is_guessed_id
-from contracts.wire.spellings import canonical_field
 from pipeline.decode.envelopes import SPEC_VERSION, EnvelopeContent, has_cloudevent_headers, open_envelope, repair_text
 from pipeline.decode.event_batch import NameCombinations, ValidRecords, build_event_batch, checksums_of
 from pipeline.decode.fast_reader import FastReader, Struct
@@ -116,7 +116,7 @@ class BatchDecoder:
         self._spellings = {kind: SpellingReader(kind, reader) for kind, reader in self._readers.items()}
         self._insights = {kind: InsightReader(reader) for kind, reader in self._readers.items()}
         self._names: Mapping[Kind, NameCombinations] = {kind: NameCombinations(kind, book) for kind in MODELS}
-        self._is_request_id_named = any(_is_request_id(name) for contract in book for name in contract.named_fields)
+        self._is_request_id_named = any(is_request_id(name) for contract in book for name in contract.named_fields)
 
     def decode(self, kind: Kind, topic: str, records: Sequence[Record], now_us: Instant) -> DecodedBatch:
         """Decode records of one partition of one topic, given in offset order.
@@ -204,7 +204,7 @@ class BatchDecoder:
             fields = {REQUEST_ID: event.user_request_id}
             if row in odd or not isinstance(as_text(event.user_request_id), str):  # respelt, or a rounded integer
                 fields = {
-                    name: sent for name, sent in self._parse_again(kind, records[row]).items() if _is_request_id(name)
+                    name: sent for name, sent in self._parse_again(kind, records[row]).items() if is_request_id(name)
                 }
 
             texts: list[OddField] = []
@@ -383,10 +383,6 @@ def _stated_times(timestamps: Sequence[str | int | None]) -> npt.NDArray[np.int6
         text = cast("str", timestamps[row])
         times[row] = _NO_TIME if text in UNSET_TIMES else unix_time(text) or 0
     return times
-
-
-def _is_request_id(name: str) -> bool:
-    return canonical_field("outcome", name) == REQUEST_ID
 
 
 def _keep_texts(event: Struct, odd: Sequence[OddField], named: frozenset[str]) -> tuple[OddField, ...]:

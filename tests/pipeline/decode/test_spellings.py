@@ -197,7 +197,7 @@ def assert_agreement(kind, records) -> None:
 
 def assert_same(row, verdict) -> None:
     event = verdict.event
-    unchecked = {"value", "attributes", "segments", "event_id", *["trace_id"] * (row["kind"] != "exposure")}
+    unchecked = {"value", "attributes", "segments", "event_id"}
     for name in type(event).model_fields.keys() & row.keys() - unchecked:
         if name != "flag_key" or event.experiment_key is None:
             assert (row[name] or None) == (getattr(event, name) or None), name
