@@ -153,6 +153,7 @@ def test_a_score_links_to_the_trace_of_the_scored_call(tmp_path):
     for number, (day, unit, variation) in enumerate(play.units(0, 2, 600)):
         for call in range(3):
             play.expose(day + call * MINUTE, unit, variation, traceId=f"{number:030}{call:02}")
+        play.send("outcomes", day + 2 * MINUTE, unit, variation, event="rated", traceId="0")  # is not linked
         lines.append(f"{number:030}02,{(0.9 if variation == 'control' else 0.4) + number / 10_000}")
     (tmp_path / "scores.csv").write_text("\n".join(lines))
 

@@ -87,7 +87,8 @@ def test_a_signal_is_explained_with_all_its_incidents_and_their_traces(tmp_path:
     units = [f"u{number:02}" for number in range(17)]
     lab.publish("exposures", *(exposure(unit, 12, traceId=f"{unit[1:]:a>32}") for unit in units[1:]))
     later = report("u01", timestamp="2026-06-07T12:20:00Z")
-    lab.publish("guardrails", *map(report, units), later, later, report("other", "candidate"))
+    reports = [report(unit, traceId="of the check") for unit in units]  # only exposures are linked
+    lab.publish("guardrails", *reports, later, later, report("other", "candidate"))
     writer = lab.writer(storage)
     lab.read_all(writer)
     unsaved = lab.checkpoint(writer, close=False)
