@@ -373,6 +373,19 @@ class ObservedSignal:
 
 
 @dataclass(frozen=True, slots=True)
+class StrayRecords:
+    """Rejected records that are unreadable or name no known flag, but have a unit of control or of one candidate."""
+
+    records: ControlAndCandidate[int]
+    expected: ControlAndCandidate[float]
+    """How they would divide by chance, given the split of the periods in which their units entered."""
+    squares: int
+    """The sum of the squares of the units' numbers of records."""
+    example: str | None
+    """The position of one of them."""
+
+
+@dataclass(frozen=True, slots=True)
 class RecordLosses:
     """The records of the compared phase that are missing."""
 
@@ -394,6 +407,12 @@ class RecordLosses:
     """For each metric: how many of the `unrelayed` records may be its readings."""
     is_lake_late: bool = False
     """Whether the lake began after the phase, when Kafka had deleted older records."""
+    strays: Mapping[str, StrayRecords] = field(default_factory=dict)
+    """By candidate. They are not among the `refused`, since they may be another team's."""
+    waived: int = 0
+    """Rejected records that would be missing, if a person had not waived them."""
+    example_without_flag: str | None = None
+    """The position of one of the `refused` that does not name the flag."""
 
 
 @dataclass(frozen=True, slots=True)

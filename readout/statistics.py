@@ -224,7 +224,7 @@ def effect_of(control: ErrorBounds, candidate: ErrorBounds) -> CandidateEffect:
     return CandidateEffect(absolute, ConfidenceInterval(difference / abs(control.value), relative_low, relative_high))
 
 
-def split_p_value(counts: Sequence[int], shares: Sequence[float], concentration: float = 1_000) -> float:
+def split_p_value(counts: Sequence[float], shares: Sequence[float], concentration: float = 1_000) -> float:
     """Test for a sample ratio mismatch: return the sequential p-value of the counts under these shares.
 
     The inverse of a Bayes factor against a Dirichlet prior around the shares, which is valid for any number of looks:
@@ -251,7 +251,7 @@ def proportions_differ(marked: Sequence[int], units: Sequence[int], level: float
     return rates_differ(marked, units, level)
 
 
-def rates_differ(counts: Sequence[int], units: Sequence[int], level: float = SPLIT_LEVEL) -> bool:
+def rates_differ(counts: Sequence[float], units: Sequence[float], level: float = SPLIT_LEVEL) -> bool:
     """Return whether the counts are significantly out of proportion to the variations' units."""
     total = sum(units)
     if not total:

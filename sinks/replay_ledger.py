@@ -5,8 +5,10 @@ Each batch is recorded before it is sent (`replays/<n>.begun.json`) and once the
 starting at the end offsets that the batch recorded. Each replayed record names its dead letter in a header.
 """
 
+import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
@@ -17,7 +19,7 @@ from contracts.wire.positions import PositionBlock, PositionSet, parse_position
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
 from sinks.storage import Storage
-from sinks.waivers import waivers_in_force
+from sinks.waivers import read_waivers, waived_positions
 
 EndOffsets = Mapping[str, Mapping[int, int]]
 """The next offset of each partition, by topic."""
@@ -53,12 +55,13 @@ class _LedgerFile(msgspec.Struct, omit_defaults=True):
 
 
 class LedgerEntry(NamedTuple):
-    """The summary of one command that has replayed, dismissed or restored dead letters."""
+    """The summary of one command that has replayed, dismissed or waived dead letters, or has undone that."""
 
     at: Instant
-    action: LedgerAction
+    action: LedgerAction | Literal["waive", "unwaive"]
     letters: int
     changed: Mapping[str, Any]
+    why: str | None = None
 
 
 class SentBatch(NamedTuple):
@@ -172,6 +175,17 @@ class ReplayLedger:
             ) from None
 
 
+def read_history(storage: Storage) -> list[LedgerEntry]:
+    """Return the commands of the ledger and the waivers, oldest first. Raises DamagedFile."""
+    ledger = ReplayLedger(storage)
+    ledger.read_sent()
+    waivers = [
+        LedgerEntry(waiver.at, "unwaive" if waiver.is_undo else "waive", len(waiver.letters), {}, waiver.why or None)
+        for waiver in read_waivers(storage)
+    ]
+    return [*heapq.merge(ledger.entries, waivers, key=attrgetter("at"))]
+
+
 def read_letter_statuses(storage: Storage) -> dict[LetterStatus, PositionSet]:
     """Return the positions of the replayed, the waived and the dismissed dead letters. All others are open.
 
@@ -181,9 +195,7 @@ def read_letter_statuses(storage: Storage) -> dict[LetterStatus, PositionSet]:
     ledger = ReplayLedger(storage)
     replayed = ledger.read_sent()
 
-    waived = PositionSet()
-    for waiver in waivers_in_force(storage):
-        waived.add_blocks(waiver.letters.blocks())
+    waived = waived_positions(storage)
     waived.remove_blocks(replayed.blocks())
 
     dismissed = ledger.dismissed

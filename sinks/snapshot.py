@@ -151,7 +151,8 @@ def list_snapshot(storage: Storage, flag: str | None, longest_window: Duration =
     elif contracts:
         segments = [(manifest, segment) for manifest, segment in segments if flag in segment.flags]
         window = max(longest_window, *map(longest_window_of, contracts))
-        files = _select_files(listed.filter(_is_since(since)), flag, [segment for _, segment in segments], window)
+        recent = listed.filter(_is_since(since))
+        files = _select_files(recent, flag, known_flag_keys(manifests), [segment for _, segment in segments], window)
     else:
         known = sorted({contract.flag_key for contract in stored_contracts(storage, manifests)})
         raise UnknownFlag(f"the lake has no flag {flag}; it has: {', '.join(known) or 'none'}")
@@ -267,6 +268,11 @@ def count_recent_rows(
     return {flag: rows[flag_tag(flag)] + rows[ANY_FLAG] for flag in flags}
 
 
+def known_flag_keys(manifests: Iterable[Manifest]) -> set[str]:
+    """Return the flags that have had a valid event."""
+    return {use.flag_key for manifest in manifests for use in manifest.contracts.values()}
+
+
 def longest_window_of(contract: Contract) -> Duration:
     """Return the longest metric window of a flag file, including metrics that facts do not carry."""
     windows = [metric.window_us for metric in contract.plain_metrics]
@@ -353,8 +359,10 @@ def _as_files(listed: pa.Table) -> list[FileRef]:
     return [FileRef(**row) for row in listed.drop_columns("columns").to_pylist()]
 
 
-def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], window: Duration) -> list[FileRef]:
-    """Return the files with rows of a flag, and the files with flagless records from the time that the flag ran."""
+def _select_files(
+    listed: pa.Table, flag: str, known_flags: Iterable[str], segments: Iterable[SegmentRef], window: Duration
+) -> list[FileRef]:
+    """Return the files with rows of a flag, and those with records of no known flag from the time that the flag ran."""
     has_flag = _may_have(flag) & (pc.field("table") != "unit_events")
     flag_files = _as_files(listed.filter(has_flag))
 
@@ -366,16 +374,21 @@ def _select_files(listed: pa.Table, flag: str, segments: Iterable[SegmentRef], w
     since = min(times) - _MARGIN
     until = max(times) + window + _MARGIN
 
-    without_flag = _as_files(listed.filter(~has_flag & _may_have(None)))
+    known_tags = {*map(flag_tag, known_flags)}
+    refused_tags = listed.filter(pc.field("table") == "refused")["flag_tags"].drop_null().unique().to_pylist()
+    with_unknown_flag = [tags for tags in refused_tags if not known_tags.issuperset(split_tags(tags))]
+    has_unknown_flag = (pc.field("table") == "refused") & pc.field("flag_tags").isin(
+        pa.array(with_unknown_flag, pa.string())
+    )
+
+    without_flag = _as_files(listed.filter(~has_flag & (_may_have(None) | has_unknown_flag)))
     return flag_files + [file for file in without_flag if _may_overlap(file, since, until)]
 
 
 def _may_overlap(file: FileRef, since: Instant, until: Instant) -> bool:
     if file.min_event_time is not None and file.max_event_time is not None:
         return file.max_event_time >= since and file.min_event_time <= until
-    arrived = day_of(file)
-    may_be_backfill = file.table == "unit_events"
-    return arrived + DAY >= since and (may_be_backfill or arrived <= until)
+    return day_of(file) + DAY >= since  # it is stored by arrival, and a backfill arrives long after its events
 
 
 def _list_existing(storage: Storage, files: Iterable[FileRef]) -> frozenset[str]:

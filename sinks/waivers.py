@@ -59,6 +59,14 @@ def waivers_in_force(storage: Storage) -> list[Waiver]:
     return [waiver for waiver in waivers if waiver.letters]
 
 
+def waived_positions(storage: Storage) -> PositionSet:
+    """Return the letters of all waivers in force."""
+    waived = PositionSet()
+    for waiver in waivers_in_force(storage):
+        waived.add_blocks(waiver.letters.blocks())
+    return waived
+
+
 def count_waivers(storage: Storage) -> int:
     """Return a number that grows with each waiver and each undo. It takes one listing."""
     return len(storage.list(_DIRECTORY))

@@ -1,4 +1,4 @@
-"""The commands of `evidence dlq`, which count, show, replay and dismiss dead letters."""
+"""The commands of `evidence dlq`, which count, show, replay, dismiss and waive dead letters."""
 
 # ruff: noqa: PLC0415 - `ls` starts sooner without the decoder, and `history` without DuckDB
 
@@ -14,7 +14,7 @@ from uuid import uuid4
 import typer
 from rich.table import Table
 
-from cli.console import ExitCode, JsonOption, confirm, print_result, print_table, progress_bar
+from cli.console import ExitCode, JsonOption, confirm, decode_argument, print_result, print_table, progress_bar
 from cli.dlq import output
 from contracts.dead_letters import DLQ_SUFFIX, DeadLetter
 from contracts.errors import EvidenceError, SettingsError
@@ -35,8 +35,9 @@ from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicReader
 from pipeline.runtime.kafka.topics import offsets_since
 from pipeline.runtime.settings import Settings, load
-from sinks.replay_ledger import ReplayLedger
+from sinks.replay_ledger import ReplayLedger, read_history
 from sinks.storage import open_storage
+from sinks.waivers import Waiver, write_waiver
 
 if TYPE_CHECKING:
     from operations.dead_letters.advice import DeadLetterAdviser
@@ -236,13 +237,50 @@ def dismiss(  # noqa: PLR0913, PLR0917
     print_result(f"{count_of(len(letters), 'dead letter')} {result}")
 
 
+@dlq_app.command("waive")
+def waive(  # noqa: PLR0913, PLR0917
+    why: Annotated[str, typer.Option(metavar="TEXT", help="Why the records are not missing. Readouts show it.")] = "",
+    reason: Reasons = None,
+    flag: Flags = None,
+    at: At = None,
+    since: Since = None,
+    until: Until = None,
+    field: Fields = None,
+    like: Like = None,
+    undo: Annotated[bool, typer.Option("--undo", help="Count waived records as missing again.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the matching dead letters.")] = False,
+) -> None:
+    """State that rejected records were published again, or do not matter. Readouts stop counting them as missing.
+
+    Covers the records that the lake has now, of all flags unless you choose some. Needs no Kafka.
+    """
+    from operations.dead_letters.selection import select_for_waiver
+
+    why = safe_text(decode_argument(why).strip())
+    if not (why or undo or dry_run):
+        raise SettingsError('a waiver needs a reason; add one, such as --why "published again"')
+    lake = load().lake
+    letter_filter = replace(_build_filter(reason, flag, at, since, until, field, like, in_lake=True), is_undo=undo)
+    positions = PositionSet()
+    now = Clock().now()
+    with rare_gc():
+        letters = (letter for letter in select_for_waiver(lake, letter_filter) if positions.add(letter.position))
+        groups = output.count_letters(letters, now)
+
+    if positions and dry_run:
+        print_table(output.groups_table(groups, now))
+    elif positions:
+        write_waiver(open_storage(lake), Waiver(now, why, positions, is_undo=undo))
+    result = f"{'would be ' if dry_run else ''}{'counted as missing again' if undo else 'waived'}"
+    print_result(f"{count_of(len(positions), 'dead letter')} {result}")
+
+
 @dlq_app.command("history")
 def history(as_json: JsonOption = False) -> None:
-    """List what was replayed and dismissed, and which fields were corrected."""
-    ledger = ReplayLedger(open_storage(load().lake))
-    ledger.read_sent()
-    table = output.history_table(ledger.entries) if ledger.entries else None
-    _show(as_json, output.history_json(ledger.entries), table, "nothing was replayed or dismissed")
+    """List what was replayed, dismissed and waived, and which fields were corrected."""
+    entries = read_history(open_storage(load().lake))
+    table = output.history_table(entries) if entries else None
+    _show(as_json, output.history_json(entries), table, "nothing was replayed or dismissed")
 
 
 def _show(as_json: bool, data: object, table: Table | None, empty_message: str = "") -> None:  # noqa: FBT001 - the option
@@ -274,11 +312,14 @@ def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead lett
     until: str | None,
     fields: list[str] | None,
     like: str | None = None,
+    *,
+    in_lake: bool = False,
 ) -> DeadLetterFilter:
+    """Return the filter of the options. With `in_lake`, the example of `--like` is not read from Kafka."""
     is_like_example = None
     if like is not None:
         settings = load()
-        example = _read_letter(settings, like)
+        example = _read_letter(settings, like, in_lake=in_lake)
         is_like_example = _load_adviser(settings).like(example)
         reasons = reasons or [example.reason]
 
@@ -294,11 +335,15 @@ def _build_filter(  # noqa: PLR0913, PLR0917 - the options that select dead lett
     )
 
 
-def _read_letter(settings: Settings, position: str) -> DeadLetter:
-    letter_filter = DeadLetterFilter(origins=(position,))
-    letter = next(_read_matching(settings, KafkaReader(settings), letter_filter), None)
+def _read_letter(settings: Settings, position: str, *, in_lake: bool = False) -> DeadLetter:
+    from operations.dead_letters.lake_letters import LakeLetters
+
+    chosen = DeadLetterFilter(origins=(position,))
+    letters = LakeLetters(settings.lake, chosen) if in_lake else _read_matching(settings, KafkaReader(settings), chosen)
+    letter = next(iter(letters), None)
     if letter is None:
-        raise EvidenceError(f"there is no dead letter of {position}; list them with: evidence dlq ls")
+        listing = "waive --dry-run" if in_lake else "ls"
+        raise EvidenceError(f"there is no dead letter of {position}; list them with: evidence dlq {listing}")
     return letter
 
 

@@ -16,7 +16,7 @@ from contracts.text.one_line import safe_bytes, safe_text, shorten
 from contracts.times import format_time
 from contracts.wire.positions import Position, format_position
 from operations.dead_letters.corrections import OldValues
-from sinks.replay_ledger import LedgerAction, LedgerEntry
+from sinks.replay_ledger import LedgerEntry
 
 SHOWN_CHARACTERS: Final = 4_000
 """The limit for showing a value, key or header. `--json` prints them in full."""
@@ -28,10 +28,12 @@ _UNKNOWN: Final = "unknown"
 _OTHERS: Final = "(others)"
 _IDS: Final = {"unitId": "unit ID", "eventId": "event ID"}
 _NO_ID: Final = frozenset({"null", '""'})  # as JSON
-_ACTION_LABELS: Final[Mapping[LedgerAction, str]] = {
+_ACTION_LABELS: Final[Mapping[str, str]] = {
     "replay": "replayed",
     "dismiss": "dismissed",
     "restore": "listed again",
+    "waive": "waived",
+    "unwaive": "no longer waived",
 }
 _LISTED_LAST: Final = {"no_exposure": 1, "late": 2}  # the exposure may still arrive, and readouts count late records
 _REASON_WIDTH: Final = max(map(len, REASONS))  # characters
@@ -225,7 +227,7 @@ def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str
 
 
 def history_table(entries: Iterable[LedgerEntry]) -> Table:
-    """Return a row for each command, with its time, action, number of dead letters and corrections."""
+    """Return a row for each command, with its time, action, number of dead letters, and corrections or reason."""
     table = Table.grid(padding=(0, 2, 0, 0))
     for entry in entries:
         time = format_time(entry.at)[:19].replace("T", " ") if entry.at else "-"
@@ -233,6 +235,7 @@ def history_table(entries: Iterable[LedgerEntry]) -> Table:
         changes += [f"{name}={value}" for name, value in entry.changed.get("set", {}).items()]
         changes += [f"zone {entry.changed['zone']}"] if "zone" in entry.changed else []
         changes += [f"time {entry.changed['shift']}"] if "shift" in entry.changed else []
+        changes += [entry.why] if entry.why else []
         table.add_row(time, _ACTION_LABELS[entry.action], f"{entry.letters:,}", Text(safe_text(", ".join(changes))))
     return table
 

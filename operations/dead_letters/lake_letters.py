@@ -2,7 +2,7 @@
 
 The topics' letters expire, and an orphan that a long metric may count never gets a letter. The table `unjoined` has the
 values of its records, so they can still be replayed. The table `refused` has no values, so its letters can only be
-shown and dismissed.
+shown, dismissed and waived.
 
 The lake does not know when a record was rejected. These letters have the time that the pages show: the Kafka timestamp
 of a refused record, and the event time of an unjoined record.
@@ -22,7 +22,7 @@ from contracts.wire.positions import PositionSet, parse_position
 from operations.dead_letters.reading import DeadLetterFilter
 from readout.observe.data_quality.dead_letters import LETTER_TABLES, create_letter_view
 from readout.observe.data_quality.orphans import POSITION_BLOCKS, letters_with_exposure
-from sinks.replay_ledger import ReplayLedger
+from sinks.replay_ledger import read_letter_statuses
 from sinks.snapshot import TableSelection
 from sinks.storage import open_storage
 from unit_metrics.views import query_tables
@@ -74,9 +74,14 @@ class LakeLetters:
         An unjoined record that was replayed stays. Its replay was interrupted, and has yet to delete its row.
         """
         if self:
-            ledger = ReplayLedger(open_storage(self._lake))
-            self._refused.remove_blocks(ledger.read_sent().blocks())
-            self.discard(ledger.dismissed)
+            statuses = read_letter_statuses(open_storage(self._lake))
+            self._refused.remove_blocks(statuses["replayed"].blocks())
+            self.discard(statuses["waived"])
+            self.discard(statuses["dismissed"])
+        self.discard_with_exposure()
+
+    def discard_with_exposure(self) -> None:
+        """Discard the records whose missing exposure has arrived."""
         if self._unjoined:
             self.discard(letters_with_exposure(self._lake, with_orphans=self._chosen.selects_orphans))
 

@@ -34,7 +34,7 @@ class DeadLetterFilter:
     is_like_example: Callable[[DeadLetter], bool] | None = None
     """The test of `--like`."""
     is_undo: bool = False
-    """Whether the command looks for dismissed letters."""
+    """Whether the command looks for dismissed or waived letters."""
 
     def __post_init__(self) -> None:
         """Raise SettingsError for an unknown reason or a malformed position."""

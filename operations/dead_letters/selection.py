@@ -10,7 +10,9 @@ from operations.dead_letters.reading import DeadLetterFilter, former_topics, rea
 from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
+from sinks.replay_ledger import replayed_into
 from sinks.storage import open_storage
+from sinks.waivers import waived_positions
 
 
 def select_letters(
@@ -43,3 +45,21 @@ def select_letters(
         in_lake.discard(seen)
 
     yield from (letter for letter in in_lake if letter.topic in (*settings.topics, *former))
+
+
+def select_for_waiver(lake: str, chosen: DeadLetterFilter) -> Iterator[DeadLetter]:
+    """Yield the chosen letters that readouts may count as missing, or for an undo those that are waived.
+
+    It reads only the lake, as readouts do. Raises the errors of `query_tables`.
+    """
+    in_lake = LakeLetters(lake, chosen)
+    storage = open_storage(lake)
+    waived = waived_positions(storage)
+    if chosen.is_undo:
+        yield from (letter for letter in in_lake if letter.position in waived)
+        return
+
+    in_lake.discard(waived)
+    in_lake.discard(replayed_into(storage, newest_manifests(storage)))
+    in_lake.discard_with_exposure()
+    yield from in_lake

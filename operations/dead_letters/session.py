@@ -29,6 +29,7 @@ from sinks.committing.manifest import PartitionLog
 from sinks.maintenance.forgetting import UnitRemover
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage import open_storage
+from sinks.waivers import waived_positions
 
 _MAX_OLD_VALUES: Final = 10_000  # per field; each record may have its own timestamp
 _OTHER_VALUES: Final = '"(others)"'
@@ -86,6 +87,7 @@ class ReplaySession:
         """Correct, judge and send the letters, and fill `old_values`. Without an `outbox`, this is a dry run."""
         ledger = ReplayLedger(self._storage, uuid4().hex)
         sent = ledger.read_sent(partial(find_replayed, self._reader), settle=outbox is not None)
+        waived = waived_positions(self._storage)  # their service may have published them again
         self.old_values = defaultdict(Counter)
         originals: list[DeadLetter] = []  # of the current batch
 
@@ -93,7 +95,7 @@ class ReplaySession:
             for letter in self._letters():
                 corrected = self._correction.apply(letter, self._kinds[letter.topic])
                 lacks_old_field = self._correction.renames and corrected is letter
-                if not lacks_old_field and letter.position not in ledger.dismissed:
+                if not lacks_old_field and letter.position not in ledger.dismissed and letter.position not in waived:
                     originals.append(letter)
                     yield corrected
 

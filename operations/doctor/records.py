@@ -175,7 +175,7 @@ def check_keys(sample: TopicsSample) -> Iterator[CheckResult]:
 
 
 def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
-    """Check which records workers refuse, and why. Replayed and dismissed records only get a note."""
+    """Check which records workers refuse, and why. Replayed, dismissed and waived records only get a note."""
     model_routes = {route.model_route for contract in sample.book for route in contract.variations.values()}
     model_routes |= {refused.route for refused in sample.exposures.refused}
     causes = [cause for topic in sample.topics for cause in _refusal_causes(topic, sample, model_routes)]
@@ -192,7 +192,9 @@ def check_refusals(sample: TopicsSample) -> Iterator[CheckResult]:
         yield DoctorFinding(finding_id, template.format(share.of("record")), details)
     if sample.resolved:
         resolved = SampleShare(len(sample.resolved), total).of("record", "were")
-        yield DoctorNote(f"{resolved} rejected, and already replayed or dismissed; make sure that the cause is fixed")
+        yield DoctorNote(
+            f"{resolved} rejected, and already replayed, dismissed or waived; make sure that the cause is fixed"
+        )
     elif total and not causes:
         accepted = SampleShare(sum(len(topic.accepted) for topic in sample.topics), total)
         yield PassedCheck(f"{accepted.of('record', 'are')} accepted by workers")

@@ -185,7 +185,7 @@ class TopicsSample:
     short_retention: Sequence[RetentionShortfall] | None = ()
     """The retention periods that are too short for a test; None if the lake cannot be read."""
     resolved: frozenset[str] = frozenset()
-    """The positions of the rejected records that were replayed or dismissed."""
+    """The positions of the rejected records that were replayed, dismissed or waived."""
 
     @property
     def topics(self) -> tuple[SampledTopic, SampledTopic, SampledTopic]:
@@ -364,7 +364,7 @@ def take_sample(
 
 
 def resolved_refusals(sample: TopicsSample, storage: Storage) -> frozenset[str]:
-    """Return the positions of the sample's rejected records that were replayed or dismissed."""
+    """Return the positions of the sample's rejected records that were replayed, dismissed or waived."""
     in_ledger = settled_positions(storage)
     generation = max((manifest.generation for manifest in newest_manifests(storage)), default=1)
     rejected = (refusal.position for topic in sample.topics for refusal in topic.refused)

@@ -18,8 +18,9 @@ _IMPORT_DIRECTORIES: Final = (
     *(Folder.MANIFESTS, Folder.SEGMENTS, Folder.STAGING, Folder.ARCHIVES),
     *(Folder.CONTRACTS, Folder.RELEASES, Folder.RELEASE_INDEX, Folder.IMPORTS),
     *(f"{Folder.TABLES}/{name}" for name in TABLES),
+    Folder.REPLAYS,  # waivers name positions, which other rows have in the new lake
 )
-"""The directories that imports write. Everything else, such as the tables of metrics, belongs to the user."""
+"""The directories that a rebuild replaces. Everything else, such as the tables of metrics, belongs to the user."""
 
 
 @contextmanager

@@ -1,6 +1,7 @@
 """Tells whether a readout would come out the same, from manifests and listings, without reading any event."""
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from contracts.durations import DAY, Instant
 from contracts.errors import LakeError, UnreadableTable
@@ -9,6 +10,7 @@ from contracts.times import to_datetime
 from operations.readouts.freshness import ReadoutInputs
 from operations.readouts.inputs import ReadoutInputsReader
 from readout.observe.metadata import FlagMetadata
+from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
 from sinks.formats.tables import day_of
 from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import LakeSnapshot, list_snapshot, longest_window_of
@@ -41,14 +43,20 @@ def fingerprint_of(lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs) -> 
 
 
 def records_fingerprint(lake: str, snapshot: LakeSnapshot) -> dict[str, object]:
-    """Return the flag files, records and waivers of a flag's snapshot, which may have only some days."""
+    """Return the flag files, records and waivers of a flag's snapshot, which may have only some days.
+
+    It leaves out rejected records that do not name the flag, or other teams' junk would keep each finished test due.
+    """
+    flag_key = snapshot.contracts[-1].flag_key
+    own_tags = {flag_tag(flag_key), ANY_FLAG}
+    files = [file for file in snapshot.files if file.table != "refused" or own_tags & {*split_tags(file.flag_tags)}]
     return {
         "versions": [version.version for version in snapshot.contracts],
-        "files": {file.name for file in snapshot.files},
+        "files": {file.name for file in files},
         "segments": {segment.name for _, segment in snapshot.segments},
         "unaccounted": snapshot.unaccounted,
         "waivers": count_waivers(open_storage(lake)),
-        "watermarks": _relevant_watermarks(snapshot, snapshot.contracts[-1].flag_key),
+        "watermarks": _relevant_watermarks(replace(snapshot, files=files), flag_key),
         "tables": [*_table_versions(lake, snapshot.contracts)],
     }
 

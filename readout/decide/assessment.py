@@ -11,7 +11,7 @@ from contracts.flag_files.fields import State
 from contracts.flags import Contract, Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate, tuned_to
 from contracts.times import to_microseconds
-from readout.decide.checks import exposed_unequally, refused_unequally
+from readout.decide.checks import exposed_unequally, refused_unequally, strays_differ
 from readout.decide.comparison import ComparisonCriteria, compare, has_enough_values
 from readout.decide.forecast import SampleSizeForecast
 from readout.decide.objections import Cause, ReleaseObjection
@@ -84,14 +84,30 @@ class CandidateAssessment:
         return self.is_concurrent and self.observed.phase != "internal"
 
     @property
+    def strays(self) -> ControlAndCandidate[int]:
+        """How many `StrayRecords` each variation has."""
+        strays = self.observed.losses.strays.get(self.names.candidate)
+        return strays.records if strays else ControlAndCandidate(0, 0)
+
+    @cached_property
+    def has_unequal_strays(self) -> bool:
+        """Whether stray records depend on the variation, which another team's records do not."""
+        strays = self.observed.losses.strays.get(self.names.candidate)
+        return strays is not None and strays_differ(strays, sum(self.observed.units[name] for name in self.names))
+
+    @property
     def refused(self) -> ControlAndCandidate[int]:
-        """How many records of each variation were refused, and have not been replayed or replaced."""
-        return ControlAndCandidate(*(self.observed.losses.refused.get(name, 0) for name in self.names))
+        """How many rejected records of each variation are missing. Stray records count only if they are unequal."""
+        control, candidate = (self.observed.losses.refused.get(name, 0) for name in self.names)
+        if self.has_unequal_strays:
+            return ControlAndCandidate(control + self.strays.control, candidate + self.strays.candidate)
+        return ControlAndCandidate(control, candidate)
 
     @property
     def has_unequal_refusals(self) -> bool:
         """Whether one variation lost more records than the other, which may bias the result for the candidate."""
-        return refused_unequally(self.refused, [self.observed.units[name] for name in self.names])
+        units = [self.observed.units[name] for name in self.names]
+        return self.has_unequal_strays or refused_unequally(self.refused, units)
 
     @property
     def dropped_events(self) -> int:

@@ -5,14 +5,19 @@ The table is informational: decisions use the proofs.
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
-from readout.observed import INCIDENTS, ObservedRelease
+from readout.observed import INCIDENTS, ObservedRelease, StrayRecords
 from readout.result import CheckRow, Grade
 from readout.statistics import proportions_differ, rates_differ
 from readout.thresholds import MAX_REFUSAL_GAP
 
 
-def check_rows(observed: ObservedRelease, *, is_split_as_declared: bool) -> Iterator[CheckRow]:
-    """Yield the rows of the table of checks. A check of counts is ok unless the variations differ significantly."""
+def check_rows(
+    observed: ObservedRelease, refused: Mapping[str, int], *, is_split_as_declared: bool
+) -> Iterator[CheckRow]:
+    """Yield the rows of the table of checks. A check of counts is ok unless the variations differ significantly.
+
+    `refused` counts the missing rejected records of each variation.
+    """
     units = observed.units
     losses = observed.losses
     total = max(sum(units.values()), 1)
@@ -22,7 +27,7 @@ def check_rows(observed: ObservedRelease, *, is_split_as_declared: bool) -> Iter
     for check, column in {"answered": "answered", **INCIDENTS}.items():
         yield _compare_counts(check, observed.marks.get(column, {}), units, proportions_differ)
 
-    yield _compare_counts("refused", losses.refused, units, refused_unequally)
+    yield _compare_counts("refused", refused, units, refused_unequally)
     yield CheckRow("accounted", losses.unaccounted == 0, {}, {})
     yield _compare_counts("unexposed", losses.unexposed, units, exposed_unequally)
 
@@ -33,10 +38,24 @@ def exposed_unequally(unexposed: Sequence[int], exposed: Sequence[int]) -> bool:
     return proportions_differ(unexposed, all_units)
 
 
-def refused_unequally(records: Sequence[int], units: Sequence[int]) -> bool:
+def refused_unequally(records: Sequence[float], units: Sequence[float]) -> bool:
     """Return whether variations differ in refused records, beyond chance and by enough to matter."""
     rates = [count / unit_count for count, unit_count in zip(records, units, strict=True) if unit_count]
     return bool(rates) and max(rates) - min(rates) > MAX_REFUSAL_GAP and rates_differ(records, units)
+
+
+def strays_differ(strays: StrayRecords, units: int) -> bool:
+    """Return whether two variations with so many units differ in stray records, as in `refused_unequally`.
+
+    The records of one unit are not independent, so the counts are divided by their variance-to-mean ratio. For example,
+    5,000 records about one busy user weigh as much as a single record.
+    """
+    total = sum(strays.records)
+    if not total:
+        return False
+    dispersion = max(strays.squares / total - total / units, 1)
+    records = [count / dispersion for count in strays.records]
+    return refused_unequally(records, [units * expected / total / dispersion for expected in strays.expected])
 
 
 def grade_evidence(faults: Collection[str]) -> Grade:

@@ -23,10 +23,10 @@ class CauseWording(NamedTuple):
 
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
 _REPLAY_FIX: Final = (
-    "They are missing until evidence dlq replay sends them, even if they are dismissed. Your service may publish them "
-    "again instead, with the same eventId, or, if they have none, the same valid timestamp. If it has published other "
-    "copies, do not replay them, but {restart}."
+    "Even if dismissed, they are missing until evidence dlq replay sends them, or your service publishes them again "
+    "with the same eventId. If it has published other copies, or they do not matter, run {waive} instead."
 )
+_IMPORT_FIX: Final = "Correct them, and import again. If they do not matter, run {waive}."
 _OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
 
 
@@ -140,10 +140,8 @@ class Cause(Enum):
     MANY_REFUSALS = CauseWording(
         "refused", "Many records were rejected, {counts}: see evidence dlq ls, and replay them.", _REPLAY_FIX
     )
-    UNEQUAL_SKIPS = CauseWording(
-        "refused", "The variations differ in rows that were skipped, {counts}.", "Correct them, and import again."
-    )
-    MANY_SKIPS = CauseWording("refused", "Many rows were skipped, {counts}.", "Correct them, and import again.")
+    UNEQUAL_SKIPS = CauseWording("refused", "The variations differ in rows that were skipped, {counts}.", _IMPORT_FIX)
+    MANY_SKIPS = CauseWording("refused", "Many rows were skipped, {counts}.", _IMPORT_FIX)
     UNRELAYED = CauseWording(
         "refused",
         "The relay lost or could not read {counts}.",

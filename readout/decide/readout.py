@@ -4,6 +4,7 @@ For each candidate, `verdicts` judges each metric, `proofs` checks the evidence,
 question of the current state.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, pairwise
@@ -25,7 +26,13 @@ from readout.decide.outline import (
     build_outline,
     tested_routes,
 )
-from readout.decide.proofs.data_quality import describe_dominants, describe_gaps, describe_omissions, describe_responses
+from readout.decide.proofs.data_quality import (
+    describe_dominants,
+    describe_gaps,
+    describe_omissions,
+    describe_responses,
+    describe_strays,
+)
 from readout.decide.proofs.hidden_harm import harm_row
 from readout.decide.proofs.model_calls import with_crossed_rates
 from readout.decide.proofs.proof import Proof
@@ -181,7 +188,7 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
         proofs[name] = with_crossed_rates(assessment, proofs[name])
         notes += _describe_unweighted_units(assessment)
         notes += [*describe_gaps(assessment), *describe_responses(assessment), *describe_dominants(assessment)]
-        notes += describe_omissions(assessment)
+        notes += [*describe_omissions(assessment), *describe_strays(assessment)]
     advice = choose_winner(assessments, advice)
 
     # A dropped candidate keeps its result, but the headline is about the candidates that still run.
@@ -196,7 +203,10 @@ def _with_comparisons(outline: BaseReadout, assessments: Sequence[CandidateAsses
     objections = [objection for proof in chain(*proofs.values()) for objection in proof.objections]
     harms = [*filter(None, map(harm_row, objections))]
     has_ratio_mismatch = any(objection.rule == "split" and objection.stops_rollout for objection in objections)
-    checks = [*check_rows(observed, is_split_as_declared=not has_ratio_mismatch)]
+    refused = Counter[str]()
+    for assessment in assessments:  # control's count differs between candidates, so take the largest
+        refused |= Counter(dict(zip(assessment.names, assessment.refused, strict=True)))
+    checks = [*check_rows(observed, refused, is_split_as_declared=not has_ratio_mismatch)]
     trends_by_metric = zip(*(assessment.trends() for assessment in assessments), strict=True)
     segments = [row for metric in metrics for assessment in assessments for row in assessment.segment_rows(metric)]
 

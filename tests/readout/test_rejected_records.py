@@ -109,7 +109,7 @@ def test_a_team_that_publishes_undated_records_without_ids_again_is_told_how_to_
     play.publish_again()
     result = play.read()
     assert result.next_step == "pause"
-    assert "other copies, do not replay them, but add the state offline" in said(result)
+    assert "other copies, or they do not matter, run evidence dlq waive --flag route --why TEXT" in said(result)
 
 
 def test_a_few_rejected_records_hold_no_healthy_test(tmp_path):
@@ -139,8 +139,8 @@ def test_a_later_file_replaces_the_rows_that_an_import_has_skipped(tmp_path):
 @pytest.mark.nightly
 @pytest.mark.parametrize(
     ("named", "rejected_unit", "next_step"),
-    [(False, "{}", "pause"), (False, "stranger of {}", "continue"), (True, "{}", "continue")],
-    ids=["of the test's units", "of other units", "while no metric reads such events"],
+    [(False, "{}", "pause"), (False, "stranger of {}", "continue"), (True, "{}", "pause")],
+    ids=["of the test's units", "of other units", "while valid events name the flag"],
 )
 def test_rejected_outcomes_without_a_flag(tmp_path, named, rejected_unit, next_step):
     play = Play(tmp_path, metrics={"solved": metric("solved", "mean", "mean", "increase")}, guardrailMetrics=[])
@@ -248,7 +248,7 @@ def test_a_retired_variation_is_no_misspelling(tmp_path):
         play.call(1, variation, variation)
     reject(play, 1, "control", "third", event="done")
     reject(play, 1, "candidate", "thrid", event="done")
-    reject(play, 1, "candidate", None, flagKey="route", event="closed")
+    reject(play, 1, "candidate", None, 1 + MINUTE, flagKey="route", event="done")
     assert count_missing(play) == {"candidate": 2, "third": 1}
 
 

@@ -64,8 +64,8 @@ def connect(  # noqa: PLR0913 - options that narrow what is read
     `checkpoints` maps partitions to checkpoint numbers. Facts that were published later are left out.
 
     With `flag`, the views have only that flag's rows, and only its files are read. `unit_events` and `refused` also
-    have the records without a flag, from a day before the flag's first metric window to a day after its last. Pass
-    `longest_window` for a longer window than the lake's contracts have, and `since` to leave out the flag's
+    have the records without a flag, from a day before the flag's first metric window to at least a day after its last.
+    Pass `longest_window` for a longer window than the lake's contracts have, and `since` to leave out the flag's
     earlier days. There is no view `account` then; use `count_unaccounted`.
 
     With `records_since`, the views leave out earlier events and facts, and there is no `account` either. `units_…` and

@@ -1,5 +1,6 @@
 """The proof of data quality: each deciding metric's source covers the units, and hardly any records are missing."""
 
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -20,7 +21,7 @@ from readout.decide.missing_data import MissingData, MissingKind
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.omissions import Omission, find_omissions, find_only_answer
 from readout.decide.optional_values import is_optional, response_rates
-from readout.decide.proofs.doubted_ids import describe_doubted_ids, describe_restart, id_objections
+from readout.decide.proofs.doubted_ids import describe_doubted_ids, id_objections
 from readout.decide.proofs.proof import Proof
 from readout.decide.rows import effect_row
 from readout.format import capitalize_first, join_names, moment, plain, shortlist
@@ -131,6 +132,18 @@ def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
             yield str(replace(objection, metrics=[metric.name]))
 
 
+def describe_strays(assessment: CandidateAssessment) -> Iterator[str]:
+    """Mention the stray records that do not count as missing."""
+    if any(assessment.strays) and not assessment.has_unequal_strays:
+        counts = join_names(
+            f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.strays, strict=True)
+        )
+        yield (
+            f"Some rejected records about the test's units are unreadable or name no known flag: {counts}. They may be "
+            "another team's, and the variations do not differ significantly in them, so they do not count as missing."
+        )
+
+
 def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | RatioMetric]) -> str:
     """Say how many units are left out for gaps in the metrics' sources, and how many records are missing."""
     uncovered = max((_uncovered_share(assessment, metric) for metric in metrics), default=0)
@@ -157,14 +170,20 @@ def _describe_missing_records(assessment: CandidateAssessment) -> str:
     losses = assessment.observed.losses
     # Refused records of either variation, dead letters without a variation, and records that the relay has lost.
     missing = sum(assessment.refused) + losses.unassigned + losses.unrelayed + assessment.dropped_events
-    if assessment.observed.imported is not None:
-        return {0: "no row was skipped", 1: "1 row was skipped"}.get(missing, f"{missing:,} rows were skipped")
+    is_import = assessment.observed.imported is not None
+    if is_import and missing:
+        return f"{count_of(missing, 'row', 'were')} skipped"
     if losses.is_lake_late:
         late_start = "the lake began after the test, and may lack its first records"
         return f"{late_start}; {missing:,} more are missing" if missing else late_start
     if losses.expired:
         return f"a gap has lost records, and {missing:,} more are missing" if missing else "a gap has lost records"
-    return f"{count_of(missing, 'record', 'were')} rejected or lost" if missing else "no record is missing"
+    if missing:
+        return f"{count_of(missing, 'record', 'were')} rejected or lost"
+    if losses.waived:
+        return f"{count_of(losses.waived, 'skipped row' if is_import else 'rejected record', 'were')} waived"
+    scope = " that names the flag" if any(assessment.strays) else ""
+    return f"no row{scope} was skipped" if is_import else f"no record{scope} is missing"
 
 
 def _metric_objections(
@@ -217,20 +236,31 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
     counts = join_names(refused)
     units = sum(observed.units[name] for name in assessment.names)
     is_import = observed.imported is not None  # workers refuse records; an import skips rows
-    restart = describe_restart(assessment)
+    waive = _waive_commands(assessment)
     if assessment.has_unequal_refusals:
         cause = Cause.UNEQUAL_SKIPS if is_import else Cause.UNEQUAL_REFUSALS
-        yield assessment.objection(cause, counts=counts, restart=restart, stops_rollout=True)
+        yield assessment.objection(cause, counts=counts, waive=waive, stops_rollout=True)
     elif sum(assessment.refused) + losses.unassigned > MAX_LOST_SHARE * units:
-        yield assessment.objection(
-            Cause.MANY_SKIPS if is_import else Cause.MANY_REFUSALS, counts=counts, restart=restart
-        )
+        yield assessment.objection(Cause.MANY_SKIPS if is_import else Cause.MANY_REFUSALS, counts=counts, waive=waive)
 
     if losses.expired > MAX_LOST_SHARE:
         yield assessment.objection(Cause.GAP, share=losses.expired)
     if observed.imported:
         for text in observed.imported.unused_columns:
             yield assessment.objection(Cause.UNUSED_COLUMN, text=text)
+
+
+def _waive_commands(assessment: CandidateAssessment) -> str:
+    """Return the commands that waive the missing records, and no records of another flag."""
+    losses = assessment.observed.losses
+    selections = []
+    if losses.unassigned or any(losses.refused.get(name) for name in assessment.names):
+        selections.append(f"--flag {shlex.quote(assessment.contract.flag_key)}")
+    if losses.example_without_flag:
+        selections.append(f"--like {losses.example_without_flag}")
+    if assessment.has_unequal_strays:
+        selections.append(f"--like {losses.strays[assessment.names.candidate].example}")
+    return join_names(f"evidence dlq waive {selection} --why TEXT" for selection in selections)
 
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: C901, PLR0911 - one per cause
@@ -383,7 +413,7 @@ def _missing_data_objection(
     units = max(observed.units[variation], 1)
     failed_units = sum(observed.marks.get(mark, {}).get(variation, 0) for mark in ("failed", "cancelled"))
     failed_share = failed_units / units
-    refused_share = observed.losses.refused.get(variation, 0) / units
+    refused_share = assessment.refused[missing.is_of_candidate] / units
     missing_share = 1 - missing.shares.actual
 
     cause = _MISSING_DATA_CAUSES[missing.kind]

@@ -51,7 +51,7 @@ def id_objections(assessment: CandidateAssessment) -> Iterator[ReleaseObjection]
             finding=_describe(doubted),
             events=count_of(doubted.count, "event"),
             changes=shortlist([_describe_change(assessment, result) for result in results]),
-            restart=describe_restart(assessment),
+            restart=_describe_restart(assessment),
             stops_rollout=any(result.stops_rollout for result in results),
         )
 
@@ -61,7 +61,7 @@ def describe_doubted_ids(assessment: CandidateAssessment) -> str:
     return " ".join(f"{_describe(doubted)}." for doubted in assessment.stats.doubted_ids)
 
 
-def describe_restart(assessment: CandidateAssessment) -> str:
+def _describe_restart(assessment: CandidateAssessment) -> str:
     """Say how to get a result without the events from before a fix."""
     observed = assessment.observed
     if observed.imported:

@@ -63,7 +63,7 @@ _MINUTES: Final = """
     GROUP BY ALL
 """
 
-_BLOCK: Final = pa.struct(
+POSITION_BLOCK: Final = pa.struct(
     {"generation": pa.int32(), "topic": pa.string(), "partition": pa.int32(), "block": pa.int64(), "bits": pa.uint64()}
 )
 
@@ -117,13 +117,8 @@ def create_letter_view(connection: duckdb.DuckDBPyConnection, listed: PositionSe
 
     `is_dead_letter` says whether a worker has sent its dead letter, and `is_listed` whether `listed` has its position.
     """
-    register_positions(connection, "listed", listed)
+    connection.register("listed", pa.Table.from_struct_array(pa.array(listed.blocks(), POSITION_BLOCK)))
     connection.execute(_LETTERS)
-
-
-def register_positions(connection: duckdb.DuckDBPyConnection, name: str, positions: PositionSet) -> None:
-    """Create a relation in which a row is a `PositionBlock`."""
-    connection.register(name, pa.Table.from_struct_array(pa.array(positions.blocks(), _BLOCK)))
 
 
 def count_relay_letters(lake: str, flag_key: str | None) -> list[RelayLetter]:

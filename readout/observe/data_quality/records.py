@@ -1,18 +1,20 @@
 """Accounts for the records that do not count: refused, lost, deleted, or outside the compared phase."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
 from contracts.durations import DAY, Instant
+from contracts.metrics.intervals import ControlAndCandidate
 from contracts.text.formatting import count_of
 from contracts.times import to_datetime
-from readout.format import day, join_names, label, moment, plain
+from readout.format import day, join_names, label, moment, plain, shortlist
 from readout.observe.data_quality.late_lake import find_time_before_lake
-from readout.observe.data_quality.refused import MissingLetters, RefusedCounts
-from readout.observed import RecordLosses
+from readout.observe.data_quality.refused import LetterCount, MissingLetters
+from readout.observed import RecordLosses, StrayRecords
 from sinks.time_selection import TimeSelection
+from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.calendar import look_back
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -27,12 +29,13 @@ _GAPS: Final = """
 
 
 def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> tuple[RecordLosses, list[str]]:
-    """Return the records that the compared phase lacks, and sentences about its gaps and a late lake.
+    """Return the records that the compared phase lacks, and sentences about its waivers, gaps and a late lake.
 
     `entered` is the span from the first to the last entry; None without units.
     """
     connection = population.reader.metadata
-    losses = replace(_count_dead_letters(population), unaccounted=count_unaccounted(connection))
+    letters = _read_letters_of_phase(population)
+    losses = replace(_sum_letters(letters, population), unaccounted=count_unaccounted(connection))
     if entered is None:
         return losses, []
 
@@ -46,7 +49,7 @@ def read_losses(population: ExperimentPopulation, entered: TimeSpan | None) -> t
 
     # The share of the entry time that gaps cover, for the kind of event that has lost the most.
     expired_share = max(lost_time_by_kind.values(), default=0) / entered.length
-    notes = [*_describe_gaps(gaps)]
+    notes = [*_describe_waivers(letters), *_describe_gaps(gaps)]
     if before_lake := find_time_before_lake(population, entered):
         start, end = (moment(to_datetime(time)) for time in before_lake)
         notes.append(
@@ -70,11 +73,14 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
         yield f"Not counted: {places}."
 
     reasons = Counter[str]()
-    for (_, reason), letters in MissingLetters(population).count(population.reader, [ALL_TIME]).items():
-        reasons[reason] += letters.records
+    letters = MissingLetters(population).count(population.reader, [ALL_TIME])
+    for group in letters:
+        if group.why is None and group.stray_entry is None:
+            reasons[group.reason] += group.records
     if reasons:
         counts = join_names(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
         yield f"Dead letters of this flag: {counts}. See evidence dlq ls."
+    yield from _describe_waivers(letters)
 
 
 def describe_deleted(population: ExperimentPopulation, first_entry: Instant) -> Iterator[str]:
@@ -125,38 +131,83 @@ def describe_stand_ins(population: ExperimentPopulation, entered: TimeSpan) -> I
         )
 
 
-def _count_dead_letters(population: ExperimentPopulation) -> RecordLosses:
-    """Return the losses of the compared phase that are dead letters."""
+def _read_letters_of_phase(population: ExperimentPopulation) -> list[LetterCount]:
+    """Count the missing dead letters. If outcomes seem to lack their exposure, also search the preceding weeks."""
     history = population.history
     first_comparison_start = min(population.candidates.values(), default=0)
     spans = history.spans_of_states([population.phase], first_comparison_start)
+    missing = MissingLetters(population)
+    letters = missing.count(population.reader, spans)
+
+    since, until = history.covered
+    if since != ALL_TIME.since and any(group.reason == "no_exposure" for group in letters):
+        with_earlier_weeks = TimeSelection([(since - look_back(history.contract), until)])
+        with population.reader.reopen(with_earlier_weeks) as reader:
+            letters = missing.count(reader, spans)
+
+    # A waiver of another variation's records, such as those of `off`, changes nothing in this test.
+    compared = {None, population.control, *population.candidates}
+    return [group for group in letters if group.why is None or group.variation in compared]
+
+
+def _sum_letters(letters: Sequence[LetterCount], population: ExperimentPopulation) -> RecordLosses:
+    """Return the losses that are dead letters."""
+    unwaived = [group for group in letters if group.why is None]
+    strays = []
     refused = Counter[str]()
     without_variation = 0
     units_without_exposure = {}
-    for (variation, reason), letters in _read_refused_of_phase(population, spans).items():
-        if variation is None:
-            without_variation += letters.records
-        elif reason == "no_exposure":
-            units_without_exposure[variation] = letters.units
+    for group in unwaived:
+        if group.stray_entry is not None:
+            strays.append(group)
+        elif group.variation is None:
+            without_variation += group.records
+        elif group.reason == "no_exposure":
+            units_without_exposure[group.variation] = group.units
         else:
-            refused[variation] += letters.records
-    return RecordLosses(dict(sorted(refused.items())), unassigned=without_variation, unexposed=units_without_exposure)
+            refused[group.variation] += group.records
+
+    return RecordLosses(
+        dict(sorted(refused.items())),
+        unassigned=without_variation,
+        unexposed=units_without_exposure,
+        strays={name: _sum_strays(strays, population.cohort(name)) for name in population.candidates if strays},
+        waived=sum(group.records for group in letters if group.why is not None),
+        example_without_flag=_find_example(group for group in unwaived if group.stray_entry is None),
+    )
 
 
-def _read_refused_of_phase(
-    population: ExperimentPopulation, spans: Sequence[TimeSpan]
-) -> dict[tuple[str | None, str], RefusedCounts]:
-    """Count the missing dead letters. If outcomes seem to lack their exposure, also search the preceding weeks."""
-    contract = population.history.contract
-    since, until = population.history.covered
-    letters = MissingLetters(population)
-    counts = letters.count(population.reader, spans)
-    if since == ALL_TIME.since or all(reason != "no_exposure" for _, reason in counts):
-        return counts
+def _sum_strays(strays: Sequence[LetterCount], cohort: Cohort) -> StrayRecords:
+    """Sum the stray records of a cohort by period, since junk may have begun or ended while the split was another."""
+    records = Counter[str | None]()
+    expected_in_control = 0.0
+    squares = 0
+    for period in cohort.periods:
+        control_share = period.control / (period.control + period.candidate)
+        for group in strays:
+            if group.variation in cohort.names and period.since <= (group.stray_entry or 0) < period.until:
+                records[group.variation] += group.records
+                expected_in_control += group.records * control_share
+                squares += group.squares
 
-    with_earlier_weeks = TimeSelection([(since - look_back(contract), until)])
-    with population.reader.reopen(with_earlier_weeks) as reader:
-        return letters.count(reader, spans)
+    expected = ControlAndCandidate(expected_in_control, max(records.total() - expected_in_control, 0))
+    counts = ControlAndCandidate(*(records[name] for name in cohort.names))
+    return StrayRecords(counts, expected, squares, _find_example(strays))
+
+
+def _find_example(letters: Iterable[LetterCount]) -> str | None:
+    return max((group.example for group in letters if group.example), default=None)
+
+
+def _describe_waivers(letters: Sequence[LetterCount]) -> Iterator[str]:
+    """Yield one sentence that says how many records a person has waived, and why."""
+    by_why = Counter[str]()
+    for group in letters:
+        if group.why is not None:
+            by_why[group.why] += group.records
+    if by_why:
+        waivers = [f'{count_of(count, "rejected record")} ("{why}")' for why, count in by_why.most_common()]
+        yield f"Waived, and not counted as missing: {shortlist(waivers)}. See evidence dlq history."
 
 
 def _describe_gaps(gaps: Sequence[tuple[TimeSpan, int]]) -> Iterator[str]:

@@ -1,81 +1,104 @@
 """Counts the dead letters of a flag whose events have not arrived since. `refused.sql` has the rules."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
-from contracts.flags import ALLOWED_EARLINESS
+import pyarrow as pa
+
+from contracts.durations import MINUTE, Instant
+from contracts.flag_files.fields import GrossHarmRule
+from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
-from readout.observe.data_quality.dead_letters import register_positions
+from readout.observe.data_quality.dead_letters import POSITION_BLOCK
 from sinks.imports import import_findings
 from sinks.replay_ledger import replayed_into
+from sinks.snapshot import known_flag_keys
+from sinks.sql_text import string_list
 from sinks.storage import Storage, open_storage
+from sinks.waivers import waivers_in_force
 from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.kernel.call_outcomes import outcome_preferences
+from unit_metrics.kernel.eligibility import is_excluded_sql
 from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.lake.connection import table_query
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 
 _COUNTS: Final = (files(__package__) / "refused.sql").read_text(encoding="utf-8")
 
 _ANY_LETTER: Final = """
-    SELECT EXISTS (
-        FROM refused
-        WHERE reason <> 'rerouted'
-            AND (flag_key = $flag_key OR (flag_key IS NULL AND ($reads_flagless OR event IN $events::TEXT[])))
-    ) OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
+    SELECT EXISTS ({refused}) OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
 """
 
 
-class RefusedCounts(NamedTuple):
-    """The number of dead letters, and the number of units that they belong to."""
+class LetterCount(NamedTuple):
+    """The missing dead letters of one variation that have the same reason and waiver.
 
+    A *stray* record is unreadable or names no known flag, so only its unit ties it to the test.
+    """
+
+    variation: str | None
+    reason: str
+    """Empty for stray records."""
+    why: str | None
+    """The text of the waiver; None unless the letters are waived."""
+    stray_entry: Instant | None
+    """For stray records, the minute in which their units entered; otherwise None."""
     records: int
     units: int
+    squares: int
+    """The sum of the squares of the units' numbers of records."""
+    example: str | None
+    """The position of a record that does not name the flag, if there is any."""
 
 
 @dataclass(frozen=True)
 class MissingLetters:
-    """Counts the dead letters of an experiment. It reads the replay ledger once, and only if there are any."""
+    """Counts the dead letters of an experiment. It reads replays and waivers once, and only if there are letters."""
 
     population: ExperimentPopulation
 
-    def count(self, reader: SnapshotReader, spans: Sequence[TimeSpan]) -> dict[tuple[str | None, str], RefusedCounts]:
-        """Count the dead letters of these spans that are still missing, by variation and reason."""
+    def count(self, reader: SnapshotReader, spans: Sequence[TimeSpan]) -> list[LetterCount]:
+        """Count the dead letters of these spans that are neither replayed nor replaced by a valid copy."""
         history = self.population.history
-        flag_key = history.contract.flag_key
-        metrics = self._describe_metrics()
-        selection = {
-            "flag_key": flag_key,
-            "reads_flagless": any(metric["reads_flagless"] for metric in metrics),
-            "events": [metric["event"] for metric in metrics],
-        }
-        if not spans or not any(reader.map(partial(_has_dead_letters, selection))):
-            return {}
+        contract = history.contract
+        other_flags = sorted(known_flag_keys(reader.flag.snapshot.manifests) - {contract.flag_key})
+        if not spans or not any(reader.map(partial(_has_dead_letters, contract.flag_key, other_flags))):
+            return []
 
-        declared = history.calendar.span_of(history.contract.experiment_key)  # `history.span` ends with the last call
+        declared = history.calendar.span_of(contract.experiment_key)  # `history.span` ends with the last call
         parameters = {
-            "flag_key": flag_key,
+            "flag_key": contract.flag_key,
             "variations": sorted({name for version in history.calendar.versions for name in version.variations}),
-            "metrics": metrics,
+            "metrics": self._describe_metrics(),
+            "read_outcomes": _read_outcomes(contract),
             "spans": [span._asdict() for span in spans],
             "next_experiment": max(history.span.until, declared.until),
-            "is_import": import_findings(self._storage, flag_key) is not None,
+            "is_import": import_findings(self._storage, contract.flag_key) is not None,
             "earliness": ALLOWED_EARLINESS,
+            "minute": MINUTE,
             "block_size": BLOCK_SIZE,
         }
         # A dead letter may be in another partition than its unit.
-        [rows] = reader.undivided.map(partial(_count_missing, parameters, self._replayed))
-        return {(variation, reason): RefusedCounts(*counts) for variation, reason, *counts in rows}
+        [rows] = reader.undivided.map(partial(_count_missing, contract, other_flags, parameters, self._settled))
+        return [*map(LetterCount._make, rows)]
 
     @cached_property
     def _storage(self) -> Storage:
         return open_storage(self.population.reader.whole.location)
 
     @cached_property
-    def _replayed(self) -> PositionSet:
-        return replayed_into(self._storage, self.population.reader.whole.snapshot.manifests)
+    def _settled(self) -> pa.Table:
+        """The `PositionBlock`s of the waived letters with their `why`, and of the replayed letters without."""
+        replayed = replayed_into(self._storage, self.population.reader.whole.snapshot.manifests)
+        tables = [_blocks_with_why(replayed, None)]
+        for waiver in waivers_in_force(self._storage):
+            waiver.letters.remove_blocks(replayed.blocks())
+            tables.append(_blocks_with_why(waiver.letters, waiver.why))
+        return pa.concat_tables(tables)
 
     def _describe_metrics(self) -> list[dict[str, object]]:
         """Return the rows of `metrics` in `refused.sql`."""
@@ -94,15 +117,41 @@ class MissingLetters:
         ]
 
 
+def _read_outcomes(contract: Contract) -> list[str]:
+    """Return the names of the outcomes that a metric, a rollback rule or a check of the calls reads."""
+    of_metrics = (metric.event for metric in contract.outcome_metrics)
+    of_rules = (rule.event for rule in contract.rollback_rules.values() if isinstance(rule, GrossHarmRule))
+    return sorted({*of_metrics, *of_rules, *outcome_preferences(contract, contract.call_event)})
+
+
+def _blocks_with_why(positions: PositionSet, why: str | None) -> pa.Table:
+    blocks = pa.Table.from_struct_array(pa.array(positions.blocks(), POSITION_BLOCK))
+    return blocks.append_column("why", pa.repeat(pa.scalar(why, pa.string()), len(blocks)))
+
+
+def _refused_query(records: LakeRecords, other_flags: Sequence[str]) -> str:
+    """Return a query of the rejected records of no other flag. Unlike the view `refused`, it has misspelt flags."""
+    rows = table_query(records.location, "refused", replace(records.snapshot, flag=None))
+    return (
+        f"FROM ({rows}) WHERE reason <> 'rerouted' AND list_contains({string_list(other_flags)}, flag_key) IS NOT TRUE"
+    )
+
+
 def _count_missing(
-    parameters: Mapping[str, object], replayed: PositionSet, records: LakeRecords
+    contract: Contract,
+    other_flags: Sequence[str],
+    parameters: Mapping[str, object],
+    settled: pa.Table,
+    records: LakeRecords,
 ) -> list[tuple[Any, ...]]:
-    register_positions(records.connection, "replayed", replayed)
-    return [*records.connection.execute(_COUNTS, parameters).fetchall()]
+    query = _COUNTS.format(refused=_refused_query(records, other_flags), is_excluded=is_excluded_sql(contract))
+    records.connection.register("settled", settled)
+    return [*records.connection.execute(query, parameters).fetchall()]
 
 
-def _has_dead_letters(selection: Mapping[str, object], records: LakeRecords) -> bool:
+def _has_dead_letters(flag_key: str, other_flags: Sequence[str], records: LakeRecords) -> bool:
     if not (records.has_files("refused") or records.has_files("unjoined")):
         return False
-    [(has_any,)] = records.tables.execute(_ANY_LETTER, selection).fetchall()
+    query = _ANY_LETTER.format(refused=_refused_query(records, other_flags))
+    [(has_any,)] = records.tables.execute(query, {"flag_key": flag_key}).fetchall()
     return bool(has_any)

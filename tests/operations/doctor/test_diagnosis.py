@@ -82,7 +82,7 @@ def test_only_unresolved_dead_letters_are_a_finding(tmp_path, generation, unreso
     report = run_checks(replace(sample, resolved=resolved_refusals(sample, storage)))
 
     assert [finding.id for finding in report.findings] == findings
-    assert ("already replayed or dismissed" in str(report.as_json()["notes"])) == (generation == 1)
+    assert ("already replayed, dismissed or waived" in str(report.as_json()["notes"])) == (generation == 1)
     assert "accepted by workers" not in str(report.as_json()["ok"])
 
 
