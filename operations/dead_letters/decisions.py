@@ -69,7 +69,7 @@ DECISION_MEANINGS: Final[Mapping[DecisionCode, str]] = {
     "unjoined": "in the lake already; it counts once it falls into a fact window of its unit",
     "undecided": "not decided by the lake yet; run this again after the next checkpoint",
     "truncated": "only part of its value was kept; its service has to publish it again",
-    "expired": "its dead letter has expired, and the lake has no copy of its value; dismiss it",
+    "expired": "its dead letter has expired, and the lake has no copy of its value; dismiss or waive it",
     "clock": "has the time of a wrong clock; correct it",
     "refused": "would be rejected again",
 }

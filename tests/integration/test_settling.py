@@ -79,6 +79,23 @@ def test_expired_dead_letters_leave_the_page_by_its_own_commands(apache, tmp_pat
     assert run(deployment, "evidence dlq dismiss --reason not_json --undo") == "1 dead letter listed again\n"
 
 
+def test_waived_dead_letters_are_resolved_and_not_replayed(apache, tmp_path):
+    deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1)
+    deployment.publish([exposure("a", 0), outcome("a", 1, flagKey="typo")])
+    deployment.read_to_end()
+    assert run(deployment, "evidence dlq waive --why 'published again'") == "1 dead letter waived\n"
+
+    replay = "evidence dlq replay --set flagKey=route --json"
+    assert run(deployment, "evidence dlq ls") == "no dead letters\n"
+    assert command_on_page(deployment) is None
+    assert json.loads(run(deployment, replay))["sent"] == 0
+
+    run(deployment, "evidence dlq waive --undo")
+    assert json.loads(run(deployment, replay))["sent"] == 1
+    deployment.read_to_end()
+    assert run(deployment, "evidence dlq waive --why 'too late'") == "0 dead letters waived\n"
+
+
 def test_outcomes_with_a_wrong_clock_are_repaired_without_dead_letters(apache, tmp_path):
     deployment = Deployment.make(apache.bootstrap, tmp_path, partitions=1, flag=LONG_METRIC)
     deployment.publish([exposure("early", 6), exposure("slow", 6), exposure("today", 300)])

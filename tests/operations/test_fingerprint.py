@@ -5,11 +5,13 @@ import pytest
 from contracts.durations import DAY, HOUR, MINUTE
 from contracts.flags import load_contract
 from contracts.times import to_datetime
+from contracts.wire.positions import PositionSet
 from operations.readouts.fingerprint import read_fingerprint
 from operations.readouts.freshness import ReadoutInputs, choose_refresh
 from signals.store import SignalStore
 from sinks.committing.lineage import open_lake
 from sinks.storage import LocalStorage
+from sinks.waivers import Waiver, write_waiver
 from tests.support.pipeline.lab import FLAG, NOON, Lab, exposure, outcome
 from tests.support.signals.example import SIGNAL
 
@@ -65,6 +67,22 @@ def test_traffic_of_another_flag_changes_it_only_until_its_windows_have_ended(sc
         scene.other_traffic(int(hour) + 1)
         changes.append(scene.has_changed())
     assert changes == [True, True, False]
+
+
+def test_another_teams_junk_does_not_change_it(scene):
+    scene.other_traffic(24 * 10)
+    scene.has_changed()
+    for junk in (b"{", outcome("a", 24 * 10, flagKey="theirs")):
+        scene.lab.record_times["outcomes", len(scene.lab.logs["outcomes"])] = scene.lab.now
+        scene.add("outcomes", junk)
+        scene.other_traffic(24 * 11)
+        assert not scene.has_changed()
+
+
+def test_a_waiver_and_its_undo_change_it(scene):
+    for is_undo in (False, True):
+        write_waiver(scene.storage, Waiver(NOON, "published again", PositionSet([(1, "outcomes", 0, 0)]), is_undo))
+        assert [scene.has_changed(), scene.has_changed()] == [True, False]
 
 
 def test_it_expires_after_an_hour(scene):

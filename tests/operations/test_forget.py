@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from contracts.wire.positions import PositionSet
 from operations.forget.request import ErasureRequest, ErasureResult
 from sinks.replay_ledger import ReplayLedger
+from sinks.storage import open_storage
+from sinks.waivers import Waiver, waivers_in_force, write_waiver
 from tests.support.kafka.memory_cluster import Killed, World
 from tests.support.pipeline.lab import FLAG, contract, exposure, outcome, unit_event
 
@@ -174,6 +176,18 @@ def test_an_undated_rejected_record_of_a_forgotten_unit_is_stored_without_its_id
         world.publish(outcome(unit, 0, timestamp="noon", eventId=f"{unit}/1"))
     world.work()
     assert world.query("SELECT unit_id, event_id FROM refused ORDER BY ALL") == [("chat_2", "chat_2/1"), (None, None)]
+
+
+def test_an_id_is_erased_from_a_waiver_which_stays_in_force(tmp_path: Path) -> None:
+    world = World(tmp_path, 1)
+    world.publish(exposure("chat_1", 0))
+    world.work()
+    storage = open_storage(world.lake)
+    write_waiver(storage, Waiver(1, "load test of chat_1", PositionSet([(1, "outcomes", 0, 7)])))
+    forget(world, "chat_1")
+    assert files_naming(world, "chat_1") == []
+    [waiver] = waivers_in_force(storage)
+    assert (waiver.why.startswith("load test of "), len(waiver.letters)) == (True, 1)
 
 
 def test_keep_facts_warns_that_metrics_from_tables_change(tmp_path: Path) -> None:

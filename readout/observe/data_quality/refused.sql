@@ -87,8 +87,8 @@ entries AS (
     GROUP BY ALL
 ),
 placed AS (
-    -- A row is a rejected record without a copy, and an entry of its unit. A metric without flag finds it by its name,
-    -- or selects guardrail events by a field that the lake lacks.
+    -- A row is a rejected record without a copy, and an entry of its unit. A record without a flag may name a
+    -- metric's event instead. Metrics select guardrail events by a field that the lake lacks.
     SELECT *, names_flag AND list_contains($variations, variation) IS TRUE AS names_variation,
         time < first_call - $earliness AS is_early,
         flag_key IS NULL AND event IS NOT NULL AND EXISTS (

@@ -15,6 +15,7 @@ from cli.release.cli import release_app
 from contracts.durations import HOUR, MINUTE, SECOND
 from contracts.errors import EvidenceError
 from contracts.times import to_datetime, to_microseconds
+from contracts.wire.positions import PositionSet
 from operations.readouts.compute import ComputedReadout, compute_readout, compute_to_store, stored_readout
 from operations.readouts.reuse import find_comparison
 from operations.readouts.stored import MIN_STORED_COST, read_stored, stored_name
@@ -22,6 +23,7 @@ from operations.serve.content import render_readout
 from readout.decide.explain import explanation
 from readout.show.web.page import page
 from sinks.maintenance.forgetting import UnitRemover
+from sinks.waivers import Waiver, write_waiver
 from tests.support.flag_services.splits import FlagdFlag
 from tests.support.rehearsal import Process, Rehearsal, ScriptedRehearsal
 
@@ -179,10 +181,12 @@ def test_the_command_itself_checks_a_step_that_a_person_applies(release):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("change", ["edit", "deletion"])
+@pytest.mark.parametrize("change", ["edit", "deletion", "waiver"])
 def test_an_outdated_comparison_is_shown_but_decides_nothing(release, change):
     if change == "edit":
         release.edit("window: 1h", "window: 2h")
+    elif change == "waiver":
+        write_waiver(release.storage, Waiver(0, "published again", PositionSet([(1, "outcomes", 0, 0)])))
     else:
         release.forget("user 1")
     shown = release.stored(may_be_outdated=True)

@@ -104,6 +104,7 @@ class Lab:
     contracts: tuple[Contract, ...] = field(default_factory=lambda: (contract(),))
     logs: dict[str, list[bytes | None]] = field(default_factory=lambda: {topic: [] for topic in TOPICS})
     record_times: dict[tuple[str, int], int] = field(default_factory=dict)  # by topic and offset; otherwise NOON
+    keys: dict[tuple[str, int], bytes] = field(default_factory=dict)  # by topic and offset
     sent: list[OutgoingRecord] = field(default_factory=list)
     published: list[pa.Table] = field(default_factory=list)  # the facts of each close, once they are committed
     lateness: int = HOUR
@@ -147,7 +148,9 @@ class Lab:
         start = writer.partition.next_offsets[topic]
         values = self.logs[topic][start : start + most]
         records = [
-            arrived(offset, value, self.record_times.get((topic, offset), NOON) // 1000)
+            arrived(
+                offset, value, self.record_times.get((topic, offset), NOON) // 1000, key=self.keys.get((topic, offset))
+            )
             for offset, value in enumerate(values, start)
         ]
         writer.read(TOPICS[topic], records, at_end=at_end and start + len(values) == len(self.logs[topic]))

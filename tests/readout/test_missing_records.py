@@ -1,0 +1,176 @@
+"""Which rejected records count as missing, and which look alike but do not."""
+
+import json
+
+import pytest
+
+from contracts.flags import load_contract
+from readout.observe.lake import observe
+from tests.support.importing_user import User, tickets
+from tests.support.readout.damage import SECOND, DamagePlay, waive_as_advised
+from tests.support.readout.releases import at, metric, said, split
+
+pytestmark = pytest.mark.slow
+
+JUNK = b"{"
+UNDATED = {"timestamp": "noon"}
+
+
+def count_missing(play):
+    play.work()
+    return observe(play.root, "route", at(play.now)).losses.refused
+
+
+def test_junk_about_one_busy_user_holds_nothing(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, _ in play.better_users():
+        for _ in range(500 if unit == "u7" else 1):
+            play.publish(day, unit, JUNK)
+    assert play.read().next_step == "expand"
+
+
+def test_junk_from_the_time_of_another_split_holds_nothing(tmp_path):
+    play = DamagePlay(tmp_path, allocation=None)
+    for day, unit, variation in play.units(0, 1, 300, split(0.1)):
+        play.call(day, unit, variation, 0.9 if variation == "candidate" else 0.5)
+        play.publish(day, unit, JUNK)
+    play.traffic(1, 2, 400, base=0.5, gain=0.4)
+    assert play.read().next_step == "expand"
+
+
+def test_junk_about_excluded_users_holds_nothing(tmp_path):
+    play = DamagePlay(tmp_path, exclusions=["staff"])
+    for day, unit, _ in play.better_users():
+        play.expose(day, f"staff {unit}", "control", segments=["staff"])
+        play.publish(day, f"staff {unit}", JUNK)
+    assert play.read().next_step == "expand"
+
+
+def test_junk_about_all_users_hides_no_damage_in_one_variation(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.better_users():
+        for _ in range(3 if variation == "candidate" else 1):
+            play.publish(day, unit, JUNK)
+    result = play.read()
+    assert result.next_step == "pause"
+    [check] = [check for check in result.checks if check.name == "refused"]
+    assert not check.ok
+
+
+def test_rejected_records_of_another_known_flag_are_not_mentioned(tmp_path):
+    play = DamagePlay(tmp_path)
+    theirs = play.contract(key="theirs").text.replace('"route"', '"theirs"')
+    play.lab.contracts += (load_contract(theirs, "theirs.yaml"),)
+    for day, unit, variation in play.better_users():
+        if variation == "candidate":
+            play.expose(day, unit, variation, flagKey="theirs")
+            play.publish(day, unit, play.event(day, unit, variation, flagKey="theirs", **UNDATED))
+    result = play.read()
+    assert (result.next_step, "no record is missing" in str(result.proofs)) == ("expand", True)
+
+
+def test_a_misspelt_flag_counts_in_a_file_of_its_own_weeks_later(tmp_path):
+    play = DamagePlay(tmp_path)
+    users = [*play.better_users()]
+    assert play.read().next_step == "expand"
+    for day, unit, variation in users[1::2]:
+        play.publish(30, unit, play.event(day + 20 * SECOND, unit, variation, flagKey="ruote"))
+    assert play.read().next_step == "pause"
+
+
+def test_exposures_call_outcomes_and_safety_checks_count_without_a_metric(tmp_path):
+    play = DamagePlay(tmp_path)
+    play.call(1, "user", "candidate")
+    play.call(1, "other", "control")
+    events = [("exposures", "answer"), ("outcomes", "ai_model_call"), ("guardrails", "checked"), ("outcomes", "unread")]
+    for topic, name in events:
+        play.publish(1, "user", play.event(1, "user", "candidate", event=name, **UNDATED), topic)
+    assert count_missing(play) == {"candidate": 3}
+
+
+def test_before_a_unit_has_entered_only_a_possible_entry_counts(tmp_path):
+    play = DamagePlay(tmp_path)
+    for variation in ("control", "candidate"):
+        play.call(2, variation, variation)
+    play.publish(1, "control", play.event(1, "control", "control", **UNDATED), "exposures")
+    for topic in ("exposures", "outcomes"):
+        play.publish(1, "candidate", play.event(1, "candidate", "off"), topic)
+    play.publish(1, "candidate", play.event(1, "candidate", "candidate", **UNDATED))
+    assert count_missing(play) == {"control": 1}
+
+
+def test_a_record_counts_after_the_test_while_its_metric_window_is_open(tmp_path):
+    metrics = {"solved": metric("solved", "mean", "mean", "increase", "7d")}
+    play = DamagePlay(tmp_path, metrics=metrics, states=[("ab", 0), ("decision", 2)])
+    for variation, day in {"candidate": 7, "control": 9}.items():
+        play.call(1, variation, variation)
+        play.publish(day, variation, play.event(day, variation, "typo"))
+    assert count_missing(play) == {"candidate": 1}
+
+
+def test_a_time_that_several_events_share_identifies_no_copy(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.users():
+        for task in range(5):
+            is_hidden = variation == "candidate" and task >= 3
+            play.publish(day, unit, play.event(day, unit, "typo" if is_hidden else variation, solved=task < 3, n=task))
+    assert play.read().next_step == "pause"
+
+
+def as_events(damage=dict):
+    """Return an export with row numbers as IDs. Each user solves one of two tasks; the candidate's other is damaged."""
+    events = []
+    for row in tickets(120):
+        names = {"flagKey": "x", "unitId": row["ticket"], "variation": row["variation"], "timestamp": row["time"]}
+        route = {"modelRoute": row["variation"], "promptVersion": "p", "retrievalProfile": "r", "fallbackUsed": False}
+        events.append(names | route | {"event": "answer", "assignmentUnit": "ticket"})
+        later = row["time"].replace(":00Z", ":10Z")
+        failure = names | {"event": "done", "solved": False, "timestamp": later}
+        events.append(names | {"event": "done", "solved": True})
+        events.append(damage(failure) if row["variation"] == "candidate" else failure)
+    return [json.dumps(event | {"event_id": number}) for number, event in enumerate(events)]
+
+
+@pytest.mark.parametrize(
+    "damage", [UNDATED, {"flagKey": "xx"}, {"variation": "typo"}], ids=["time", "flag", "variation"]
+)
+def test_skipped_events_with_numeric_ids_are_missing_until_a_corrected_import(tmp_path, damage):
+    user = User(tmp_path)
+    user.imports("x.jsonl", *as_events(lambda event: event | damage))
+    assert "0 of control and 60 of candidate" in said(user.readout("x"))
+    user.imports("corrected.jsonl", *as_events())
+    assert "no row was skipped" in str(user.readout("x").proofs)
+
+
+def test_a_skipped_event_that_no_metric_reads_is_not_missing(tmp_path):
+    user = User(tmp_path)
+    events = as_events()
+    unread = (json.loads(line) | {"event": "plan_shown", "event_id": None} | UNDATED for line in events[4::6])
+    assert len(user.imports("x.jsonl", *events, *map(json.dumps, unread)).bad_rows) == 60
+    assert "skipped" not in said(user.readout("x"))
+
+
+def rows_with_several_tasks(time=None):
+    """Return three rows for each user. The candidate's last two have this time, if any is given."""
+    rows = tickets(360, ticket=lambda n, _: f"t{n % 120}")
+    is_damaged = [time is not None and n >= 120 and n % 2 for n in range(len(rows))]
+    return [row | {"time": time} if damaged else row for row, damaged in zip(rows, is_damaged, strict=True)]
+
+
+def test_only_a_later_import_replaces_a_units_rows_without_a_time(tmp_path):
+    user = User(tmp_path)
+    for name in ("x.csv", "again.csv"):
+        user.imports(name, *rows_with_several_tasks(""), flag="x")
+        assert "0 of control and 120 of candidate" in said(user.readout("x"))
+    user.imports("corrected.csv", *rows_with_several_tasks(), flag="x")
+    assert "no row was skipped" in str(user.readout("x").proofs)
+
+
+def test_skipped_rows_can_be_waived_until_the_import_is_replaced(tmp_path):
+    user = User(tmp_path)
+    user.imports("x.csv", *rows_with_several_tasks(""), flag="x")
+    waive_as_advised(user.settings.lake, user.readout("x"))
+    assert "120 skipped rows were waived" in str(user.readout("x").proofs)
+
+    user.imports("other.csv", *rows_with_several_tasks("noon"), flag="x", replaces=True)
+    assert "0 of control and 120 of candidate" in said(user.readout("x"))

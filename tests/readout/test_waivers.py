@@ -1,0 +1,113 @@
+"""`evidence dlq waive` ends a hold for rejected records, from the lake alone."""
+
+import json
+
+import pytest
+
+from readout.decide.readout import readout
+from readout.observe.lake import observe
+from readout.observe.saved import read_saved, text_to_save
+from readout.show.web.page import page
+from sinks.replay_ledger import ReplayLedger, read_letter_statuses
+from tests.support.readout.damage import DamagePlay, dlq
+from tests.support.readout.releases import at, said
+
+pytestmark = pytest.mark.slow
+
+
+def reject(play, users):
+    for day, unit, variation in users:
+        play.publish(day, unit, play.event(day, unit, variation, timestamp="noon"))
+
+
+@pytest.fixture
+def play(tmp_path):
+    """Return a better candidate with 60 rejected outcomes, and one of a variation `off`."""
+    play = DamagePlay(tmp_path)
+    play.candidates = [*play.better_users()][1::2]
+    reject(play, play.candidates)
+    play.publish(1, "outsider", play.event(1, "outsider", "off"))
+    play.work()
+    return play
+
+
+def test_a_waiver_ends_the_hold_until_it_is_undone(play):
+    held = said(play.read())
+    assert "until evidence dlq replay sends them" in held
+    assert "run evidence dlq waive --flag route --why TEXT" in held
+
+    assert dlq(play.root, "waive", "--why", "published again") == "61 dead letters waived\n"
+    result = play.read()
+    assert result.next_step == "expand"
+    assert '60 rejected records ("published again")' in said(result)
+    assert "60 rejected records were waived" in str(result.proofs)
+    assert dlq(play.root, "waive", "--why", "twice") == "0 dead letters waived\n"
+
+    assert dlq(play.root, "waive", "--undo", "--field", "timestamp") == "60 dead letters counted as missing again\n"
+    assert said(play.read()) == held
+    history = json.loads(dlq(play.root, "history", "--json"))
+    commands = [(entry["action"], entry["letters"], entry["why"]) for entry in history]
+    assert commands == [("waive", 61, "published again"), ("unwaive", 60, None)]
+
+
+def test_a_waiver_covers_no_later_record(play):
+    dlq(play.root, "waive", "--why", "fixed")
+    reject(play, play.candidates[:50])
+    result = play.read()
+    assert result.next_step == "pause"
+    assert "0 of control and 50 of candidate" in said(result)
+    assert '60 rejected records ("fixed")' in said(result)
+
+
+def test_a_dismissed_record_is_missing_until_it_is_waived(play):
+    dlq(play.root, "waive", "--why", "to find the positions")
+    letters = read_letter_statuses(play.storage)["waived"]
+    dlq(play.root, "waive", "--undo")
+    ReplayLedger(play.storage, "dismissal").dismiss(letters, 0)
+    assert play.read().next_step == "pause"
+    dlq(play.root, "waive", "--why", "harmless")
+    assert play.read().next_step == "expand"
+
+
+def test_filters_choose_the_records_and_a_dry_run_changes_nothing(play):
+    last = f"outcomes/0/{len(play.lab.logs['outcomes']) - 1}"
+    counts = {
+        ("--reason", "unknown_variation"): 1,
+        ("--flag", "other"): 0,
+        ("--field", "timestamp"): 60,
+        ("--at", last): 1,
+        ("--like", last): 1,
+        ("--since", at(1.1).isoformat()): 30,
+        ("--until", at(1.1).isoformat()): 31,
+    }
+    for options, count in counts.items():
+        assert dlq(play.root, "waive", "--dry-run", *options).splitlines()[-1].startswith(f"{count} dead letter")
+    assert not play.storage.list("replays")
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ((), "a waiver needs a reason; add one"),
+        (("--why", " "), "a waiver needs a reason; add one"),
+        (("--why", "x", "--reason", "typo"), "'typo' is not a reason"),
+    ],
+)
+def test_bad_options_get_one_line(tmp_path, options, error):
+    [line] = dlq(tmp_path, "waive", *options, code=2).splitlines()
+    assert error in line
+
+
+def test_the_reason_stays_text_and_is_saved_with_the_readout(play, tmp_path_factory):
+    dlq(play.root, "waive", "--why", "<b>it's</b> {x} [red]\x1b[2J\n'); --")
+    play.read()
+    observed = observe(play.root, "route", at(play.now))
+    saved = tmp_path_factory.mktemp("saved") / "readout.json"
+    saved.write_text(text_to_save(observed))
+    assert read_saved(saved, "route").losses == observed.losses
+
+    html = page(readout(observed))
+    assert "&lt;b&gt;it&#39;s&lt;/b&gt; {x} [red]" in html
+    history = dlq(play.root, "history")
+    assert "[red]" in history
+    assert "\x1b" not in html + history
