@@ -19,7 +19,7 @@ from contracts.wire.positions import PositionBlock, PositionSet, parse_position
 from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
 from sinks.storage import Storage
-from sinks.waivers import read_waivers, waived_positions
+from sinks.waivers import Waiver, read_waivers, waived_positions
 
 EndOffsets = Mapping[str, Mapping[int, int]]
 """The next offset of each partition, by topic."""
@@ -55,13 +55,12 @@ class _LedgerFile(msgspec.Struct, omit_defaults=True):
 
 
 class LedgerEntry(NamedTuple):
-    """The summary of one command that has replayed, dismissed or waived dead letters, or has undone that."""
+    """The summary of one command that has replayed, dismissed or restored dead letters."""
 
     at: Instant
-    action: LedgerAction | Literal["waive", "unwaive"]
+    action: LedgerAction
     letters: int
     changed: Mapping[str, Any]
-    why: str | None = None
 
 
 class SentBatch(NamedTuple):
@@ -175,15 +174,11 @@ class ReplayLedger:
             ) from None
 
 
-def read_history(storage: Storage) -> list[LedgerEntry]:
+def read_history(storage: Storage) -> list[LedgerEntry | Waiver]:
     """Return the commands of the ledger and the waivers, oldest first. Raises DamagedFile."""
     ledger = ReplayLedger(storage)
     ledger.read_sent()
-    waivers = [
-        LedgerEntry(waiver.at, "unwaive" if waiver.is_undo else "waive", len(waiver.letters), {}, waiver.why or None)
-        for waiver in read_waivers(storage)
-    ]
-    return [*heapq.merge(ledger.entries, waivers, key=attrgetter("at"))]
+    return [*heapq.merge(ledger.entries, read_waivers(storage), key=attrgetter("at"))]
 
 
 def read_letter_statuses(storage: Storage) -> dict[LetterStatus, PositionSet]:

@@ -17,6 +17,7 @@ from contracts.times import format_time
 from contracts.wire.positions import Position, format_position
 from operations.dead_letters.corrections import OldValues
 from sinks.replay_ledger import LedgerEntry
+from sinks.waivers import Waiver
 
 SHOWN_CHARACTERS: Final = 4_000
 """The limit for showing a value, key or header. `--json` prints them in full."""
@@ -226,22 +227,30 @@ def merge_warnings(old_values: OldValues, fields: Mapping[str, str]) -> list[str
     return warnings
 
 
-def history_table(entries: Iterable[LedgerEntry]) -> Table:
+def history_table(entries: Iterable[LedgerEntry | Waiver]) -> Table:
     """Return a row for each command, with its time, action, number of dead letters, and corrections or reason."""
     table = Table.grid(padding=(0, 2, 0, 0))
-    for entry in entries:
-        time = format_time(entry.at)[:19].replace("T", " ") if entry.at else "-"
-        changes = [f"{old} renamed to {new}" for old, new in entry.changed.get("rename", {}).items()]
-        changes += [f"{name}={value}" for name, value in entry.changed.get("set", {}).items()]
-        changes += [f"zone {entry.changed['zone']}"] if "zone" in entry.changed else []
-        changes += [f"time {entry.changed['shift']}"] if "shift" in entry.changed else []
-        changes += [entry.why] if entry.why else []
-        table.add_row(time, _ACTION_LABELS[entry.action], f"{entry.letters:,}", Text(safe_text(", ".join(changes))))
+    for entry in history_json(entries):
+        time = entry["at"][:19].replace("T", " ") if entry["at"] else "-"
+        changed = entry["changed"]
+        changes = [f"{old} renamed to {new}" for old, new in changed.get("rename", {}).items()]
+        changes += [f"{name}={value}" for name, value in changed.get("set", {}).items()]
+        changes += [f"zone {changed['zone']}"] if "zone" in changed else []
+        changes += [f"time {changed['shift']}"] if "shift" in changed else []
+        details = entry.get("why") or ", ".join(changes)
+        table.add_row(time, _ACTION_LABELS[entry["action"]], f"{entry['letters']:,}", Text(safe_text(details)))
     return table
 
 
-def history_json(entries: Iterable[LedgerEntry]) -> list[dict[str, Any]]:
-    return [entry._asdict() | {"at": format_time(entry.at) if entry.at else None} for entry in entries]
+def history_json(entries: Iterable[LedgerEntry | Waiver]) -> list[dict[str, Any]]:
+    commands = []
+    for entry in entries:
+        fields = entry._asdict()
+        if isinstance(entry, Waiver):
+            action = "unwaive" if entry.is_undo else "waive"
+            fields = {"action": action, "letters": len(entry.letters), "changed": {}, "why": entry.why or None}
+        commands.append(fields | {"at": format_time(entry.at) if entry.at else None})
+    return commands
 
 
 def _history_json(letter: DeadLetter) -> dict[str, Any]:

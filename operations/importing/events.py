@@ -121,7 +121,7 @@ class EventReader:
         except ValueError as error:
             texts = {name: as_text(text) for name, text in standardize(kind, fields)[0].items()}
             flag = texts.get("flagKey") or self._flag_of.get(texts.get("experimentKey") or "")
-            skipped = SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation"), event=texts.get("event"))
+            skipped = SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation"))
             # The ID of a mapped record may come from its file's content, which a correction changes.
             self._skip(skipped if is_mapped else _with_identity(skipped, value), flag)
             return None
@@ -148,7 +148,7 @@ class EventReader:
 
 
 def _with_identity(skipped: SkippedRow, value: bytes) -> SkippedRow:
-    """Add an event's unit and ID, if it has an ID. With the unit alone, any later import could clear the row."""
+    """Add an event's unit and ID, if it has an ID. With the unit alone, any later import could clear it."""
     names = extract_names(Record(0, 0, 0, None, value))
     if names.event_id is None:
         return skipped

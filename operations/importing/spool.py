@@ -63,10 +63,9 @@ class SkippedRow(NamedTuple):
     time: Instant | None = None
     event_id: str | None = None
     event_version: float | None = None
-    event: str | None = None
 
     def placeholder(self, flag_key: str) -> SpooledEvent:
-        """Return an invalid record for this row. Workers refuse it, since it lacks an event name or a valid time.
+        """Return an invalid record for this row. Workers refuse it, since it has no event name.
 
         The readout then counts the row as missing data.
         """
@@ -77,8 +76,6 @@ class SkippedRow(NamedTuple):
         timestamp = format_time(time, "microseconds") if time else None
         fields: dict[str, object]
         fields = {"flagKey": flag_key, "variation": self.variation, "unitId": unit_id, "timestamp": timestamp}
-        if self.event:  # it tells readouts whether any metric could have read the row
-            fields |= {"event": self.event, "timestamp": "skipped"}
         if self.event_id:
             fields |= {"eventId": self.event_id, VERSION_MARKER: self.event_version}
         return SpooledEvent(file, line, self.kind, flag_key, None, unit_id, time, None, msgspec.json.encode(fields))

@@ -142,14 +142,6 @@ def test_skipped_events_with_numeric_ids_are_missing_until_a_corrected_import(tm
     assert "no row was skipped" in str(user.readout("x").proofs)
 
 
-def test_a_skipped_event_that_no_metric_reads_is_not_missing(tmp_path):
-    user = User(tmp_path)
-    events = as_events()
-    unread = (json.loads(line) | {"event": "plan_shown", "event_id": None} | UNDATED for line in events[4::6])
-    assert len(user.imports("x.jsonl", *events, *map(json.dumps, unread)).bad_rows) == 60
-    assert "skipped" not in said(user.readout("x"))
-
-
 def rows_with_several_tasks(time=None):
     """Return three rows for each user. The candidate's last two have this time, if any is given."""
     rows = tickets(360, ticket=lambda n, _: f"t{n % 120}")

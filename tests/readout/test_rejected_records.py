@@ -248,7 +248,7 @@ def test_a_retired_variation_is_no_misspelling(tmp_path):
         play.call(1, variation, variation)
     reject(play, 1, "control", "third", event="done")
     reject(play, 1, "candidate", "thrid", event="done")
-    reject(play, 1, "candidate", None, 1 + MINUTE, flagKey="route", event="done")
+    reject(play, 1, "candidate", None, 1 + 2 * MINUTE, flagKey="route", event="done")
     assert count_missing(play) == {"candidate": 2, "third": 1}
 
 
