@@ -8,7 +8,6 @@ starting at the end offsets that the batch recorded. Each replayed record names 
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
@@ -178,7 +177,8 @@ def read_history(storage: Storage) -> list[LedgerEntry | Waiver]:
     """Return the commands of the ledger and the waivers, oldest first. Raises DamagedFile."""
     ledger = ReplayLedger(storage)
     ledger.read_sent()
-    return [*heapq.merge(ledger.entries, read_waivers(storage), key=attrgetter("at"))]
+    commands: list[LedgerEntry | Waiver] = [*ledger.entries]
+    return [*heapq.merge(commands, read_waivers(storage), key=lambda command: command.at)]
 
 
 def read_letter_statuses(storage: Storage) -> dict[LetterStatus, PositionSet]:

@@ -35,12 +35,31 @@ letters AS MATERIALIZED (
         AND (bits >> ("offset" % $block_size)::UBIGINT) & 1 = 1
     WHERE bits IS NULL OR why IS NOT NULL
 ),
+exposures AS MATERIALIZED (
+    -- A row is an exposure of a unit with a dead letter. That unit may be an attribute, such as a customer.
+    SELECT attribute, if(attribute IS NULL, unit_id, source.value_of(attributes, attribute)) AS unit, variation,
+        epoch_us(event_time) AS time, window_start IS NULL AS is_late, {is_excluded} AS is_excluded
+    FROM source.records, (SELECT attribute FROM metrics UNION SELECT NULL)
+    WHERE flag_key = $flag_key AND kind = 'exposure' AND unit IN (SELECT unit_id FROM letters)
+),
+entries AS MATERIALIZED (
+    -- A row is such a unit in the test, with the variation that it met first, and its next call or the next experiment.
+    SELECT entry.*, least(min(later.time), $next_experiment) AS followed_until
+    FROM (
+        SELECT attribute, unit, arg_min(variation, (time, variation)) AS met, min(time) AS first_call, max(time) AS last_call
+        FROM exposures JOIN spans ON time >= since AND time < until
+        WHERE NOT is_excluded
+        GROUP BY ALL
+    ) AS entry
+    LEFT JOIN exposures AS later ON later.unit = entry.unit AND later.attribute IS NOT DISTINCT FROM entry.attribute AND time > last_call
+    GROUP BY ALL
+),
 rejected AS MATERIALIZED (
-    -- A row is a rejected record. The rows of one import share a `record_time`, so `nth` tells them apart without an ID.
+    -- A row is a rejected record of the flag or of such a unit. Without an ID, `nth` tells apart the rows of one import.
     SELECT *, min("offset") OVER (PARTITION BY unit_id, kind, key) AS first_rejection,
         row_number() OVER (PARTITION BY unit_id, kind, key, record_time ORDER BY "offset") AS nth
     FROM letters
-    WHERE stage <> 'close'
+    WHERE stage <> 'close' AND (names_flag OR unit_id IN (SELECT unit FROM entries))
 ),
 arrived AS (
     -- A row counts the different valid events of a unit that have a key, a name and a version.
@@ -67,25 +86,6 @@ copied AS (
     GROUP BY position, key, first_rejection
     HAVING key ^@ 'id ' OR (key ^@ 'time ' AND sum(events) = 1) OR ($is_import AND max(last_offset) > first_rejection)
 ),
-exposures AS MATERIALIZED (
-    -- A row is an exposure of a unit with a dead letter. That unit may be an attribute, such as a customer.
-    SELECT attribute, if(attribute IS NULL, unit_id, source.value_of(attributes, attribute)) AS unit, variation,
-        epoch_us(event_time) AS time, window_start IS NULL AS is_late, {is_excluded} AS is_excluded
-    FROM source.records, (SELECT attribute FROM metrics UNION SELECT NULL)
-    WHERE flag_key = $flag_key AND kind = 'exposure' AND unit IN (SELECT unit_id FROM letters)
-),
-entries AS (
-    -- A row is such a unit in the test, with the variation that it met first, and its next call or the next experiment.
-    SELECT entry.*, least(min(later.time), $next_experiment) AS followed_until
-    FROM (
-        SELECT attribute, unit, arg_min(variation, (time, variation)) AS met, min(time) AS first_call, max(time) AS last_call
-        FROM exposures JOIN spans ON time >= since AND time < until
-        WHERE NOT is_excluded
-        GROUP BY ALL
-    ) AS entry
-    LEFT JOIN exposures AS later ON later.unit = entry.unit AND later.attribute IS NOT DISTINCT FROM entry.attribute AND time > last_call
-    GROUP BY ALL
-),
 placed AS (
     -- A row is a rejected record without a copy, and an entry of its unit. A record without a flag may name a
     -- metric's event instead. Metrics select guardrail events by a field that the lake lacks.
@@ -101,7 +101,6 @@ placed AS (
                 AND (is_undated OR time >= first_call + min_age AND time < if(per_call, last_call, first_call) + max_age)
         ) AS fits_metric
     FROM rejected AS letter ANTI JOIN copied USING (position) LEFT JOIN entries ON unit = unit_id
-    WHERE names_flag OR met IS NOT NULL
 ),
 missing AS (
     -- A row is a missing event of the test, however often it was rejected. Records that nothing identifies count one by one.
@@ -131,6 +130,7 @@ missing AS (
     )
 ),
 by_unit AS (
+    -- A row counts a unit's missing events.
     SELECT variation, if(stray_entry IS NULL, reason, '') AS cause, why, stray_entry, unit_id, count(*) AS records,
         max(position) FILTER (NOT names_flag) AS example
     FROM missing
