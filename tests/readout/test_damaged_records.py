@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.support.readout.damage import SECOND, DamagePlay, waive_as_advised
-from tests.support.readout.releases import said
+from tests.support.readout.releases import row, said
 
 pytestmark = pytest.mark.slow
 
@@ -17,7 +17,7 @@ def without(event, name):
 
 READABLE = {
     "no_zone": lambda event: event | {"timestamp": event["timestamp"][:-1]},
-    "zero_time": lambda event: event | {"timestamp": "0001-01-01T00:00:00Z"},
+    "zero_time": lambda event: event | {"timestamp": "0001-01-01T00:00:00Z"},  # valid: the Kafka time counts instead
     "time_0": lambda event: event | {"timestamp": 0},
     "far_future": lambda event: event | {"timestamp": "2099" + event["timestamp"][4:]},
     "local_date": lambda event: event | {"timestamp": "08.06.2026 10:00"},
@@ -50,12 +50,12 @@ def play_damaged_tasks(root, fault, id_kind, *, is_better):
     """Damage the last two tasks of the candidate's users. A better candidate publishes them again."""
     play = DamagePlay(root)
     numbers = itertools.count(1)
-    for day, unit, variation in play.users():
+    for day, unit, variation in play.users(400 if fault == "zero_time" else 120):  # its copies dilute the gain
         for number, task in enumerate(play.tasks(day, unit, variation, is_better=is_better)):
             event = task | IDS[id_kind](next(numbers))
             is_damaged = variation == "candidate" and number >= 3
             if is_damaged:
-                play.publish(day, unit, FAULTS[fault](event))
+                play.publish(day + (number - 19) * SECOND, unit, FAULTS[fault](event))  # a second after the task
             if is_better or not is_damaged:
                 play.publish(day, unit, event)
     return play
@@ -80,8 +80,11 @@ def test_a_better_candidate_without_damage_expands(tmp_path):
 @each_fault_and_id
 def test_damaged_failures_make_no_winner(tmp_path, fault, id_kind):
     result = play_damaged_tasks(tmp_path, fault, id_kind, is_better=False).read()
-    assert result.next_step == "pause"
-    assert "0 of control and 120 of candidate" in said(result)
+    if fault == "zero_time":
+        assert (result.next_step, row(result).value) == ("continue", pytest.approx(0.6))
+    else:
+        assert result.next_step == "pause"
+        assert "0 of control and 120 of candidate" in said(result)
 
 
 @pytest.mark.nightly(except_for=["flag_typo-text"])

@@ -49,7 +49,7 @@ def test_requests_grow_neither_with_readouts_nor_with_past_releases(requests, bu
 
     store.backdate(contract(), 0, "host:route.yaml")
     count_refresh(readouts=1)  # fills the cache
-    assert count_refresh(readouts=0) == 4  # the flag files in use, manifests, signals and stored comparisons
+    assert count_refresh(readouts=0) == 5  # the flag files in use, manifests, signals, waivers and stored comparisons
     with_readout = count_refresh(readouts=1)
     assert with_readout <= 20
 
