@@ -11,7 +11,7 @@ from operations.table_export.cache_file import CacheFile
 from operations.table_export.destination import TableDestination
 from operations.table_export.hour_plan import PARTS, Damage, HourPlan
 from operations.table_export.hourly import HourWriter, key_of
-from operations.table_export.lake_index import IndexState, LakeIndex
+from operations.table_export.lake_index import IndexState, LakeIndex, StartTimer
 from operations.table_export.lake_state import read_erasure
 from sinks.committing.lineage import read_lake_id
 from sinks.snapshot import take_snapshot
@@ -64,12 +64,12 @@ class DailyExport:
         self.erasure: str | None = None
         """The last `evidence forget` that all files are known to reflect."""
 
-    def update(self, has_time: Callable[[], bool], progress: Progress = no_progress) -> bool:
+    def update(self, start_timer: StartTimer, progress: Progress = no_progress) -> bool:
         """Continue a round while there is time. Return whether it is over: the rest, if any, needs a sweep."""
         self.is_current = False
         self._prepare_index()
         try:
-            return retry_on_compaction(lambda: self._write_due_hours(has_time, progress))
+            return retry_on_compaction(lambda: self._write_due_hours(start_timer, progress))
         except DamagedFile as error:  # since it was read
             self._index.distrust(error)
             raise
@@ -103,16 +103,16 @@ class DailyExport:
         self._cache.write(self._index.state)
         self._cached_at = self._clock()
 
-    def _write_due_hours(self, has_time: Callable[[], bool], progress: Progress) -> bool:
+    def _write_due_hours(self, start_timer: StartTimer, progress: Progress) -> bool:
         existing = {spec: self._destination.tables[spec.name].files() for spec in PARTS}
         erasure = read_erasure(self._storage)  # before the snapshot, so that it claims no more
         snapshot = take_snapshot(self._storage)
         self._destination.claim(read_lake_id(self._storage))  # a lake that has just vanished must not seem empty
 
-        shards = self._index.update(snapshot, erasure, has_time, progress)
+        shards = self._index.update(snapshot, erasure, start_timer, progress)
         plan = HourPlan(snapshot, shards, erasure, is_swept=self._index.state.swept_at is not None)
         self.problems = {damage.name: self._describe(damage, erasure) for damage in plan.damage}
-        is_written = HourWriter(self._lake, self._destination, plan, existing).write(has_time, progress)
+        is_written = HourWriter(self._lake, self._destination, plan, existing).write(start_timer(), progress)
 
         if abs(self._clock() - (self._cached_at or 0)) >= CACHE_INTERVAL:
             self._store_index()

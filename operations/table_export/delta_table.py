@@ -106,6 +106,7 @@ class DeltaFiles:
             added = parallel_map(lambda key: self._upload(key, new[key]), new)
             with self._translated_errors():
                 _retry_conflicts(lambda: self._commit(added, {*new, *removed}))
+            self._listed = self._listed | dict(zip(new, added, strict=True))  # for `read`
 
     def delete_unused(self, *, at_once: bool = False) -> None:
         """See `Table.delete_unused`. Of other writers' files, it deletes only those that the log has listed.
@@ -128,7 +129,7 @@ class DeltaFiles:
                 unused.update(upload[0] for upload in uploads if (upload["key"], upload["digest"]) not in current)
             self._storage.delete(*map(self._path, unused & stored))
 
-    def _commit(self, added: list[AddAction], replaced: set[str]) -> None:
+    def _commit(self, added: list[_Listed], replaced: set[str]) -> None:
         """Raise CommitFailedError if the log has changed since it was read.
 
         Delta itself would retry, and accept two files with one key.
@@ -140,18 +141,20 @@ class DeltaFiles:
             for key, (name, size, _) in _listed_files(log).items()
             if key in replaced
         ]
-        actions: list[AddAction | RemoveAction] = [*added, *removals]
+        additions = [
+            AddAction(name, size, _partition_values(name), now_ms, True, json.dumps({"numRecords": file.rows}))  # noqa: FBT003
+            for name, size, file in added
+        ]
+        actions: list[AddAction | RemoveAction] = [*additions, *removals]
         if actions:
             once = CommitProperties(max_commit_retries=0)
             log.create_write_transaction(actions, "append", self._schema, self._partition_by, commit_properties=once)
 
-    def _upload(self, key: str, path: Path) -> AddAction:
+    def _upload(self, key: str, path: Path) -> _Listed:
         file = describe_file(pq.read_metadata(path))
         name = f"{key}.{file.digest}.{self._new_id()}.parquet"
         self._storage.replace(self._path(name), path)
-        statistics = json.dumps({"numRecords": file.rows})
-        now_ms = self._clock() // 1_000
-        return AddAction(name, path.stat().st_size, _partition_values(name), now_ms, True, statistics)  # noqa: FBT003
+        return _Listed(name, path.stat().st_size, file)
 
     def _open_log(self) -> DeltaTable:
         """Return the newest version of the log. Create the log if there is none."""

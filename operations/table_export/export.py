@@ -101,7 +101,7 @@ class TableExport:
 
     def update_events(self, progress: Progress = no_progress) -> bool:
         """Continue a round of the daily tables, and return whether it is over."""
-        return self.daily.update(partial(self._timer(), 0), progress)
+        return self.daily.update(lambda: partial(self._timer(), 0), progress)
 
     def update_comparisons(self, lane: ComparisonLane) -> bool:
         """Continue a lane's round of comparisons, and return whether it is complete."""

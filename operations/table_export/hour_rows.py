@@ -24,6 +24,7 @@ from sinks.sql_text import quote_identifier
 from sinks.storage import open_storage
 from sinks.storage.temporary import translate_temporary_file_errors
 from unit_metrics.files.session import configure_for_entries
+from unit_metrics.lake.batches import combine_batches
 from unit_metrics.lake.connection import connect_to_snapshot, translated_errors
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.tasks.progress import no_progress
@@ -42,13 +43,13 @@ def divide_by_hour(
     pieces_of_hour = defaultdict[int, list[int]](list)
     path = str(scratch / "hours.arrow")
     with translate_temporary_file_errors(), pa.ipc.new_file(path, spec.schema, options=_COMPRESSED) as writer:
-        pieces = (piece for batch in batches for piece in _split_by_hour(batch))
+        pieces = (piece for batch in combine_batches(batches) for piece in _split_by_hour(batch.cast(spec.schema)))
         for number, (hour, rows) in enumerate(pieces):
-            writer.write_batch(rows.cast(spec.schema))
+            writer.write_batch(rows)
             pieces_of_hour[hour].append(number)
 
     with pa.OSFile(path) as file:
-        stored = pa.ipc.open_file(file)
+        stored = pa.ipc.open_file(file, options=pa.ipc.IpcReadOptions(use_threads=False))
         yield lambda hour: (pa.table(stored.get_batch(number)) for number in pieces_of_hour[hour])
 
 

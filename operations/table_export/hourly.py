@@ -100,7 +100,6 @@ class HourWriter:
     def _read_requests(self, digests: dict[int, str]) -> Iterator[pa.RecordBatch]:
         """Yield the requests of some hours. If another export has replaced their events, clear their digests."""
         table = self.destination.tables[EVENTS.name]
-        table.files()  # with the hours that were just written
 
         def read_hour(hour: int) -> bytes | None:
             content = table.read(key_of(hour)) if hour in self._event_digests else None

@@ -35,6 +35,9 @@ SWEEP_INTERVAL: Final = DAY
 SWEEP_PAUSE_FACTOR: Final = 10
 """The next sweep waits this many times the CPU time of the last one."""
 
+StartTimer = Callable[[], Callable[[], bool]]
+"""Returns a function that says whether there is still time for a step that begins now."""
+
 _FORMAT: Final = 1
 """Raise it when summaries or links are computed in another way."""
 
@@ -130,7 +133,7 @@ class LakeIndex:
         self._indexed = {}
 
     def update(
-        self, snapshot: LakeSnapshot, erasure: str, has_time: Callable[[], bool], progress: Progress
+        self, snapshot: LakeSnapshot, erasure: str, start_timer: StartTimer, progress: Progress
     ) -> list[IndexedShard]:
         """Follow the recent days of a snapshot, and then earlier days while there is time. Raises FilesReplaced."""
         reader = FileReader(self._storage, snapshot, self._hasher)
@@ -143,6 +146,7 @@ class LakeIndex:
                 update.run(update.first_recent_day, erasure)
                 behind.append((number, inputs))
 
+        has_time = start_timer()  # only now, so that heavy traffic cannot starve the earlier days
         for number, inputs in behind:
             if self.state.swept_at is not None and has_time() and updates[number].first_known_hour():
                 updates[number].run(0, erasure, has_time)

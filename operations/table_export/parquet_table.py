@@ -56,8 +56,8 @@ class ParquetTable:
 
     def delete_unused(self, *, at_once: bool = False) -> None:  # noqa: ARG002 - a replaced file is gone at once
         """Only store the digests of the hours, which the next start would otherwise read one by one."""
-        if self.spec.is_daily and self._known is not None:
-            self._cache.write(self._known)
+        if self.spec.is_daily:
+            self._cache.write(self._describe_all(list_files(self._place, self.spec.name)))
 
     def _describe_all(self, listing: Mapping[str, ListedFile]) -> _Descriptions:
         known = self._known if self._known is not None else self._cache.read() or {}

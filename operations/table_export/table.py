@@ -46,7 +46,7 @@ class Table(Protocol):
         """Return the files among the table's rows that no export has written, and that an export will never delete."""
 
     def read(self, key: str) -> bytes | None:
-        """Return the content of a file that `files` has listed; None if it is gone."""
+        """Return the content of a file that `files` has listed, or `update` has written; None if it is gone."""
 
     def update(self, new: Mapping[str, Path], removed: Collection[str] = ()) -> None:
         """Add or replace files from `write_file`, and remove others. Readers never see two files with one key."""
@@ -57,7 +57,8 @@ class Table(Protocol):
 
 def write_file(path: Path, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> None:
     """Write the table's columns of some rows to a temporary Parquet file, with encodings that all warehouses read."""
-    stored = (rows.select(spec.schema.names).cast(spec.schema) for rows in pieces)
+    schema = spec.schema
+    stored = (rows if rows.schema == schema else rows.select(schema.names).cast(schema) for rows in pieces)
     with open_file(path, spec, digest) as writer:
         for rows in coalesce_tables(stored, ROW_GROUP_ROWS, _MAX_GROUP_BYTES):
             ordered = rows.sort_by([(name, "ascending") for name in spec.order]) if spec.order else rows

@@ -52,6 +52,8 @@ def test_the_tables_of_a_release_are_continued(tmp_path, name, table_format):
     with connect_to_tables(folder, table_format, versions) as tables:
         [(exported_at,)] = tables.sql("SELECT epoch_us(max(as_of)) FROM results").fetchall()
         columns = {table: [row[:2] for row in tables.sql(f"DESCRIBE {table}").fetchall()] for table in unchanged}
+    if "results" in columns:  # this forecast depends on the fraction of a second that `as_of` lacks
+        columns["results"] = [column for column in columns["results"] if column[0] != "ready_at"]
     released = read_rows(folder, table_format, columns)
     identity = DeltaTable(folder / "results").metadata().id if table_format == "delta" else None
 

@@ -183,7 +183,9 @@ def test_each_problem_has_its_reason_and_status_but_no_content(play, exported):
     send(1.01, "ada", "control", "copied"), send(1.01, "ada", "control", "copied")
     send(1.06, "ada", "control", "outside")
     send(1.01, "stranger", "control", "orphan")
-    assert ask(exported, problems, "record_problems") == rejected  # the window is still open
+    play.work(close=False)
+    exported.round()
+    assert exported.ask(problems, "record_problems") == rejected
 
     play.call(2, "bob", "control")
     play.work()
