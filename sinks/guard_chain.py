@@ -29,7 +29,7 @@ from sinks.pipeline_health import (
     WorkerHealth,
 )
 from sinks.responder_presence import MAX_SILENCE, ResponderPresence, WatchedVariation, leading_presence
-from sinks.worker_reports import RelayReport, RulesReport, WorkerReport, complete_through, newest_rules
+from sinks.worker_reports import RelayReport, RulesReport, WorkerReport, delayed_since, newest_rules
 
 _DEFAULT_MAX_DELAY: Final = 150 * SECOND  # while no report tells the checkpoint interval
 
@@ -278,7 +278,7 @@ def _partition_numbers(reports: Sequence[WorkerReport]) -> list[int]:
 
 def _assess_partition(reports: Sequence[WorkerReport], number: int, now: Instant) -> PartitionHealth:
     newest = reports[-1]
-    through = complete_through(reports, number)
+    through = delayed_since(reports, number)
     owners = [report for report in reports if report.is_running(now) and number in report.owned]
     owner = owners[-1] if owners else None
 

@@ -71,7 +71,10 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     seen_at: Instant
     checkpoint_interval: Duration
     complete_through: Mapping[int, int]
-    """For every partition, a time before which all published records are in the lake, as far as this worker knows."""
+    """For every partition, a time before which all published records are in the lake, as far as this worker knows.
+
+    For the `unproven` partitions, it is only the time from which their delay counts.
+    """
     owned: Mapping[int, OwnedPartitionReport]
     relay: RelayReport | None = None
     """None if no relay is used. Like `rules`, it is missing in the reports of version 0.8.0."""
@@ -81,6 +84,8 @@ class WorkerReport(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it ran with `--stop-at-end`, and has stopped at the end of its input."""
     flags_without_file: Sequence[str] = ()
     """The flags of the lake for which this worker has no flag file, not even an invalid one."""
+    unproven: Sequence[int] = ()
+    """The partitions that are not known to be complete through any time, as while a new lake reads its backlog."""
 
     @property
     def report_interval(self) -> Duration:
@@ -121,6 +126,11 @@ def read_reports(storage: Storage) -> list[WorkerReport]:
 
 def complete_through(reports: Iterable[WorkerReport], partition: int) -> Instant:
     """Return the latest time before which a partition's records are known to be in the lake; 0 if none is known."""
+    return delayed_since((report for report in reports if partition not in report.unproven), partition)
+
+
+def delayed_since(reports: Iterable[WorkerReport], partition: int) -> Instant:
+    """Return the time from which a partition's delay counts. In a new lake, that is the start of its first worker."""
     return max((report.complete_through.get(partition, 0) for report in reports), default=0)
 
 

@@ -14,7 +14,7 @@ class LakeState:
     """The progress of the workers, and the last request to forget units."""
 
     complete_through: Instant | None
-    """The lake has all records that were published before this time; None if no worker has reported."""
+    """The lake has all records that were published before this time; None until that is known of all partitions."""
     removed_flags: frozenset[str]
     erasure: str
     """Changes with each `evidence forget`; empty before the first."""
@@ -27,7 +27,7 @@ class LakeState:
             newest = reports[-1]
             times += [complete_through(reports, partition) for partition in newest.complete_through]
             times += [newest.relay.through] if newest.relay else []
-        return cls(min(times, default=None), flags_without_file(reports), read_erasure(storage))
+        return cls(min(times, default=0) or None, flags_without_file(reports), read_erasure(storage))
 
 
 def read_erasure(storage: Storage) -> str:

@@ -15,8 +15,8 @@ class EndMarks:
     For example, the topic ended at offset 50 at 10:00, and at 80 at 10:01. A reader at 60 is complete through 10:00.
     """
 
-    def __init__(self, through: Instant = 0) -> None:
-        self._through = through
+    def __init__(self) -> None:
+        self._through: Instant = 0
         self._marks = deque[tuple[int, Mapping[str, int]]]()
 
     def add(self, time: Instant, ends: Mapping[str, int]) -> None:
@@ -26,7 +26,7 @@ class EndMarks:
             self._marks = deque([*self._marks][::2])
 
     def reach(self, next_offsets: Mapping[str, int]) -> Instant:
-        """Drop the marks that a reader has passed, and return the time of the last mark that it has ever passed."""
+        """Drop the marks that a reader has passed, and return the time of the last mark that it has passed, or 0."""
         while self._marks and has_reached(next_offsets, self._marks[0][1]):
             self._through, _ = self._marks.popleft()
         return self._through

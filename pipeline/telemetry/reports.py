@@ -24,6 +24,7 @@ from sinks.worker_reports import (
     WorkerReport,
     WorkerStatus,
     complete_through,
+    delayed_since,
     delete_reports,
     newest_rules,
     read_reports,
@@ -41,10 +42,14 @@ class WorkerReporter:
         reports = read_reports(storage)
         self._storage = storage
         self._id = worker_id
-        self._complete_through = {number: complete_through(reports, number) or now for number in range(partitions)}
+        self._complete_through = {
+            number: complete_through(reports, number) or delayed_since(reports, number) or now
+            for number in range(partitions)
+        }
+        self._unproven = {number for number in range(partitions) if not complete_through(reports, number)}
         self._rules = newest_rules(reports)
         self._superseded = [report for report in reports if not report.is_running(now)]
-        self._marks = {number: EndMarks(time) for number, time in self._complete_through.items()}
+        self._marks = {number: EndMarks() for number in range(partitions)}
         self._published: WorkerReport | None = None
 
     def observe(
@@ -76,6 +81,7 @@ class WorkerReporter:
             rules=self._rules,
             has_reached_end=is_at_end,
             flags_without_file=worker.flags_without_file,
+            unproven=sorted(self._unproven),
         )
 
     def is_due(self, report: WorkerReport) -> bool:
@@ -114,7 +120,8 @@ class WorkerReporter:
         for number, time in self._complete_through.items():
             if time > now:
                 self._complete_through[number] = now
-                self._marks[number] = EndMarks(now)
+                self._unproven.add(number)
+                self._marks[number] = EndMarks()
         self._rules = [
             replace(rules, evaluated_through=None, since=now) if rules.through > now else rules for rules in self._rules
         ]
@@ -147,7 +154,9 @@ class WorkerReporter:
             silence = worker.mono - min(topic.fetched_at for topic in owned.fetches.values())
             ends = {name: topic.end for name, topic in owned.fetches.items()}
             marks.add(worker.now - silence, ends)
-        self._complete_through[number] = marks.reach(owned.base.next_offsets)
+        if through := marks.reach(owned.base.next_offsets):
+            self._complete_through[number] = through
+            self._unproven.discard(number)
 
 
 def delayed_partitions(report: WorkerReport) -> list[int]:
