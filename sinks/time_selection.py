@@ -13,7 +13,7 @@ from sinks.formats.tables import day_of
 class TimeSelection:
     """Selects files by event time, so a late or replayed record is found however late it came.
 
-    The selected files may also have records of other times.
+    The selected files may also have records of other times. Readers leave them out only if `closed_at` is set.
     """
 
     spans: Sequence[tuple[int, int]]
@@ -22,6 +22,11 @@ class TimeSelection:
     """Whether to select all flagless events that arrived from the first span on.
 
     The next version of a relayed database row may have any event time.
+    """
+    closed_at: Instant | None = None
+    """If set, readers take only the events of the spans, and no outcome with a version from this time on.
+
+    The result then depends on the times of events, and not on which file has them.
     """
 
     def has_segment(self, segment: SegmentRef) -> bool:

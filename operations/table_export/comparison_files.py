@@ -27,6 +27,7 @@ from readout.observed import ObservedRelease, metrics_by_role
 from readout.result import BaseReadout, FullReadout
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.population import ExperimentPopulation
+from unit_metrics.history.calendar import look_back
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.progress import Progress, no_progress
@@ -124,12 +125,12 @@ def _read_values(
 
 
 def _own_days(reader: SnapshotReader, history: ExperimentHistory) -> TimeSelection | None:
-    """Return the days that a past experiment has read, without the flag's latest traffic.
-
-    If its events have versions, it also depends on their later versions, even while the lake has none.
-    """
+    """Return the days that a past experiment reads, with the weeks in which it looks for an outcome's exposure."""
     selection = reader.whole.snapshot.selection
-    return TimeSelection(selection.spans[:1], history.survey.has_versions) if selection else None
+    if selection is None:
+        return None
+    spans = [(max(since - look_back(history.contract), 0), until) for since, until in selection.spans]
+    return TimeSelection(spans, selection.with_later_versions)
 
 
 def _with_texts(pieces: Iterable[pa.Table], **texts: str | None) -> Iterator[pa.Table]:

@@ -2,9 +2,9 @@
 
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -15,6 +15,7 @@ from operations.readouts.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs
 from operations.readouts.inputs import COST_PER_ROW
 from operations.table_export.digests import digest_of
 from operations.table_export.specs import RESULTS, UNIT_METRICS, UNITS
+from readout.observe.metadata import FlagMetadata
 from sinks.snapshot import LakeSnapshot
 from sinks.time_selection import TimeSelection
 
@@ -50,7 +51,7 @@ class Experiment:
     snapshot: LakeSnapshot
     """All files of its flag."""
     inputs: ReadoutInputs
-    fingerprint: object
+    fingerprint: Mapping[str, Any]
     """All that a readout of the flag depends on."""
     is_removed: bool
     """Whether it is the flag's last experiment, and no worker has a flag file with it any more."""
@@ -88,7 +89,8 @@ class Experiment:
         neighbours = keys[max(position - 1, 0) : position + 2]  # they say when it began and ended
         contracts = [contract for contract in self.snapshot.contracts if contract.experiment_key in neighbours]
         records = records_fingerprint(self.lake, replace(self.snapshot.during(days), contracts=contracts))
-        return digest_of([_TABLES, records])
+        metadata = _metadata_before(self.fingerprint["metadata"], max(until for _, until in days.spans))
+        return digest_of([_TABLES, records, metadata])
 
     def is_current(self, exported: ExportedExperiment) -> bool:
         """Return whether a new comparison would give the exported rows."""
@@ -110,6 +112,14 @@ class Experiment:
             not pages_are_newer
             and choose_refresh(None, replace(self.inputs, stored=exported.inputs), "store") == "refresh"
         )
+
+
+def _metadata_before(metadata: FlagMetadata, until: Instant) -> list[object]:
+    """Return the signals, reviews, import findings and relay losses that may concern the events before a time."""
+    signals = [(signal, metadata.reviews.get(signal.id)) for signal in metadata.signals if signal.time < until]
+    letters = metadata.relay.letters if metadata.relay else ()
+    losses = [letter for letter in letters if any((event.hour or 0) < until for event in letter.lost)]
+    return [signals, metadata.imported, losses]
 
 
 def _experiment_keys(versions: Sequence[Contract]) -> list[str]:

@@ -110,7 +110,7 @@ def _observe_experiment(
         phase=history.phase_at(now_us),
         signals=[*observe_signals(reader, history, metadata.signals, metadata.reviews, now_us)],
         is_superseded=history.span.until != ALL_TIME.until,
-        experiments=[*timeline.list_experiments(history)],
+        experiments=[*timeline.list_experiments(history, reader.flag.snapshot.time_limits[1])],
         imported=metadata.imported,
     )
     if contract.control is None or not contract.all_metrics:

@@ -1,6 +1,7 @@
 """A readout reads the days of its experiment. Skipping the other files changes no result."""
 
 import random
+import re
 from datetime import UTC, datetime
 
 import msgspec
@@ -23,6 +24,7 @@ from tests.support.lake.released import Release
 from tests.support.readout.releases import COST, SOLVED, Play, at, metric, split
 from tests.support.signals.example import SIGNAL
 from unit_metrics.history import selection
+from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.reader import LakePart
 from unit_metrics.views import read_experiment
 
@@ -131,7 +133,10 @@ def read_results(play, keys):
         decoder = msgspec.json.Decoder(float_hook=lambda text: round(float(text), 6))
         # The times of other experiments may come from their flag files.
         others = {"experiments": [row.key for row in result.experiments]}
-        return decoder.decode(msgspec.json.encode(result)) | others, len(reader.whole.snapshot.files)
+        text = msgspec.json.encode(result).decode()
+        if history.span.until != ALL_TIME.until:  # a past experiment describes the traffic at its close
+            text = re.sub(r'"last_seen":"[^"]+"', '"last_seen":""', text).replace(" in which both variations ran", "")
+        return decoder.decode(text) | others, len(reader.whole.snapshot.files)
 
     return zip(*(read_experiment(play.root, "route", read, experiment=key) for key in keys), strict=True)
 

@@ -13,6 +13,7 @@ import numpy as np
 from contracts.durations import DAY, Instant
 from contracts.flags import Metric
 from sinks.formats.arrays import Integers
+from sinks.snapshot import LakeSnapshot
 from unit_metrics.history.history import ExperimentHistory
 from unit_metrics.history.silences import find_silences
 from unit_metrics.history.stored_fields import UnstoredField, find_unstored_field
@@ -77,7 +78,7 @@ class DataHorizon:
         flagless = {name for name, counts in history.survey.events.items() if counts.flagless}
         long_metrics = [metric for metric in metrics if metric.window_us > DAY]
         return cls(
-            by_partition=_complete_until(dict(connection.sql(_WATERMARKS).fetchall()), history),
+            by_partition=_complete_until(dict(connection.sql(_WATERMARKS).fetchall()), history, reader.flag.snapshot),
             watermark=connection.sql("SELECT epoch_us(min(watermark)) FROM manifests").fetchall()[0][0] or 0,
             by_table={name: rows.newest for name, rows in tables.items()},
             table_errors={name: rows.error for name, rows in tables.items() if rows.error},
@@ -129,8 +130,8 @@ def _find_unstored_fields(reader: SnapshotReader, history: ExperimentHistory) ->
     return {name: field for name, field in fields.items() if field}
 
 
-def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory) -> Integers:
-    """Return `DataHorizon.by_partition`, given the watermark of each partition."""
+def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory, flag: LakeSnapshot) -> Integers:
+    """Return `DataHorizon.by_partition`, given the watermark of each partition and all files of the flag."""
     # After a move to fewer partitions, the remaining partitions have the units of the removed partitions.
     slowest = min(watermarks.values(), default=0)
     until: Integers = np.array(
@@ -139,7 +140,7 @@ def _complete_until(watermarks: Mapping[int, int], history: ExperimentHistory) -
 
     # A worker with --close-windows closes fact windows before the watermark reaches their end. The data of these
     # windows counts as complete, unless newer calls have arrived since.
-    closed = history.survey.closed
+    closed = () if history.lacks_latest_calls and flag.segments else history.survey.closed
     if closed and max(windows.last_call for windows in closed) >= history.traffic.last.max(initial=0):
         until = np.maximum(until, max(windows.last_end for windows in closed))
 

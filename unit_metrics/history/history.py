@@ -62,7 +62,7 @@ class ExperimentHistory:
     survey: FlagSurvey
     calendar: ExperimentCalendar
     covered: TimeSpan
-    """The survey has all calls of this span, and the flag's latest calls. See `selection.py`."""
+    """The survey has all calls of this span, and for the newest experiment the latest calls. See `selection.py`."""
     reassigned_at: Instant = 0
     """The end of the last pause after which the flag service has assigned units anew."""
 
@@ -123,6 +123,12 @@ class ExperimentHistory:
         later = [version.contract for version in self.versions[self._position(self.contract) :]]
         following = next((contract for contract in later if _is_other_experiment(contract, self.contract)), None)
         return TimeSpan(self._start_of(self.contract), self._start_of(following) if following else ALL_TIME.until)
+
+    @property
+    def lacks_latest_calls(self) -> bool:
+        """Whether the flag has calls after those of the survey, as it may have for a past experiment."""
+        has_successor = self.calendar.span_of(self.contract.experiment_key).until != ALL_TIME.until
+        return has_successor and self.covered.until != ALL_TIME.until
 
     @cached_property
     def is_since_start(self) -> Booleans:

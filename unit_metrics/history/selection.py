@@ -1,7 +1,10 @@
 """Opens the days of a flag that one experiment needs, so that a readout's cost does not grow with the flag's age.
 
-These are the experiment's own days, the metric windows of its last units, and the flag's latest traffic. For example,
-a readout of the 10th of 52 weekly releases reads week 10, a few days around it, and the end of week 52.
+These are the experiment's own days, and the metric windows of its last units. The newest experiment also needs the
+flag's latest traffic. For example, a readout of the 10th of 52 weekly releases reads week 10, and most of week 11.
+
+A finished experiment *closes* after `CORRECTION_PERIOD` and a metric window. Events of other times are left out, also
+if a selected file has them, so that neither the files' layout nor later traffic changes its result.
 
 The flag files give a first estimate. If the traffic does not show the neighbouring experiments at its edges, the
 margin grows until it does, or until all files are read.
@@ -32,6 +35,12 @@ from unit_metrics.tasks.reader import LakePart, SnapshotReader
 FIRST_MARGIN: Final = 12 * HOUR
 _MARGIN_GROWTH: Final = 6
 
+CORRECTION_PERIOD: Final = 4 * DAY
+"""How long after its end an experiment accepts corrections that are dated when they are sent.
+
+Only reading a day finds its corrections. So each day adds to the cost of its readouts, and of the export's rounds.
+"""
+
 
 @contextmanager
 def open_experiment(
@@ -46,7 +55,7 @@ def open_experiment(
     `flag` has all files of one flag. `newer` is a flag file that no worker has read yet. Raises UnknownExperiment.
     """
     calendar = _read_calendar(flag, newer)
-    days = _ExperimentDays(calendar, newest_contract(calendar.versions, experiment), flag.snapshot, FIRST_MARGIN)
+    days = _ExperimentDays.estimate(calendar, experiment, flag.snapshot)
 
     with open_engine() as engine:
         while True:
@@ -78,8 +87,7 @@ def open_present(
 
 def count_experiment_rows(flag: LakePart) -> int:
     """Estimate from the manifests how many rows a readout of the newest experiment reads."""
-    calendar = _read_calendar(flag, None)
-    days = _ExperimentDays(calendar, newest_contract(calendar.versions, None), flag.snapshot, FIRST_MARGIN)
+    days = _ExperimentDays.estimate(_read_calendar(flag, None), None, flag.snapshot)
     return flag.snapshot.during(days.selection).rows
 
 
@@ -95,12 +103,13 @@ def had_current_route(reader: SnapshotReader, history: ExperimentHistory, variat
     """Return whether a variation has run its current route ever since a time, which may be in a skipped day.
 
     The flag files cannot tell, since a deployment may come before or after the edit. The days around that time usually
-    show a replaced route. Only if they do not, all later days are read.
+    show a replaced route. Only if they do not, all later days are read, up to a past experiment's close.
     """
     if time - DAY >= history.covered.since or history.covered.since == ALL_TIME.since:
         return history.had_current_route(variation, time)
 
-    for span in (TimeSpan(time - DAY, time + DAY), TimeSpan(time - DAY, ALL_TIME.until)):
+    until = history.covered.until if history.lacks_latest_calls else ALL_TIME.until
+    for span in (TimeSpan(time - DAY, time + DAY), TimeSpan(time - DAY, until)):
         with reader.reopen(TimeSelection([span])) as days:
             earlier = ExperimentHistory.read(days, history.calendar, history.contract, span)
         if not earlier.had_current_route(variation, time):
@@ -115,34 +124,51 @@ class _ExperimentDays:
     calendar: ExperimentCalendar
     contract: Contract
     snapshot: LakeSnapshot
-    margin: Duration
+    margin_before: Duration
+    margin_after: Duration
     with_later_versions: bool = False
+
+    @classmethod
+    def estimate(cls, calendar: ExperimentCalendar, experiment: str | None, snapshot: LakeSnapshot) -> Self:
+        contract = newest_contract(calendar.versions, experiment)
+        return cls(calendar, contract, snapshot, FIRST_MARGIN, max(FIRST_MARGIN, CORRECTION_PERIOD))
 
     @property
     def covered(self) -> TimeSpan:
         """The span in which all calls are read with their metric windows. It is open where nothing is skipped."""
-        since = self._declared.since - self.margin
+        since = self._declared.since - self.margin_before
         if since <= self.snapshot.time_limits[0]:
             since = ALL_TIME.since
 
-        until = (self._finished_at or self._declared.until) + self.margin
-        if until + self._window >= self._latest.since:
-            until = ALL_TIME.until
-        return TimeSpan(since, until)
+        # The flag's last events may be a day and a fact window later than `time_limits` says.
+        last_event = self.snapshot.time_limits[1] + DAY + self.snapshot.fact_window
+        skipped_until = last_event if self._is_past else self._latest.since
+        if self._closed_at is None or self._closed_at >= skipped_until:
+            return TimeSpan(since, ALL_TIME.until)
+        return TimeSpan(since, self._closed_at - self._window)
 
     @property
     def selection(self) -> TimeSelection:
         since, until = self.covered
-        return TimeSelection([(since, until + self._window), self._latest], self.with_later_versions)
+        if self._is_past:
+            spans = [TimeSpan(since, self._closed_at or until)]
+        else:
+            spans = [TimeSpan(since, until + self._window), self._latest]
+        return TimeSelection(spans, self.with_later_versions, self._closed_at)
 
     def widened_for(self, history: ExperimentHistory) -> Self | None:
         """Return a wider estimate; None if the traffic confirms this estimate."""
-        if not (self._shows_start(history) and self._shows_end(history)):
-            return replace(self, margin=self.margin * _MARGIN_GROWTH)
+        if not self._shows_start(history):
+            return replace(self, margin_before=self.margin_before * _MARGIN_GROWTH)
+        if not self._shows_end(history):
+            return replace(self, margin_after=self.margin_after * _MARGIN_GROWTH)
 
-        if history.survey.has_versions:
+        if history.survey.has_versions and not self.with_later_versions:
             wider = replace(self, with_later_versions=True)
-            if self.snapshot.during(wider.selection).rows > self.snapshot.during(self.selection).rows:
+            if (
+                self._closed_at
+                or self.snapshot.during(wider.selection).rows > self.snapshot.during(self.selection).rows
+            ):
                 return wider
         return None
 
@@ -166,6 +192,16 @@ class _ExperimentDays:
         return self.calendar.span_of(self.contract.experiment_key)
 
     @property
+    def _is_past(self) -> bool:
+        return self._declared.until != ALL_TIME.until
+
+    @property
+    def _closed_at(self) -> Instant | None:
+        """The event time from which nothing changes the experiment's metrics; None until its end is declared."""
+        end = self._finished_at or self._declared.until
+        return None if end == ALL_TIME.until else end + self.margin_after + self._window
+
+    @property
     def _finished_at(self) -> Instant | None:
         """When the state `cleanup` began, unless the next experiment followed within a week."""
         for state, since in self.contract.states[-1:]:
@@ -180,10 +216,8 @@ class _ExperimentDays:
 
     @property
     def _latest(self) -> TimeSpan:
-        """The flag's latest traffic. For a past experiment, it only has to show which routes still run."""
-        is_past = self._declared.until != ALL_TIME.until
-        length = DAY if is_past else RECENT
-        return TimeSpan(self.snapshot.time_limits[1] - length, ALL_TIME.until)
+        """The flag's latest traffic."""
+        return TimeSpan(self.snapshot.time_limits[1] - RECENT, ALL_TIME.until)
 
 
 def _read_calendar(flag: LakePart, newer: Contract | None) -> ExperimentCalendar:

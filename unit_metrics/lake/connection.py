@@ -35,6 +35,7 @@ from unit_metrics.lake.failures import translate_query_error
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.lazy import dataset_by_flag
 from unit_metrics.lake.open_events import MARKED_COLUMNS, OpenEvents
+from unit_metrics.lake.record_selection import selected_times_sql
 from unit_metrics.lake.segment_rows import COLUMNS
 from unit_metrics.lake.templates import render
 from unit_metrics.lake.view_tables import contract_rows, manifest_tables, range_table
@@ -204,6 +205,9 @@ def _open_database(location: str, snapshot: LakeSnapshot) -> duckdb.DuckDBPyConn
 def _table_queries(source: LakeSource) -> dict[str, str]:
     """Return the query of each table's view."""
     queries = {table: table_query(source.location, table, source.snapshot) for table in TABLES}
+    for table in ("events", "unjoined", "unit_events"):
+        if is_selected := selected_times_sql(source.snapshot.selection, table):
+            queries[table] = f"FROM ({queries[table]}) WHERE {is_selected}"
     if source.since:
         for table, time in _TIME_COLUMNS.items():
             queries[table] = f"FROM ({queries[table]}) WHERE {time} >= make_timestamptz({source.since})"
@@ -287,6 +291,8 @@ def _create_segments(connection: duckdb.DuckDBPyConnection, open_events: OpenEve
     connection.execute("USE memory.main")
 
     is_wanted = "true" if source.snapshot.flag is None else f"flag_key = {literal(source.snapshot.flag)}"
+    if is_selected := selected_times_sql(source.snapshot.selection, "segments"):
+        is_wanted += f" AND {is_selected}"
     if source.since:
         is_wanted += f" AND event_time >= make_timestamptz({source.since})"
     connection.execute(f"""

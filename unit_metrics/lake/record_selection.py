@@ -9,10 +9,13 @@ import pyarrow as pa
 
 from contracts.durations import Instant
 from contracts.wire.columns import KINDS, Kind
-from sinks.formats.arrays import Booleans, DictionaryColumn, to_mask, to_microseconds
+from contracts.wire.markers import VERSION_MARKER
+from sinks.formats.arrays import Booleans, DictionaryColumn, map_lookup, to_mask, to_microseconds
 from sinks.sql_text import literal, quote_identifier, string_list
+from sinks.time_selection import TimeSelection
 from unit_metrics.kernel.arrays import hash_rows
 from unit_metrics.lake.batches import filter_batch
+from unit_metrics.lake.conditions import in_entries, in_map, number_sql
 from unit_metrics.lake.hashing import Hashes, hash_ids
 
 OUTCOME_KINDS: Final[tuple[Kind, ...]] = ("outcome", "guardrail")
@@ -61,6 +64,30 @@ class RecordSelection:
     def _kept_columns(self) -> list[str]:
         """The stored columns that the result has. The column `copy` is not stored, but computed."""
         return sorted({*self.columns, *(_COPY_INPUTS if "copy" in self.columns else ())} - {"copy"})
+
+
+def keep_selected_times(events: pa.RecordBatch, selection: TimeSelection | None) -> pa.RecordBatch:
+    """Apply `TimeSelection.closed_at` to events with a flag. A version matters only to a reader of `values`."""
+    if selection is None or selection.closed_at is None:
+        return events
+    times = to_microseconds(events["event_time"])
+    is_kept = np.logical_or.reduce([(since <= times) & (times < until) for since, until in selection.spans])
+    is_after_close = is_kept & (times >= selection.closed_at)
+    if is_after_close.any() and "values" in events.column_names:
+        is_kept &= ~(is_after_close & to_mask(map_lookup(events["values"], VERSION_MARKER).is_valid()))
+    return filter_batch(events, is_kept)
+
+
+def selected_times_sql(selection: TimeSelection | None, table: str) -> str:
+    """Return `TimeSelection.closed_at` as a condition on a table of events or on `segments`; empty if unset."""
+    if selection is None or selection.closed_at is None:
+        return ""
+    version = number_sql(VERSION_MARKER, in_entries if table == "segments" else in_map)
+    spans = " OR ".join(f"epoch_us(event_time) BETWEEN {since} AND {until - 1}" for since, until in selection.spans)
+    is_kept = f"({spans}) AND (epoch_us(event_time) < {selection.closed_at} OR {version} IS NULL)"
+    if table == "unit_events" and selection.with_later_versions:
+        return f"{is_kept} OR epoch_us(record_time) >= {min(selection.spans)[0]}"
+    return is_kept
 
 
 def _is_any_of(column: pa.Array, texts: Collection[str]) -> Booleans:

@@ -28,7 +28,7 @@ from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translated_file_errors
 from unit_metrics.lake.kernel_functions import create_kernel_functions
 from unit_metrics.lake.open_events import OpenEvents
-from unit_metrics.lake.record_selection import RecordSelection
+from unit_metrics.lake.record_selection import RecordSelection, keep_selected_times
 from unit_metrics.lake.table_files import ColumnsByKind, TableFileReader
 
 SMALL_FILE_ROWS: Final = 10_000
@@ -97,9 +97,7 @@ class LakeRecords(LakeSource):
             return
 
         for rows, dated_at in self._read_stored(selections):
-            for selection in selections:
-                if (events := selection.select(rows, dated_at)) is not None:
-                    yield selection, events
+            yield from self._select_events(selections, rows, dated_at)
 
     def read_duplicates(self, *selections: RecordSelection) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
         """Like `read`, for the events that it leaves out because the join has found them to be duplicates.
@@ -110,10 +108,7 @@ class LakeRecords(LakeSource):
             return
         columns = {name for selection in selections for name in selection.stored_columns("event_time")}
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
-            duplicates = filter_batch(rows, _is_duplicate(rows))
-            for selection in selections:
-                if (events := selection.select(duplicates, "event_time")) is not None:
-                    yield selection, events
+            yield from self._select_events(selections, filter_batch(rows, _is_duplicate(rows)), "event_time")
 
     def query(self, sql: str) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a query of the views. It starts when the first batch is requested."""
@@ -181,6 +176,14 @@ class LakeRecords(LakeSource):
             yield rows, "window_start"
         for rows in combine_batches(self._read_table("unjoined", {None: {*columns, "reason", "values"}})):
             yield filter_batch(rows, ~_is_duplicate(rows)), "event_time"
+
+    def _select_events(
+        self, selections: Sequence[RecordSelection], rows: pa.RecordBatch, dated_at: str
+    ) -> Iterator[tuple[RecordSelection, pa.RecordBatch]]:
+        for selection in selections:
+            events = selection.select(rows, dated_at)
+            if events is not None and len(events := keep_selected_times(events, self.snapshot.selection)):
+                yield selection, events
 
     def _read_table(self, table: str, by_kind: ColumnsByKind, since: Instant = 0) -> Iterator[pa.RecordBatch]:
         """Yield the rows of a table. They may include other flags, other kinds of event, and events before `since`."""

@@ -105,14 +105,19 @@ def describe_restarts(population: ExperimentPopulation) -> Iterator[str]:
             )
 
 
-def list_experiments(history: ExperimentHistory) -> Iterator[ExperimentRow]:
-    """Yield the experiments of the flag, oldest first. Flag files give the times that lie outside of the survey."""
+def list_experiments(history: ExperimentHistory, last_event: Instant) -> Iterator[ExperimentRow]:
+    """Yield the experiments of the flag, oldest first. Flag files give the times that lie outside of the survey.
+
+    The survey of a past experiment lacks the flag's latest calls, so the newest experiment lasts until `last_event`.
+    """
     covered = history.covered
     for key, start in history.calendar.starts.items():
         used = enclosing_span(version.used for version in history.versions if version.contract.experiment_key == key)
         if covered != ALL_TIME:
             declared = TimeSpan(start, history.calendar.span_of(key).until)
-            used = _complete_span(used, declared, covered)
+            if history.lacks_latest_calls and declared.until == ALL_TIME.until:
+                declared = TimeSpan(start, last_event + 1)
+            used = _complete_span(used, declared, covered) if declared.length else used
         since, until = (to_second(to_datetime(time)) for time in used) if used else (None, None)
         yield ExperimentRow(key=key, from_=since, until=until)
 
