@@ -124,8 +124,36 @@ def test_events_from_before_a_service_sent_both_answers_are_not_a_no(tmp_path, e
         play.send("outcomes", day + MINUTE, unit, None, event="billed", **fields)
 
     result = play.read()
-    assert [row(result, name).value for name in added] == pytest.approx([0.5, 0.5, 0.5, 0.75, 0.9], abs=0.02)
+    since_edit = 2 / 3 if edit_day == 1 else 0.5  # after the edit, an absent field is a no
+    assert [row(result, name).value for name in added] == pytest.approx([*[since_edit] * 3, 0.75, 0.9], abs=0.02)
     assert said(result).count("begins with the units") == 3
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("first_probe", "edit", "first_counted"),
+    [
+        pytest.param(0, 40, 0, id="an early filter"),
+        pytest.param(0, 700, 0, id="a late filter"),
+        pytest.param(0, 790, 0, id="a filter after the deploy"),
+        pytest.param(300, 40, 0, id="probes after the filter"),
+        pytest.param(760, 40, 40, id="a new field"),
+    ],
+)
+def test_an_explicit_false_drops_no_event_after_the_edit_and_none_beside_probes(
+    tmp_path, first_probe, edit, first_counted
+):
+    play = Play(tmp_path)
+    for number in range(800):
+        if number == edit:
+            play.edit(metrics={"solved": SOLVED | {"where": {"synthetic": {"not": True}}}}, guardrailMetrics=[])
+        is_probe = number >= first_probe and number % 100 == 99
+        mark = {"synthetic": is_probe} if is_probe or number >= 760 else {}
+        play.call(number / 100, f"u{number}", ("control", "candidate")[number % 2], **mark)
+    play.call(9, "last", "control")
+
+    solved = row(play.read())
+    assert solved.control_units + solved.units == pytest.approx(800 - first_counted, abs=8)
 
 
 @pytest.mark.nightly

@@ -10,7 +10,8 @@ boolean or for `null`: an earlier `"error": 429` was stored, but "timeout" was n
 open or unjoined events, which still have the attributes that `experiment.attributes` does not list.
 
 `escalated: {not: true}` takes an absent field for a no. That is right for a mark that only some events have. But if the
-service has begun to send the field, with *answers* that meet the condition such as `false`, earlier events are unknown.
+service has begun to send the field, with *answers* that meet the condition such as `false`, the events before the edit
+are unknown. Later events always count: the filter's author has declared what an absent field means.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -24,6 +25,7 @@ from contracts.flags import Contract, Metric
 from contracts.metrics.added_fields import AddedField, find_added_fields
 from sinks.formats.arrays import Integers
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, is_negligible
+from unit_metrics.kernel.arrays import Floats
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
 from unit_metrics.lake.conditions import conditions_sql, in_entries, number_sql
 from unit_metrics.lake.templates import render
@@ -121,32 +123,38 @@ def _check_field(
 
     if field.is_absence_known and any(has_answers for _, has_answers in rows):
         since = min(span.since for span in used.values())
-        if unsent_until := _find_unsent_until(reader, events, since):
-            return UnstoredField(max(until, unsent_until), name)
+        is_stored = is_stored and not _is_newly_sent(reader, events, since)
     return None if is_stored else UnstoredField(until, name)
 
 
-def _find_unsent_until(reader: SnapshotReader, events: str, since: Instant) -> Instant | None:
-    """Return when the service began to send a field with answers; None if it did not begin after `since`.
+def _is_newly_sent(reader: SnapshotReader, events: str, since: Instant) -> bool:
+    """Return whether the service began to send a field with answers after `since`.
 
-    Of all possible starts, the result is the one up to which the field is most overdue. A field that has stopped again
-    is a mark, such as the error code of an outage.
+    A field is a mark if its excluded values came earlier too: 1% of all events have `synthetic: true`, and the others
+    now get `false`. So is a field that has stopped again, such as the error code of an outage.
     """
-    minutes = np.array(sorted(reader.query(events + _MINUTES, {"since": since, "minute": MINUTE})), np.int64)
-    if not len(minutes):
-        return None
-    last_times, counts = minutes[:, 0], minutes[:, 1:]
+    minutes = sorted(reader.query(events + _MINUTES, {"since": since, "minute": MINUTE}))
+    if not minutes:
+        return False
+    counts = np.array(minutes, np.int64)[:, 1:]
     starts = _find_starts(counts)
     if not len(starts):
-        return None
+        return False
 
+    # Of all possible starts, take the start up to which the field is most overdue.
     earlier_events, earlier_fields, _ = counts.cumsum(axis=0).T
     field_share = earlier_fields[-1] / earlier_events[-1]
     overdue_fields = earlier_events * field_share - earlier_fields
-    start = starts[overdue_fields[starts].argmax()]
+    earlier, later = np.split(counts, [starts[overdue_fields[starts].argmax()] + 1])
 
-    has_stopped = len(_find_starts(np.flipud(counts[start + 1 :]))) > 0
-    return None if has_stopped else int(last_times[start]) + 1
+    has_stopped = len(_find_starts(np.flipud(later))) > 0
+    return not has_stopped and bool(is_negligible(_excluded_share(earlier), _excluded_share(later)))
+
+
+def _excluded_share(counts: Integers) -> Floats:
+    """Return the share of some minutes' events that have the field with a value that the condition excludes."""
+    events, fields, answers = counts.sum(axis=0)
+    return np.asarray((fields - answers) / events)
 
 
 def _find_starts(counts: Integers) -> Integers:
