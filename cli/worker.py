@@ -20,6 +20,9 @@ def worker(
     close_windows: Annotated[
         bool, typer.Option("--close-windows", help="At the end, treat the input as complete and close all windows.")
     ] = False,
+    trust_clock: Annotated[
+        bool, typer.Option("--trust-clock", help="Confirm the time once, so that overdue rows expire after a pause.")
+    ] = False,
 ) -> None:
     """Read the topics and write the lake, until SIGTERM or the end of input."""
     if close_windows and not stop_at_end:
@@ -30,5 +33,7 @@ def worker(
     configure(settings)
     retain_freed_memory()
     with progress_bar("offsets") as progress:
-        instance = Worker(settings, stop_at_end=stop_at_end, close_windows=close_windows, progress=progress)
+        instance = Worker(
+            settings, stop_at_end=stop_at_end, close_windows=close_windows, trust_clock=trust_clock, progress=progress
+        )
         asyncio.run(instance.run())

@@ -1,6 +1,7 @@
 """Answers the status's questions about a flag's recent events, at a cost that does not grow with the flag's traffic."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 import numpy as np
@@ -10,9 +11,16 @@ import pyarrow.compute as pc
 from contracts.durations import HOUR, MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents
-from sinks.committing.manifest import Manifest
-from sinks.formats.arrays import DictionaryColumn, to_microseconds
+from sinks.committing.archives import read_closes, table_files
+from sinks.committing.manifest import FileRef, Manifest, SegmentRef
+from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
+from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
+from sinks.formats.parquet import writer_checkpoint
+from sinks.formats.segments import open_segment
+from sinks.formats.tables import read_table_file
 from sinks.storage import Storage
+from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.lake.decided_offsets import DECIDED_TABLES
 
 SAMPLE_SPAN: Final = 10 * MINUTE
 MAX_SAMPLE_ROWS: Final = 200_000
@@ -54,21 +62,49 @@ class RecentTraffic:
     def count(self, topic: str, published_after: Instant, recent_offsets: Mapping[int, int]) -> int:
         """Estimate how many events a topic has got since a time, which must be within `SAMPLE_SPAN`.
 
-        Joined events have lost their time of publication. They count by their event time, or if they follow their
-        partition's offset in `recent_offsets`, which was published since that time.
+        Joined events have lost their time of publication. They count by their event time, or if they are not before
+        their partition's offset in `recent_offsets`, which was published since that time. A batch may have any times.
         """
-        count = 0
+        counts: list[int] = []
+        rows_read = 0
         for manifest in self._sampled:
-            recent_offset = recent_offsets.get(manifest.partition, np.inf)
-            counted = set[int]()  # an event may be both in a segment and in a table
-            for events in self._read(["record_time"], self._since, [manifest]):
-                time = "record_time" if "record_time" in events.column_names else "event_time"
-                offsets = events["offset"].to_numpy()
-                is_recent = (to_microseconds(events[time]) > published_after) | (offsets > recent_offset)
-                is_in_topic = DictionaryColumn.encode(events["topic"]).where(topic.__eq__)
-                counted.update(offsets[is_recent & is_in_topic].tolist())
-            count += len(counted)
-        return count * self._partitions // len(self._sampled)
+            recent_offset = recent_offsets.get(manifest.partition, NEVER)
+            batches = self._read(["record_time"], self._since, [manifest])
+            if self._since and recent_offset != NEVER:
+                files = [*self._files_from(manifest, topic, recent_offset)]
+                rows_read += sum(file.rows for file in files)
+                batches = chain(batches, *map(self._read_positions, files))
+
+            offsets = [_recent_offsets(events, topic, published_after, recent_offset) for events in batches]
+            counts.append(len(np.unique(np.concatenate([[], *offsets]))))  # a segment and a table may share events
+            if rows_read > MAX_SAMPLE_ROWS:
+                break
+        return sum(counts) * self._partitions // len(counts)
+
+    def _files_from(self, manifest: Manifest, topic: str, offset: int) -> Iterator[SegmentRef | FileRef]:
+        """Yield the files that may have the flag's events from an offset on, whatever their event times."""
+        for segment in manifest.segments:
+            if self._flag_key in segment.flags and segment.offsets.get(topic, (-1, -1))[1] >= offset:
+                yield segment
+
+        closes = read_closes(self._storage, manifest)
+        first_close = next((close.seq for close in closes if close.next_offsets.get(topic, 0) > offset), None)
+        if first_close is None:
+            return
+        tags = {ANY_FLAG, flag_tag(self._flag_key)}
+        for file in table_files(self._storage, manifest):
+            has_flag = file.table in DECIDED_TABLES and tags.intersection(split_tags(file.flag_tags))
+            if has_flag and writer_checkpoint(file.name) >= first_close:
+                yield file
+
+    def _read_positions(self, file: SegmentRef | FileRef) -> Iterator[pa.Table]:
+        columns = ["flag_key", "topic", "offset", "event_time"]
+        if isinstance(file, SegmentRef):
+            batches = open_segment(file, self._storage.partial_source(file)).tables([*columns, "record_time"])
+        else:
+            batches = read_table_file(self._storage, file, columns, coded=["flag_key", "topic"])
+        for events in batches:
+            yield events.filter(pc.equal(events["flag_key"], self._flag_key))
 
     def _rows_to_read(self) -> int:
         segments = (segment for manifest in self._sampled for segment in manifest.segments)
@@ -87,3 +123,10 @@ class RecentTraffic:
             for source, events in NewEvents(self._storage, event_filter).read([manifest]):
                 if source != UNIT_EVENTS_SOURCE:
                     yield events.filter(pc.equal(events["flag_key"], self._flag_key))
+
+
+def _recent_offsets(events: pa.Table, topic: str, published_after: Instant, recent_offset: int) -> Integers:
+    time = "record_time" if "record_time" in events.column_names else "event_time"
+    offsets: Integers = events["offset"].to_numpy()
+    is_recent = (to_microseconds(events[time]) > published_after) | (offsets >= recent_offset)
+    return offsets[is_recent & DictionaryColumn.encode(events["topic"]).where(topic.__eq__)]

@@ -10,7 +10,15 @@ from typing import Final, Literal, NamedTuple
 
 from contracts.dead_letters import DLQ_SUFFIX
 from contracts.durations import HOUR, MINUTE, Duration, Instant
-from contracts.errors import ContractError, DamagedFile, EvidenceError, KafkaUnavailable, NotPermitted, SettingsError
+from contracts.errors import (
+    ContractError,
+    DamagedFile,
+    EvidenceError,
+    KafkaError,
+    KafkaUnavailable,
+    NotPermitted,
+    SettingsError,
+)
 from contracts.flags import Contract, ContractBook
 from contracts.records import TopicOffsets
 from contracts.text.formatting import count_of, duration
@@ -18,7 +26,7 @@ from contracts.times import to_microseconds
 from operations.overdue_facts import OverdueFacts, find_overdue_facts, waiting_partitions
 from operations.recent_traffic import SAMPLE_SPAN, RecentTraffic
 from pipeline.checks.preflight import known_start_problems
-from pipeline.checks.retention_watch import known_shortfalls
+from pipeline.checks.retention_watch import TRUST_CLOCK, describe_overdue_deletions, known_shortfalls
 from pipeline.flags.directory import FlagFiles
 from pipeline.flags.in_use import known_flags
 from pipeline.runtime.kafka.relay_progress import (
@@ -29,7 +37,7 @@ from pipeline.runtime.kafka.relay_progress import (
     read_relay_progress,
 )
 from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
-from pipeline.runtime.kafka.topics import await_brokers, held_before, lossy_settings, offsets_of
+from pipeline.runtime.kafka.topics import await_brokers, held_before, lossy_settings, offsets_of, offsets_since
 from pipeline.runtime.settings import Settings
 from pipeline.telemetry.health import overdue_after
 from signals.responses import RollbackReader, RollbackRecord
@@ -43,6 +51,7 @@ from sinks.guard_chain import ChainRecords, assess_health, unreported_workers
 from sinks.health_reader import HealthReader
 from sinks.maintenance.rewinding import is_future, needs_rewind, retention_cutoff
 from sinks.pipeline_health import PartitionHealth, PipelineHealth
+from sinks.retention_record import recorded_policy
 from sinks.snapshot import TableSelection
 from sinks.storage import Storage, open_storage
 from unit_metrics.views import query_tables
@@ -185,7 +194,7 @@ class PipelineStatus:
     """The permission error, if any, that hides part of the relays' state."""
     rolled_back: Sequence[StoppedHarm] = ()
     risks: Sequence[PipelineBlocker] = ()
-    """Retention periods that are too short for a test, then the topics' settings that may lose events."""
+    """Overdue deletions, retention periods that are too short for a test, and lossy settings of topics."""
     health: PipelineHealth = field(default_factory=PipelineHealth)
     """How far each flag is guarded. Its problems are among `problems`."""
     overdue_facts: OverdueFacts | None = None
@@ -249,7 +258,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
         refused = []
     shares = []
     with suppress(DamagedFile, FileNotFoundError):  # lost open events are among the `worker_problems`
-        shares = _rejected_shares(refused, flag_keys, traffic, now)
+        shares = _rejected_shares(refused, flag_keys, traffic, kafka.recent_offsets, now)
 
     exports = [export for export in read_exports(storage) if isinstance(export, TablesExport)]
     exports.sort(key=lambda export: -export.seen_at)
@@ -290,6 +299,7 @@ def read_status(settings: Settings, now: Instant) -> PipelineStatus:
         exports=exports,
         unconfirmed_time=unconfirmed_time(confirmed),
         risks=[
+            *_deletion_risks(storage, [*manifests.values()], records, now),
             *(() if is_overdue_problem else overdue_blockers),
             *export_risks(exports, now),
             *(PipelineBlocker(shortfall.text, shortfall.fix) for shortfall in known_shortfalls(settings, storage, now)),
@@ -309,6 +319,8 @@ class _KafkaState:
     topics: Mapping[str, TopicOffsets] = field(default_factory=dict)
     held_partitions: Mapping[str, Sequence[int]] = field(default_factory=dict)
     """By topic: the partitions that an old open transaction holds."""
+    recent_offsets: Mapping[tuple[str, int], int] = field(default_factory=dict)
+    """By topic and partition: the first offset that was published within `SAMPLE_SPAN`."""
     lossy_settings: Sequence[TopicProblem] = ()
     relay: RelayProgress | None = None
     relay_dead_letters: int = 0
@@ -323,6 +335,8 @@ def _read_kafka(settings: Settings, contracts: ContractBook, now: Instant) -> _K
         kafka.topics = offsets_of(client, kafka.required_topics)
         kafka.held_partitions = held_before(client, kafka.topics, now - overdue_after(settings.checkpoint_interval))
         kafka.lossy_settings = lossy_settings(settings, contracts)
+        with suppress(KafkaError):  # not every broker can search by time
+            kafka.recent_offsets = offsets_since(settings, settings.topics, now - SAMPLE_SPAN)
         try:
             kafka.relay = read_relay_progress(client, settings, now)
             check_sources_visible(client, settings, kafka.relay)
@@ -417,11 +431,20 @@ def _by_flag_and_reason(refusals: Iterable[_Refusals], contracts: ContractBook) 
 
 
 def _rejected_shares(
-    refusals: Iterable[_Refusals], flag_keys: Collection[str], traffic: Callable[[str], RecentTraffic], now: Instant
+    refusals: Iterable[_Refusals],
+    flag_keys: Collection[str],
+    traffic: Callable[[str], RecentTraffic],
+    known_offsets: Mapping[tuple[str, int], int],
+    now: Instant,
 ) -> list[RejectedShare]:
-    """Return the notable shares of rejected records, largest first, for the known flags with the most rejections."""
+    """Return the notable shares of rejected records, largest first, for the known flags with the most rejections.
+
+    `known_offsets` are Kafka's first offsets of the last ten minutes. Without Kafka, the first rejections stand in.
+    """
     rejected = Counter[tuple[str, str]]()
     recent_offsets = defaultdict[str, dict[int, int]](dict)  # by topic and partition
+    for (topic, number), offset in known_offsets.items():
+        recent_offsets[topic][number] = offset
     for row in refusals:
         if row.flag is not None and row.flag in flag_keys and row.first_recent_offset is not None:
             rejected[row.flag, row.topic] += row.recent
@@ -555,6 +578,16 @@ def clock_risks(confirmed: ConfirmedTime | None, now: Instant) -> Iterator[Pipel
             f"The last worker's clock was {duration(confirmed.reading - now)} ahead of this machine's.",
             "correct the wrong clock, and check that a worker runs",
         )
+
+
+def _deletion_risks(
+    storage: Storage, manifests: Sequence[Manifest], records: ChainRecords, now: Instant
+) -> Iterator[PipelineBlocker]:
+    """Yield a risk if rows had expired by the last worker's clock, which nothing has confirmed."""
+    workers_time = min(max((report.seen_at for report in records.reports), default=0), now)
+    with suppress(DamagedFile):  # a damaged list of files is among the problems
+        if overdue := describe_overdue_deletions(storage, recorded_policy(storage), manifests, workers_time):
+            yield PipelineBlocker(f"{overdue}.", TRUST_CLOCK)
 
 
 def unconfirmed_time(confirmed: ConfirmedTime | None) -> Duration:

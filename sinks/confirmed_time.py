@@ -1,7 +1,8 @@
 """The time that has certainly come, so that a clock which jumps ahead deletes no rows and closes no windows.
 
 An event confirms its own time, and the monotonic clock confirms the time that a worker runs. Nothing confirms a pause
-between two workers, so it counts as a day at most. The rest is made up for while the clock keeps running.
+between two workers, so it counts as a day at most. Later workers catch up by the time that passes, at most a day per
+pause, or at once with `--trust-clock`.
 
 For example, the topics are idle, and workers run on days 0, 7 and 14. They confirm days 0, 1 and 8. If the second
 worker's clock says day 365 instead, it confirms day 1 too.

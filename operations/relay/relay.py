@@ -19,7 +19,7 @@ import msgspec
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 from confluent_kafka import KafkaError as Code
 
-from contracts.durations import Instant
+from contracts.durations import Duration, Instant
 from contracts.errors import EvidenceError, KafkaError, KafkaUnavailable, RegistryUnavailable, TopicsUnfit
 from contracts.records import TopicOffsets
 from contracts.text.one_line import safe_text
@@ -68,6 +68,10 @@ class SourcePartition:
     """Why the partition is paused; empty if it is not paused."""
     failed_offset: int = -1
     """The last record for which the schema registry has failed. The outage lasts until this record is relayed."""
+    committed: tuple[int, Instant] | None = None
+    """`next_offset` and `confirmed_through` at the last commit."""
+    progressed_at: Instant = 0
+    """When `committed` last changed, by the monotonic clock."""
 
     def advance(self, event_time: datetime, message: Message) -> None:
         """Advance the partition's progress to an event's time.
@@ -124,6 +128,7 @@ class Relay:
         self._ends = SourceEnds(settings, self._clock.now)
         self._invalid_since = 0
         self._is_assigned = False
+        self._committed_at = self._clock.mono()
         self._stopped_at_s: float | None = None
         self._outage_since_s: float | None = None
         self._logged: set[str] = set()
@@ -280,20 +285,37 @@ class Relay:
                 partition.relayed_through, partition.pause_reason[:500], invalid_files, self._invalid_since
             )
             offsets.append(TopicPartition(*partition_key, partition.next_offset, msgspec.json.encode(mark).decode()))
-        self._send_offsets(offsets)
+        if self._send_offsets(offsets) and self._is_assigned:
+            self._note_progress()
+
+    def _note_progress(self) -> None:
+        """Note a commit. A partition works if it has got further, is confirmed as idle, or waits for the registry."""
+        self._committed_at = self._clock.mono()
+        for partition in self.partitions.values():
+            position = partition.next_offset, partition.confirmed_through
+            if position != partition.committed or partition.pause_reason:
+                partition.committed = position
+                partition.progressed_at = self._committed_at
+
+    def failing_for(self) -> Duration:
+        """Return for how long the relay has been outside its group, or has made no progress in some partition."""
+        times = [partition.progressed_at for partition in [*self.partitions.values()] if partition.committed]
+        return self._clock.mono() - min(times, default=self._committed_at)
 
     def _unusable_files(self) -> list[str]:
         """Return the names of the invalid source files of which this relay has no valid version."""
         files = self.files.invalid_files - {source.file for source in self.sources.values()}
         return sorted(Path(file).name for file in files)[:_MAX_NAMED_FILES]
 
-    def _send_offsets(self, offsets: list[TopicPartition]) -> None:
-        """Commit offsets to the consumer group. A failure is only logged, since repeated events count once."""
+    def _send_offsets(self, offsets: list[TopicPartition]) -> bool:
+        """Commit offsets, and return whether that worked. A failure is only logged: repeated events count once."""
         try:
             if offsets:
                 self._consumer.commit(offsets=offsets, asynchronous=False)
         except KafkaException as error:
             log.warning("cannot commit: %s; some records may be published twice, and count once", error.args[0].str())
+            return False
+        return True
 
     def _subscribe(self) -> None:
         self._consumer.subscribe(

@@ -1,10 +1,11 @@
 """Connects the parts of a worker that serve rollback rules."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 from contracts.durations import Instant
 from contracts.flags import ContractBook
+from contracts.records import TopicOffsets
 from pipeline.guard.guardrail_watch import GuardrailWatch
 from pipeline.guard.outage_watch import OutageWatch
 from pipeline.guard.rule_scheduler import RuleScheduler
@@ -31,6 +32,7 @@ class Guard:
         *,
         on_signal: Callable[[Signal], None],
         relay_backlog: Callable[[], int],
+        topics: Callable[[], Mapping[str, TopicOffsets]],
         is_batch: bool,
     ) -> None:
         """Connect the parts. A batch run looks for no outage, and evaluates the rules as for a backfill."""
@@ -39,7 +41,7 @@ class Guard:
         self.signals = SignalPublisher(settings, SignalStore(storage), clock, on_signal)
         self.values = ValueWatch(self.signals)
         self.rules = RuleScheduler(
-            settings, storage, clock, self.signals, is_backfill=is_batch, relay_backlog=relay_backlog
+            settings, storage, clock, self.signals, is_backfill=is_batch, relay_backlog=relay_backlog, topics=topics
         )
         self.outages = OutageWatch(self.signals.store.known, self.rules.expedite)
         connect = partial(KafkaReader, settings)

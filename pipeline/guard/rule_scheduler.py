@@ -11,6 +11,7 @@ from typing import Final
 
 from contracts.durations import DAY, MINUTE, Duration, Instant
 from contracts.flags import Contract, ContractBook
+from contracts.records import TopicOffsets
 from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.runtime.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
@@ -61,6 +62,7 @@ class RuleScheduler:
         *,
         is_backfill: bool = False,
         relay_backlog: Callable[[], int] = lambda: 0,
+        topics: Callable[[], Mapping[str, TopicOffsets]] | None = None,
     ) -> None:
         self._clock = clock
         self._publisher = publisher
@@ -69,7 +71,7 @@ class RuleScheduler:
         self._evaluator = WindowEvaluator(
             storage,
             self._store,
-            topics=lambda: topic_offsets(settings),
+            topics=topics or (lambda: topic_offsets(settings)),
             clock=clock.now,
             out_of_orderness=settings.out_of_orderness,
             is_backfill=is_backfill,

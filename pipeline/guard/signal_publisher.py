@@ -65,6 +65,8 @@ class SignalPublisher:
         self._kafka_job = BackgroundJob("publish rollback signals")
         self._failures = Failures()
         self._send_problem = ""
+        self.failing_since: Instant | None = None
+        """Since when signals cannot be sent, by the monotonic clock."""
         self._checked_at = 0
         self._needs_sync = False
         """Whether a signal was delivered or has ended since the last sync with the lake."""
@@ -228,6 +230,7 @@ class SignalPublisher:
     def _send(self) -> None:
         with self._lock:
             signals = [*self._queue.values()]
+        began = self._clock.mono()
         now = self._clock.now() // 1_000
         topic = self._settings.signals_topic
         records = [
@@ -249,6 +252,7 @@ class SignalPublisher:
         self._send_problem = (
             problem and f"cannot send rollback signals to {topic}: {problem}; run: evidence topics check"
         )
+        self.failing_since = (self.failing_since or began) if problem else None
         if problem:
             log.error("cannot send rollback signals to %s, retrying: %s; run: evidence topics check", topic, problem)
             self._kafka_job.due_at = self._clock.mono() + _RETRY_INTERVAL

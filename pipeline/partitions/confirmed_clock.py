@@ -19,15 +19,17 @@ _RECORD_INTERVAL: Final = 10 * MINUTE
 class ConfirmedClock:
     """Continues the lake's confirmed time, and records it for retention and for the next worker."""
 
-    def __init__(self, storage: Storage, clock: Clock) -> None:
+    def __init__(self, storage: Storage, clock: Clock, *, is_trusted: bool = False) -> None:
         """Read and record the time, before this worker commits or reports anything. Raises the errors of the lake.
 
-        In a new lake, nothing contradicts the clock.
+        In a new lake, nothing contradicts the clock. With `is_trusted`, a person has confirmed its present time.
         """
         self._storage = storage
         self._clock = clock
         now = clock.now()
         previous = read_confirmed_time(storage) or _last_sign_of_life(storage, now)
+        if is_trusted:
+            previous = ConfirmedTime(now, now)
 
         self._known = previous.after_pause(now), clock.mono()  # one attribute, since `record` runs in a thread
         self._recorded = ConfirmedTime(0, 0)
@@ -48,6 +50,10 @@ class ConfirmedClock:
         if change < _RECORD_INTERVAL:
             return
         try:
+            recorded = read_confirmed_time(self._storage)
+            if recorded and recorded.time > current.time:  # another worker knows more, as after --trust-clock
+                self.observe(recorded.time)
+                current = self._current()
             write_confirmed_time(self._storage, current)
             self._recorded = current
         except StorageUnavailable as error:

@@ -89,6 +89,7 @@ class ResponderProcess:
         )
 
         traffic = TrafficWatch(settings, world.open_reader())
+        self.traffic_updated_at: Instant = 0
         release_policy = replace(policy, service=world.release_service)
         self._witnesses = ReleaseWitnesses(storage, release_policy, self.readouts, traffic, self.signals)
         self.tracker = self._witnesses.tracker
@@ -151,6 +152,7 @@ class ResponderProcess:
         now = self.clock()
         flags = [*self.silences.flags(now), *(flag.file for flag in self.tracker.flags())]
         exposures = self._witnesses.traffic.update(self._book, flags, self.rollbacks.followed, now)
+        self.traffic_updated_at = now
         if exposures is not None:
             self.silences.update(exposures, self.rollbacks.withdrawn, now)
 

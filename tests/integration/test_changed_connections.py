@@ -3,11 +3,12 @@
 import shutil
 import sys
 import threading
+import time
 from contextlib import ExitStack, closing
 
 import pytest
-from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 
+from contracts.durations import MINUTE, SECOND
 from contracts.errors import KafkaUnavailable
 from pipeline.runtime.kafka import credential_watch
 from pipeline.runtime.kafka.credential_watch import CredentialWatch
@@ -20,6 +21,8 @@ from tests.support.kafka.movable_broker import MovableBroker
 from tests.support.kafka.security import secure_settings
 from tests.support.relay.deployment import CALLS, call
 from tests.support.waiting import until
+
+PATIENCE_S = 8
 
 
 @pytest.mark.nightly
@@ -37,25 +40,24 @@ def test_the_worker_and_the_relay_find_a_brokers_new_address(apache, relayed):
         worker.until(lambda: deployment.passed() == 4, "the records after the move")
 
 
-def set_password(apache, user, password):
-    credential = UserScramCredentialUpsertion(user, ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096), password)
-    admin = await_brokers({"bootstrap.servers": apache.bootstrap})
-    admin.alter_user_scram_credentials([credential])[user].result()
-
-
 @pytest.mark.nightly
-def test_a_changed_password_ends_each_process_and_the_responder_tells_people_once(apache, relayed, monkeypatch):
+def test_refused_logins_end_a_process_once_its_clients_fail_and_the_responder_tells_people_once(
+    apache, relayed, monkeypatch
+):
     quick_checks = f"import {credential_watch.__name__} as watch; watch.CHECK_INTERVAL_S = 1"
+    quick_checks += f"; watch.MAX_FETCH_SILENCE = {PATIENCE_S * SECOND}"
     monkeypatch.setattr(commands, "EVIDENCE", (sys.executable, "-c", f"{quick_checks}; {commands.EVIDENCE[-1]}"))
-    user = relayed.settings.group
-    login = secure_settings(apache, "SCRAM-SHA-256") | {"kafka_sasl_username": user, "kafka_sasl_password": "old"}
-    deployment = relayed.deployment.with_settings(bootstrap_servers=apache.secure, **login)
-    set_password(apache, user, b"old")
+    broker = MovableBroker(apache)
+    login = {"kafka_sasl_mechanism": "PLAIN", "kafka_sasl_username": "ada", "kafka_sasl_password": "old"}
+    deployment = relayed.deployment.with_settings(
+        bootstrap_servers=broker.bootstrap, kafka_security_protocol="SASL_PLAINTEXT", **login
+    )
     topic = relayed.source("calls", CALLS)
     relayed.publish(topic, [call(1)])
 
     chat = webhook()
     with ExitStack() as stack:
+        stack.enter_context(closing(broker))
         channel = stack.enter_context(chat.serving()).replace("http", "json")
         respond = ["respond", "--no-readouts", "--notify", channel]
         processes = {}
@@ -65,7 +67,14 @@ def test_a_changed_password_ends_each_process_and_the_responder_tells_people_onc
         until(lambda: deployment.passed() == 2 and (deployment.home / "lake" / "responders").exists(), 120)
         assert [process.poll() for process in processes.values()] == [None] * 3
 
-        set_password(apache, user, b"new")  # open connections keep working
+        broker.refuses_logins = True  # open connections keep working
+        refused_until = time.monotonic() + 2 * PATIENCE_S
+        until(lambda: time.monotonic() > refused_until or any(process.poll() for process in processes.values()), 120)
+        assert [process.poll() for process in processes.values()] == [None] * 3
+        relayed.publish(topic, [call(2)])
+        until(lambda: relayed.deployment.passed() == 4, 120)
+
+        broker.move()
         for log, process in processes.items():
             assert process.wait(120) == 3
             assert "Kafka refuses the login" in log.read_text().splitlines()[-1]
@@ -138,7 +147,7 @@ def test_the_cause_replaces_the_errors_of_a_process_that_ends(apache, on_apache,
     stop = threading.Event()
 
     def work():
-        with watch.watching(lambda _: stop.set()):
+        with watch.watching(lambda _: stop.set(), failing_for=lambda: MINUTE):
             stop.wait(60)
             raise KafkaUnavailable("no broker has accepted the last events")
 

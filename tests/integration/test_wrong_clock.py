@@ -39,6 +39,22 @@ def test_a_jump_deletes_and_closes_nothing_until_an_event_confirms_it(apache, de
     assert [fact["unit_id"] for fact in deployment.facts()] == ["bob"]
 
 
+def test_overdue_deletions_name_the_option_that_ends_them(apache, deploy):
+    deployment = deploy(apache.bootstrap, partitions=1)
+    deployment.publish([exposure("ada", 0)])
+    deployment.read_to_end("--close-windows")
+    write_confirmed_time(open_storage(deployment.settings.lake), ConfirmedTime(NOON, NOON))
+
+    short = deployment.with_settings(keep_events="30d", keep_facts="30d")
+    assert "Deletions are overdue" in short.evidence("worker", "--stop-at-end").stderr
+    assert "--trust-clock" in deployment.evidence("status").stdout
+    assert len(deployment.facts()) == 1
+
+    assert "overdue" not in short.evidence("worker", "--stop-at-end", "--trust-clock").stderr
+    assert "--trust-clock" not in deployment.evidence("status").stdout
+    assert deployment.facts() == []
+
+
 def test_the_next_event_takes_back_a_watermark_and_a_cutoff_in_the_future(apache, deploy):
     deployment = deploy(apache.bootstrap, partitions=1)
     deployment.publish([exposure("ada", 0)])

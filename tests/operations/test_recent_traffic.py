@@ -45,3 +45,20 @@ def test_some_partitions_stand_for_all(monkeypatch):
     lab.storage.on_call = lambda _operation, name: name.startswith("segments/") and reads.append(name)
     traffic = RecentTraffic(lab.storage, [writer.base] * 48, "route", NOON + MINUTE)
     assert (traffic.count("exposures", NOON - MINUTE, {}), len(reads)) == (480, 2)
+
+
+@pytest.mark.parametrize("closes", ["nothing", "everything"])
+def test_a_batch_counts_by_its_offsets_whatever_its_event_times(monkeypatch, closes):
+    """Ten events came before the batch, which has two events for each of yesterday's hours."""
+    monkeypatch.setattr("operations.recent_traffic.MAX_SAMPLE_ROWS", 20)
+    lab = Lab()
+    writer = lab.writer()
+    for count, published_at in ((10, NOW - HOUR), (48, NOW)):
+        first = len(lab.logs["exposures"])
+        lab.record_times |= {("exposures", first + number): published_at for number in range(count)}
+        lab.publish("exposures", *(exposure(f"u{first + number}", number / 2 - 24) for number in range(count)))
+        lab.read_all(writer)
+        writer.checkpoint(closes)
+
+    traffic = RecentTraffic(lab.storage, newest_manifests(lab.storage), "route", NOW)
+    assert traffic.count("exposures", NOW - 10 * MINUTE, {0: 10}) == 48

@@ -6,6 +6,7 @@ from itertools import accumulate
 import pytest
 
 from contracts.durations import DAY, HOUR
+from pipeline.checks.retention_watch import RetentionWatch, describe_overdue_deletions
 from pipeline.partitions.confirmed_clock import ConfirmedClock
 from pipeline.partitions.owned import OwnedPartitions
 from pipeline.runtime.settings import Settings
@@ -136,6 +137,44 @@ def test_rows_expire_by_the_confirmed_time_also_in_a_lake_of_an_earlier_version(
     confirmed.record()
     expire(lab, writer, clock.now())
     assert lab.rows("facts") == []
+
+
+@pytest.mark.parametrize("closes", ["everything", "nothing"])
+@pytest.mark.parametrize(
+    ("pause", "kept", "is_overdue"), [(60, 30, True), (60, 90, False), (60, None, False), (2, 1, False)]
+)
+def test_deletions_are_overdue_only_if_rows_wait_for_the_clock(caplog, closes, pause, kept, is_overdue):
+    lab = Lab()
+    lab.publish("exposures", exposure("earlier", 0))
+    writer = lab.reader()
+    writer.checkpoint(closes)
+    write_confirmed_time(lab.storage, ConfirmedTime(NOON, NOON))
+    clock = SetClock(NOON + pause * DAY)
+    policy = RetentionPolicy(events=kept and kept * DAY)
+
+    ConfirmedClock(lab.storage, clock)
+    watch = RetentionWatch(lab.storage, policy, clock.now)
+    for _ in range(2):
+        watch.warn_if_overdue(writer.base)
+    assert caplog.text.count("--trust-clock") == is_overdue
+
+    ConfirmedClock(lab.storage, clock, is_trusted=True)
+    assert describe_overdue_deletions(lab.storage, policy, [writer.base], clock.now()) == ""
+
+
+def test_a_trusted_clock_confirms_its_time_for_running_workers_too_but_no_later_jump():
+    storage, clock = MemoryStorage(), SetClock(NOON + 60 * DAY)
+    write_confirmed_time(storage, ConfirmedTime(NOON, NOON))
+    running = ConfirmedClock(storage, clock)
+    trusted = ConfirmedClock(storage, clock, is_trusted=True)
+
+    clock.elapsed = HOUR
+    running.record()
+    assert read_confirmed_time(storage).time >= NOON + 60 * DAY
+    assert NOON + 60 * DAY <= running.now() <= trusted.now() == clock.now()
+
+    clock.wall += YEAR
+    assert trusted.now() == NOON + 60 * DAY + HOUR
 
 
 def test_idle_time_moves_the_watermark_only_to_its_limit():

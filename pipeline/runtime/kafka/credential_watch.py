@@ -7,7 +7,8 @@ a process may still read while it can no longer publish a signal. The watch ther
 |---|---|
 | works, also with the TLS files as they were at the start | the process goes on |
 | works only with the TLS files that are on disk now | it ends |
-| has its login refused | it ends, since only a new process gets a changed password |
+| has its login refused, and the process's clients fail too | it ends, since only a new process gets a new password |
+| has its login refused, but the process's clients work | it goes on, since the cluster may only throttle logins |
 | fails otherwise, as while Kafka is down | it goes on, since a restart would not help; `problem` has the cause |
 """
 
@@ -18,9 +19,11 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+from contracts.durations import Duration
 from contracts.errors import EvidenceError, KafkaUnavailable, LoginRefused
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
+from pipeline.telemetry.health import MAX_FETCH_SILENCE
 
 log = logging.getLogger(__name__)
 
@@ -42,14 +45,22 @@ class CredentialWatch:
         """Why the last new connection has failed, with the fix; empty if it has worked."""
 
     @contextmanager
-    def watching(self, stop: Callable[[KafkaUnavailable], object]) -> Iterator[None]:
-        """Check in a thread while the block runs. If the process must end, call `stop`, and then raise the cause."""
+    def watching(
+        self, stop: Callable[[KafkaUnavailable], object], failing_for: Callable[[], Duration]
+    ) -> Iterator[None]:
+        """Check in a thread while the block runs. If the process must end, call `stop`, and then raise the cause.
+
+        `failing_for` returns for how long any client that the process needs has not worked. That thread calls it.
+        """
         is_over = threading.Event()
         causes: list[KafkaUnavailable] = []
 
         def watch() -> None:
             while not is_over.wait(CHECK_INTERVAL_S):
-                if (cause := self.check()) and not is_over.is_set():
+                cause = self.check()
+                if isinstance(cause, LoginRefused) and failing_for() < MAX_FETCH_SILENCE:
+                    continue
+                if cause and not is_over.is_set():
                     causes.append(cause)
                     stop(cause)
                     if not is_over.wait(_STOP_TIMEOUT_S):
@@ -69,7 +80,7 @@ class CredentialWatch:
             raise causes[0]
 
     def check(self) -> KafkaUnavailable | None:
-        """Return why the process must end, once two checks in a row agree: a broker that starts may refuse logins."""
+        """Return why the credentials seem outdated, once two checks agree: a broker that starts may refuse logins."""
         cause = self._find_outdated()
         is_confirmed = self._was_outdated
         self._was_outdated = cause is not None

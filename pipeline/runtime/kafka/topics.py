@@ -350,7 +350,37 @@ def topic_offsets(settings: Settings, timeout_s: float = TIMEOUT_S) -> dict[str,
 
     Raises KafkaUnavailable if no broker answers, TopicsUnfit if a topic is missing.
     """
-    states = offsets_of(await_brokers(settings.librdkafka(), timeout_s), settings.topics)
+    return _required_offsets(await_brokers(settings.librdkafka(), timeout_s), settings)
+
+
+class TopicOffsetsClient:
+    """Reads `topic_offsets` over connections that stay open, so it also works while logins are refused. Thread-safe."""
+
+    def __init__(self, settings: Settings, mono: Callable[[], Instant]) -> None:
+        self._settings = settings
+        self._mono = mono
+        self._client: AdminClient | None = None
+        self.failing_since: Instant | None = None
+
+    def read(self) -> dict[str, TopicOffsets]:
+        """Return or raise like `topic_offsets`. A failed client is replaced: it would keep asking a hung broker."""
+        began = self._mono()
+        try:
+            client = self._client
+            if client is None:
+                client = self._client = await_brokers(self._settings.librdkafka())
+            client.poll(0)  # renews the token of OAUTHBEARER
+            states = _required_offsets(client, self._settings)
+        except KafkaError:
+            self._client = None
+            self.failing_since = self.failing_since or began
+            raise
+        self.failing_since = None
+        return states
+
+
+def _required_offsets(client: AdminClient, settings: Settings) -> dict[str, TopicOffsets]:
+    states = offsets_of(client, settings.topics)
     for name in settings.topics:
         if name not in states:
             raise TopicsUnfit(f"the topic {name} does not exist; run: evidence topics create")

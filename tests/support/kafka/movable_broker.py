@@ -1,11 +1,14 @@
 """A proxy that gives the shared broker an address of its own, which a test may change or cut off."""
 
 import socket
+import struct
 import threading
 from contextlib import suppress
+from functools import partial
 
 FETCH = 1
 """The API key of a fetch."""
+_SASL_HANDSHAKE, _SASL_AUTHENTICATE, _LOGIN_FAILED = 17, 36, 58
 
 
 class MovableBroker:
@@ -14,6 +17,8 @@ class MovableBroker:
     def __init__(self, broker):
         self.dropped_requests = set()
         """The API keys of the requests that end their connection."""
+        self.refuses_logins = False
+        """Otherwise, the proxy accepts any login with SASL PLAIN."""
         self._broker_port = broker.port
         self._connections = []
         self._bootstrap = self._listen()
@@ -39,13 +44,25 @@ class MovableBroker:
                 client, _ = listener.accept()
                 broker = socket.create_connection(("127.0.0.1", self._broker_port))
                 self._connections += [client, broker]
-                for way in ((client, broker, self._check_request), (broker, client, self._rewrite_answer)):
+                for way in (
+                    (client, broker, partial(self._check_request, client)),
+                    (broker, client, self._rewrite_answer),
+                ):
                     threading.Thread(target=_forward, args=way, daemon=True).start()
 
-    def _check_request(self, request):
-        if int.from_bytes(request[:2]) in self.dropped_requests:
+    def _check_request(self, client, request):
+        """Return the request to pass on; None if the proxy has answered it."""
+        key, version = struct.unpack(">hh", request[:4])
+        if key in self.dropped_requests:
             raise ConnectionResetError
-        return request
+        if key == _SASL_HANDSHAKE:
+            body = struct.pack(">hih", 0, 1, 5) + b"PLAIN"
+        elif key == _SASL_AUTHENTICATE:
+            body = struct.pack(">hhi", _LOGIN_FAILED * self.refuses_logins, 0, 0) + bytes(8 * version)
+        else:
+            return request
+        client.sendall((4 + len(body)).to_bytes(4) + request[4:8] + body)
+        return None
 
     def _rewrite_answer(self, answer):
         ports = self._broker_port, self._advertised.getsockname()[1]
@@ -53,9 +70,10 @@ class MovableBroker:
 
 
 def _forward(source, target, change):
-    with suppress(OSError, ValueError), source.makefile("rb") as stream:
+    with suppress(OSError, ValueError, struct.error), source.makefile("rb") as stream:
         while size := stream.read(4):
-            target.sendall(size + change(stream.read(int.from_bytes(size))))
+            if message := change(stream.read(int.from_bytes(size))):
+                target.sendall(size + message)
     _end(source, target)
 
 
