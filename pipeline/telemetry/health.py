@@ -13,15 +13,12 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from contracts.durations import Duration, Instant
 from contracts.text.formatting import count_of
-from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
+from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, MAX_FETCH_SILENCE, TopicProblem
 from signals.rule_progress import RuleGroup, RuleProgress
 from sinks.worker_reports import RelayReport
 
 if TYPE_CHECKING:  # commands import this module, too
     from pipeline.partitions.owned import OwnedPartition
-
-MAX_FETCH_SILENCE: Final[Duration] = 60_000_000
-"""The longest time without a fetch. Topics are fetched twice a second, and a broker failover is shorter."""
 
 MAX_TAKEOVER_TIME: Final[Duration] = 30_000_000
 """The longest acceptable takeover. A takeover normally needs a second, or a few seconds with a bucket."""

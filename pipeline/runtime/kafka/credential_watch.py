@@ -21,9 +21,9 @@ from typing import Any, Final
 
 from contracts.durations import Duration
 from contracts.errors import EvidenceError, KafkaUnavailable, LoginRefused
+from pipeline.runtime.kafka.topic_checks import MAX_FETCH_SILENCE
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from pipeline.runtime.settings import Settings
-from pipeline.telemetry.health import MAX_FETCH_SILENCE
 
 log = logging.getLogger(__name__)
 

@@ -5,12 +5,16 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from contracts.dead_letters import DLQ_SUFFIX
+from contracts.durations import Duration
 
 DLQ_RETENTION_FACTOR: Final = 2
 """A dead-letter topic is created with this multiple of the retention of its event topic."""
 
 ENVELOPE_BYTES: Final = 65_536
 """The headers of a dead letter may make it this much larger than its record."""
+
+MAX_FETCH_SILENCE: Final[Duration] = 60_000_000
+"""The longest time without a fetch. Topics are fetched twice a second, and a broker failover is shorter."""
 
 END_TRANSACTION: Final = "restart its producer, or find and abort it with kafka-transactions.sh"
 """The fix for a transaction that stays open."""
