@@ -397,6 +397,11 @@ def topic_exists(client: AdminClient, name: str) -> bool:
     return bool(_retry_until_ready(lambda: _describe_partitions(client, [name])))
 
 
+def can_search_by_time(client: AdminClient) -> bool:
+    """Return whether `offsets_since` is exact. The embedded broker answers each search with the first offset."""
+    return not isinstance(client, _EmbeddedBrokerClient)
+
+
 def offsets_since(settings: Settings, names: Collection[str], since_us: Instant) -> dict[tuple[str, int], int]:
     """Return the offset of the first record since a time, by topic and partition.
 
