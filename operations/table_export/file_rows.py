@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from contracts.durations import HOUR
 from contracts.flags import ROUTE_DIMENSIONS
 from contracts.wire.positions import PositionSet
+from operations.table_export.digests import digest_of
 from operations.table_export.specs import FACTS, PROBLEMS, TableSpec
 from sinks.committing.manifest import FileRef
 from sinks.folders import Folder
@@ -34,9 +35,9 @@ class FileRows:
         self._snapshot = snapshot
 
     @cached_property
-    def ledger_size(self) -> int:
-        """A number that grows with each change of a dead letter's status."""
-        return len(self._storage.list(Folder.REPLAYS))
+    def ledger(self) -> str:
+        """A text that changes with the status of any dead letter."""
+        return digest_of(self._storage.list(Folder.REPLAYS))
 
     def read(self, spec: TableSpec, file: FileRef) -> Iterator[pa.Table]:
         """Yield the rows that a file has of one of the two tables."""

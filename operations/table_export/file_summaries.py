@@ -14,16 +14,16 @@ import pyarrow as pa
 
 from contracts.durations import DAY, HOUR
 from operations.table_export.file_rows import FileRows, hours_of_rows
-from operations.table_export.record_hashes import HOURS_PER_DAY, Hasher, RecordMark, Records, with_event_columns
+from operations.table_export.record_hashes import Hasher, RecordMark, Records, with_event_columns
 from operations.table_export.request_rules import CallRecords, Trait
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.committing.manifest import FileRef, SegmentRef
-from sinks.formats.arrays import Integers, is_run_start
+from sinks.formats.arrays import Booleans, Integers, is_run_start
 from sinks.formats.tables import day_of, read_table_file
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import Storage
 from sinks.time_selection import event_times_of
-from unit_metrics.lake.batches import combine_batches
+from unit_metrics.lake.batches import combine_batches, filter_batch
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES
 from unit_metrics.lake.segment_rows import SegmentRows
 
@@ -62,8 +62,8 @@ class FileSummary(msgspec.Struct, frozen=True, array_like=True):
     """For each day, a list of `Trait`s. Most files have the same lists, so `decode_traits` reads each only once."""
     days: list[int]
     """The days of its events."""
-    ledger_size: int | None = None
-    """If it has dead letters: the `FileRows.ledger_size` that their statuses reflect."""
+    basis: str = ""
+    """What else its rows depend on: the statuses of its dead letters, or the tables that a segment overlaps."""
 
     @property
     def sums(self) -> Sums:
@@ -82,32 +82,31 @@ class FileReader:
     def rows(self) -> FileRows:
         return FileRows(self.storage, self.snapshot)
 
-    def summarize(self, file: LakeFile) -> tuple[FileSummary, Records]:
-        """Return a file's summary, and the hashes of its events. For a segment, both include the decided events."""
+    def summarize(self, file: LakeFile, is_open: Booleans | None) -> tuple[FileSummary, Records]:
+        """Return a file's summary, and the hashes of its events. `is_open` selects the rows of a segment."""
         traits = defaultdict[int, set[Trait]](set)
-        records = self.hash_events(file, traits)
+        records = self.hash_events(file, is_open, traits)
         sums = [sum_events(records)]
-        ledger_size = None
-        if isinstance(file, FileRef):
-            ledger_size = self.rows.ledger_size if file.table in {"refused", "unjoined"} else None
-            for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
-                pieces = self.rows.read(spec, file)
-                sums += (_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)) for rows in pieces)
+        for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
+            pieces = self.rows.read(spec, file) if isinstance(file, FileRef) else ()
+            sums += (_sum_by_hour(part, hours_of_rows(rows), self.hasher.hash_rows(rows)) for rows in pieces)
 
         totals = add_up(sums)
-        has_problems = (totals["part"] == Part.PROBLEMS).any()
+        has_letters = isinstance(file, FileRef) and file.table != "events" and (totals["part"] == Part.PROBLEMS).any()
         summary = FileSummary(
             totals.tobytes(),
             traits={day: msgspec.json.encode(sorted(of_day)) for day, of_day in traits.items()},
-            days=np.unique(records.hour // HOURS_PER_DAY).tolist(),
-            ledger_size=ledger_size if has_problems else None,
+            days=records.days,
+            basis=self.rows.ledger if has_letters else "",
         )
         return summary, records
 
-    def hash_events(self, file: LakeFile, traits: defaultdict[int, set[Trait]] | None = None) -> Records:
+    def hash_events(
+        self, file: LakeFile, is_open: Booleans | None, traits: defaultdict[int, set[Trait]] | None = None
+    ) -> Records:
         """Return the hashes of a file's events, in their order. Add the traits of each day to `traits`."""
         pieces = [Records(np.empty(0, np.uint32), np.empty(0, np.uint32), np.empty((0, 3), np.uint64))]
-        for rows in map(pa.table, combine_batches(self._read_events(file))):
+        for rows in map(pa.table, combine_batches(self._read_events(file, is_open))):
             calls = CallRecords(rows)
             pieces.append(self.hasher.hash_events(rows, calls))
             if traits is not None:
@@ -115,12 +114,13 @@ class FileReader:
                     traits[day].add(trait)
         return Records._make(map(np.concatenate, zip(*pieces, strict=True)))
 
-    def _read_events(self, file: LakeFile) -> Iterator[pa.RecordBatch]:
-        if isinstance(file, SegmentRef):
+    def _read_events(self, file: LakeFile, is_open: Booleans | None) -> Iterator[pa.RecordBatch]:
+        if is_open is not None:
             stored = ["record_partition" if name == "partition" else name for name in EVENTS.columns]
             for rows in SegmentRows(self.storage, with_only(self.snapshot, {file.name})).read(stored):
-                yield rows.rename_columns([*EVENTS.columns])
-        elif file.table in {*DECIDED_TABLES, "unit_events"}:
+                yield filter_batch(rows.rename_columns([*EVENTS.columns]), is_open[: len(rows)])
+                is_open = is_open[len(rows) :]
+        elif isinstance(file, FileRef) and file.table in {*DECIDED_TABLES, "unit_events"}:
             for table in read_table_file(self.storage, file, EVENTS.columns):
                 yield from map(with_event_columns, table.to_batches())
 

@@ -140,7 +140,7 @@ class LakeIndex:
         updates = self._prepare(reader, progress)
         behind = []
         for number, update in updates.items():
-            inputs = update.files.keys(), snapshot.missing, reader.rows.ledger_size, erasure, update.first_recent_day
+            inputs = update.files.keys(), snapshot.missing, reader.rows.ledger, erasure, update.first_recent_day
             known_inputs, indexed = self._indexed.get(number, (None, None))
             if not indexed or indexed.damaged or indexed.first_known_hour or inputs != known_inputs:
                 update.run(update.first_recent_day, erasure)

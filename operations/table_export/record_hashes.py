@@ -36,7 +36,7 @@ from sinks.formats.arrays import Booleans, Integers, as_entry_lists, to_microsec
 from sinks.sql_text import literal, quote_identifier
 from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.files.session import open_database
-from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.arrays import NEVER, hash_rows
 
 HOURS_PER_DAY: Final = DAY // HOUR
 
@@ -75,6 +75,10 @@ class Records(NamedTuple):
     content: npt.NDArray[np.uint32]
     subjects: Hashes
     """Three for each record; 0 stands for none."""
+
+    @property
+    def days(self) -> list[int]:
+        return [*np.unique(self.hour // HOURS_PER_DAY).tolist()]
 
     def at(self, is_kept: Booleans) -> Self:
         return self if is_kept.all() else type(self)(self.hour[is_kept], self.content[is_kept], self.subjects[is_kept])
@@ -143,27 +147,32 @@ class Hasher:
 class HashStore:
     """Keeps hashes between rounds: 8 bytes for each record of a file, and 24 more for the records of some days.
 
-    Files of the lake never change, so their names identify the hashes.
+    Files of the lake never change, so their names identify the hashes. Of a segment, it has only the open events.
     """
 
     def __init__(self) -> None:
         self._directory = process_directory() / f"hashes-{uuid4().hex}"
         self._paths = dict[str, dict[int | None, Path]]()
         """For each file, the path of each day's subjects. The key None has the hours and contents."""
+        self._open_bits: dict[str, bytes] = {}
+        """For each segment, a bit for each row that is stored."""
         weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
 
-    def add(self, name: str, records: Records, since_day: int) -> None:
-        """Store a file's hashes, with the subjects from a day on."""
+    def add(self, name: str, records: Records, since_day: int, is_open: Booleans | None) -> None:
+        """Store a file's hashes, with the subjects from a day on. `is_open` says which rows of a segment they are."""
         self.trim({name: None})
         days = records.hour // HOURS_PER_DAY
         arrays: dict[int | None, npt.NDArray[np.unsignedinteger]] = {None: np.stack([records.hour, records.content])}
-        arrays |= {day: records.subjects[days == day] for day in np.unique(days).tolist() if day >= since_day}
+        arrays |= {day: records.subjects[days == day] for day in records.days if day >= since_day}
 
-        paths = self._paths[name] = {day: self._directory / f"{uuid4().hex}.npy" for day in arrays}
+        paths = {day: self._directory / f"{uuid4().hex}.npy" for day in arrays}
         with translate_temporary_file_errors():
             self._directory.mkdir(0o700, parents=True, exist_ok=True)
             for day, array in arrays.items():
                 np.save(paths[day], array)
+        self._paths[name] = paths
+        if is_open is not None:
+            self._open_bits[name] = np.packbits(is_open).tobytes()
 
     def read(self, name: str, days: Collection[int]) -> Records | None:
         """Return all records of a file, but with subjects only on these days; None if some are not stored."""
@@ -176,6 +185,20 @@ class HashStore:
             return Records(hour, content, subjects)
         return None
 
+    def narrow(self, name: str, is_open: Booleans) -> Records | None:
+        """Drop the events of a segment that a close has decided, and return the rest; None if some are not stored."""
+        days = [day for day in self._paths.get(name, ()) if day is not None]
+        records = self.read(name, days)
+        if records is None:
+            return None
+        was_open = np.unpackbits(np.frombuffer(self._open_bits[name], np.uint8), count=len(is_open)).view(bool)
+        if (is_open > was_open).any():  # as beside a damaged table file
+            return None
+
+        records = records.at(is_open[was_open])
+        self.add(name, records, min(days, default=NEVER), is_open)
+        return records
+
     def trim(self, since_days: dict[str, int | None]) -> None:
         """Delete each of these files' subjects before a day. None deletes all its hashes."""
         for name, since_day in since_days.items():
@@ -185,6 +208,7 @@ class HashStore:
                     paths.pop(day).unlink(missing_ok=True)
             if not paths:
                 self._paths.pop(name, None)
+                self._open_bits.pop(name, None)
 
     def __iter__(self) -> Iterator[str]:
         """Yield the names of the files that have hashes."""

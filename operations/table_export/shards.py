@@ -4,14 +4,16 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 import msgspec
 import numpy as np
+from msgspec import structs
 
-from contracts.durations import HOUR
+from contracts.durations import HOUR, Instant
 from contracts.errors import DamagedFile
+from operations.table_export.digests import digest_of
 from operations.table_export.file_summaries import (
     FileReader,
     FileSummary,
@@ -25,9 +27,10 @@ from operations.table_export.file_summaries import (
 )
 from operations.table_export.links import LINK, Links, find_links
 from operations.table_export.record_hashes import HOURS_PER_DAY, HashStore, Records
-from sinks.committing.manifest import SegmentRef
+from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans
 from sinks.snapshot import missing_error
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.lake.connection import query_snapshot_tables
 from unit_metrics.lake.decided_offsets import DECIDED_TABLES, DecidedOffsets
 from unit_metrics.lake.failures import translated_file_errors
@@ -85,6 +88,8 @@ class ShardUpdate:
     progress: Progress
     damaged: dict[str, DamagedFile] = field(default_factory=dict)
     _is_open: dict[str, Booleans] = field(default_factory=dict)
+    _decided: DecidedOffsets = field(init=False)
+    _decided_since: Instant = NEVER
 
     def run(
         self, since_day: int, erasure: str, has_time: Callable[[], bool] = lambda: True, *, sweeps: bool = False
@@ -101,20 +106,36 @@ class ShardUpdate:
             with self._noting_damage(name):
                 raise missing_error(self.reader.storage, [name])
         for name, summary in [*summaries.items()]:
-            if name not in self.files or summary.ledger_size not in {None, self.reader.rows.ledger_size}:
+            is_table_file = isinstance(self.files.get(name), FileRef)
+            if name not in self.files or (is_table_file and summary.basis not in {"", self.reader.rows.ledger}):
                 del summaries[name]
 
-        due = [file for file, hours in self._unread() if hours.stop > since_day * HOURS_PER_DAY]
+        unread = [file for file, hours in self._unread() if hours.stop > since_day * HOURS_PER_DAY]
+        due = [file for file in unread if isinstance(file, FileRef)]
         stored_rows = 0
         for file in report_each(due, len(due), self.progress, "Reading the lake's new files"):
             with self._noting_damage(file.name):
-                summaries[file.name], records = self.reader.summarize(file)
+                summaries[file.name], records = self.reader.summarize(file, None)
                 stored_rows += len(records.hour)
                 is_compared_soon = stored_rows <= RECORDS_PER_COMPARISON
                 self._keep(file, records, since_day if is_compared_soon else self.first_recent_day)
             if not has_time():
                 break
-        self._sum_open_events()
+
+        basis = digest_of("".join(sorted(file.name for file in self._decided_files())))
+        for segment in sorted(self._segments, key=lambda segment: segment.min_event_time):
+            if segment.name not in summaries or summaries[segment.name].basis != basis:
+                with self._noting_damage(segment.name):
+                    summaries[segment.name] = structs.replace(self._summarize_segment(segment), basis=basis)
+
+    def _summarize_segment(self, segment: SegmentRef) -> FileSummary:
+        is_open = self._find_open(segment)
+        summary = self.shard.files.get(segment.name)
+        if summary and (records := self.store.narrow(segment.name, is_open)):
+            return structs.replace(summary, packed_sums=sum_events(records).tobytes(), days=records.days)
+        summary, records = self.reader.summarize(segment, is_open)
+        self._keep(segment, records, self.first_recent_day)
+        return summary
 
     def _link(self, since_day: int, erasure: str, has_time: Callable[[], bool], *, sweeps: bool) -> None:
         """Compare the days that have changed."""
@@ -169,35 +190,38 @@ class ShardUpdate:
 
     def _keep(self, file: LakeFile, records: Records, since_day: int) -> None:
         if isinstance(file, SegmentRef) or (records.hour >= since_day * HOURS_PER_DAY).any():
-            self.store.add(file.name, records, since_day)
+            self.store.add(file.name, records, since_day, self._is_open.get(file.name))
 
     def _unread(self) -> Iterator[tuple[LakeFile, range]]:
         for name, file in self.files.items():
             if name not in self.shard.files and name not in self.damaged:
                 yield file, possible_hours(file, self.reader.snapshot)
 
-    def _sum_open_events(self) -> None:
-        """Leave each segment's decided events out of its sums, since the tables have these events too."""
-        snapshot, summaries = self.reader.snapshot, self.shard.files
-        segments = [segment for _, segment in snapshot.segments if segment.name in summaries]
-        if not segments:
-            return
+    @cached_property
+    def _segments(self) -> list[SegmentRef]:
+        return [file for file in self.files.values() if isinstance(file, SegmentRef)]
 
-        first_hour = min(segment.min_event_time for segment in segments) // HOUR
-        readable = (file for name, file in self.files.items() if name not in self.damaged)
-        recent = with_only(
-            snapshot, {file.name for file in readable if possible_hours(file, snapshot).stop > first_hour}
-        )
-        read = partial(DecidedOffsets.query, snapshot=recent)
-        decided = query_snapshot_tables(self.lake, recent, DECIDED_TABLES, read)
+    def _decided_files(self) -> Iterator[FileRef]:
+        for name, file in self.files.items():
+            if isinstance(file, FileRef) and file.table in DECIDED_TABLES and name not in self.damaged:
+                yield file
 
-        for segment in segments:
-            with self._noting_damage(segment.name):
-                events = OpenEvents(self.reader.storage, with_only(snapshot, {segment.name}), lambda: decided, {})
-                marks = [rows["is_open"].to_numpy(zero_copy_only=False) for rows in events.read(["is_open"])]
-                self._is_open[segment.name] = np.concatenate(marks)
-                sums = sum_events(self._read(segment, days=()).at(self._is_open[segment.name]))
-                summaries[segment.name] = msgspec.structs.replace(summaries[segment.name], packed_sums=sums.tobytes())
+    def _find_open(self, segment: SegmentRef) -> Booleans:
+        """Return which events of a segment are not in the tables too. One query serves all newer segments."""
+        snapshot = self.reader.snapshot
+        if segment.min_event_time < self._decided_since:
+            newer = [other for other in self._segments if other.min_event_time >= segment.min_event_time]
+            first_hour = segment.min_event_time // HOUR
+            tables = [file for file in self._decided_files() if possible_hours(file, snapshot).stop > first_hour]
+            recent = with_only(snapshot, {file.name for file in (*newer, *tables)})
+            read = partial(DecidedOffsets.query, snapshot=recent)
+            self._decided = query_snapshot_tables(self.lake, recent, DECIDED_TABLES, read)
+            self._decided_since = segment.min_event_time
+
+        events = OpenEvents(self.reader.storage, with_only(snapshot, {segment.name}), lambda: self._decided, {})
+        marks = [rows["is_open"].to_numpy(zero_copy_only=False) for rows in events.read(["is_open"])]
+        is_open = self._is_open[segment.name] = np.concatenate(marks)
+        return is_open
 
     def _compare(self, days: Collection[int], others: Collection[int]) -> set[int]:
         """Replace the links among some days, and between them and others. Return the days whose links are outdated."""
@@ -217,20 +241,18 @@ class ShardUpdate:
         return {day for seen_on in found.overused.values() for day in seen_on}
 
     def _read_days(self, days: Collection[int], keep_since: int) -> Iterator[Records]:
+        """Yield the hashes of some days. If a file must be read for them, store its hashes from `keep_since` on."""
         summaries = self.shard.files
-        names = [name for name in self.files if name in summaries and not {*days}.isdisjoint(summaries[name].days)]
-        for name in report_each(names, len(names), self.progress, "Finding copies and requests"):
-            with self._noting_damage(name):
-                records = self._read(self.files[name], {*days}.intersection(summaries[name].days), keep_since)
-                yield records.at(np.isin(records.hour // HOURS_PER_DAY, [*days]) & self._is_open.get(name, True))
-
-    def _read(self, file: LakeFile, days: Collection[int], keep_since: int | None = None) -> Records:
-        """Return a file's hashes, with the subjects of at least these days."""
-        records = self.store.read(file.name, days)
-        if records is None:
-            records = self.reader.hash_events(file)
-            self._keep(file, records, min(keep_since or self.first_recent_day, self.first_recent_day))
-        return records
+        wanted = [(file, {*days} & {*summaries[name].days}) for name, file in self.files.items() if name in summaries]
+        wanted = [(file, own_days) for file, own_days in wanted if own_days]
+        for file, own_days in report_each(wanted, len(wanted), self.progress, "Finding copies and requests"):
+            with self._noting_damage(file.name):
+                records = self.store.read(file.name, own_days)
+                if records is None:
+                    is_open = self._find_open(file) if isinstance(file, SegmentRef) else None
+                    records = self.reader.hash_events(file, is_open)
+                    self._keep(file, records, min(keep_since, self.first_recent_day))
+                yield records.at(np.isin(records.hour // HOURS_PER_DAY, [*own_days]))
 
     def _days_linked_with(self, days: Collection[int]) -> set[int]:
         links = self.shard.links

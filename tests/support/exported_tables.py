@@ -130,7 +130,9 @@ def requests_of_kernel(play):
     with connect(play.root) as lake:
         events = lake.sql("SELECT *, \"offset\"::INTEGER AS checksum FROM events_once WHERE flag_key = 'route'")
         events = events.to_arrow_table()
-    found = CallEvents.of(play.contract(), events).requests()
+    calls = CallEvents.of(play.contract(), events)
+    calls.version[:] = 0  # the view has applied the corrections
+    found = calls.requests()
     requests = pa.table(  # noqa: F841 - the query names it
         {
             "unit_id": events["unit_id"].take(found.last_attempt),
