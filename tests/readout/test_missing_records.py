@@ -99,6 +99,14 @@ def test_before_a_unit_has_entered_only_a_possible_entry_counts(tmp_path):
     assert count_missing(play) == {"control": 1}
 
 
+def test_an_exposure_without_a_variation_could_have_been_the_entry(tmp_path):
+    play = DamagePlay(tmp_path)
+    for unit, named in {"control": "off", "candidate": None}.items():
+        play.call(2, unit, unit)
+        play.publish(1, unit, play.event(1, unit, named), "exposures")
+    assert count_missing(play) == {"candidate": 1}
+
+
 def test_a_record_counts_after_the_test_while_its_metric_window_is_open(tmp_path):
     metrics = {"solved": metric("solved", "mean", "mean", "increase", "7d")}
     play = DamagePlay(tmp_path, metrics=metrics, states=[("ab", 0), ("decision", 2)])

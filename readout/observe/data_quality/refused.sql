@@ -89,7 +89,7 @@ copied AS (
 placed AS (
     -- A row is a rejected record without a copy, and an entry of its unit. A record without a flag may name a
     -- metric's event instead. Metrics select guardrail events by a field that the lake lacks.
-    SELECT *, names_flag AND list_contains($variations, variation) IS TRUE AS names_variation,
+    SELECT *, names_flag AND list_contains($variations, variation) AS names_variation, -- NULL if it names none
         time < first_call - $earliness AS is_early,
         flag_key IS NULL AND event IS NOT NULL AND EXISTS (
             FROM metrics WHERE kind = letter.kind AND if(kind = 'guardrail', reads_flagless, event = letter.event)
@@ -109,7 +109,7 @@ missing AS (
     FROM placed
     WHERE CASE
         WHEN names_metric AND NOT fits_metric THEN false
-        -- An exposure could have been its unit's entry, unless it is of another variation, such as `off`.
+        -- An exposure could have been its unit's entry, unless it names another variation, such as `off`.
         WHEN is_early AND (kind = 'outcome' OR names_flag AND NOT names_variation) THEN false
         WHEN EXISTS (FROM spans WHERE time >= since AND time < until) THEN true
         -- A metric window may outlast the spans, and an undated record may be published after them, as by a judge.
