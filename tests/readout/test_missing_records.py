@@ -125,6 +125,15 @@ def test_a_time_that_several_events_share_identifies_no_copy(tmp_path):
     assert play.read().next_step == "pause"
 
 
+def test_an_event_of_the_same_time_with_another_number_is_no_copy(tmp_path):
+    play = DamagePlay(tmp_path)
+    for unit, valid_number in {"control": 7, "candidate": 8}.items():
+        play.expose(1, unit, unit)
+        play.publish(1, unit, play.event(1, unit, "typo", event_id=7, solved=False))
+        play.publish(1, unit, play.event(1, unit, unit, event_id=valid_number, solved=False))
+    assert count_missing(play) == {"candidate": 1}
+
+
 def as_events(damage=dict):
     """Return an export with row numbers as IDs. Each user solves one of two tasks; the candidate's other is damaged."""
     events = []

@@ -15,11 +15,11 @@ letters AS MATERIALIZED (
         event_time IS NULL OR reason = 'future_timestamp' AS is_undated,
         epoch_us(if(is_undated, record_time, event_time)) AS time,
         concat(letter.topic, '/', letter.partition, '/', "offset", '@' || nullif(letter.generation, 1)) AS position,
-        -- A valid copy has the same key. An ID that was made of a number has a hash of the content, so a copy has another.
+        -- A valid copy has the same key. An ID that was made of a number has a hash of the content, so the key has only the number.
         CASE
             WHEN event_id = source.sent_id(event_id) THEN 'id ' || event_id
             WHEN $is_import AND is_undated THEN 'import ' || coalesce(source.sent_id(event_id), '')
-            ELSE 'time ' || epoch_us(event_time)
+            ELSE 'time ' || epoch_us(event_time) || coalesce(' ' || source.sent_id(event_id), '')
         END AS key
     FROM (
         FROM ({refused}) LEFT JOIN source.logs USING (generation, topic, partition)
@@ -73,7 +73,10 @@ arrived AS (
         FROM unit_events
         WHERE unit_id IN (SELECT unit_id FROM rejected WHERE key IS NOT NULL)
     )
-    CROSS JOIN unnest(['id ' || event_id, 'time ' || epoch_us(event_time), 'import ', 'import ' || source.sent_id(event_id)]) AS keys(key)
+    CROSS JOIN unnest([
+        'id ' || event_id, 'import ', 'import ' || source.sent_id(event_id),
+        'time ' || epoch_us(event_time), 'time ' || epoch_us(event_time) || ' ' || source.sent_id(event_id)
+    ]) AS keys(key)
     SEMI JOIN rejected USING (unit_id, kind, key)
     GROUP BY ALL
 ),
