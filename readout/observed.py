@@ -4,6 +4,7 @@
 `readout.observe.stored_names`.
 """
 
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -373,16 +374,28 @@ class ObservedSignal:
 
 
 @dataclass(frozen=True, slots=True)
+class StrayUnits:
+    """The units that have the same number of `StrayRecords`."""
+
+    per_unit: int
+    units: ControlAndCandidate[int]
+    expected_in_control: float
+    """How many of the units control would have by chance, given the split of the periods in which they entered."""
+
+
+@dataclass(frozen=True, slots=True)
 class StrayRecords:
     """Rejected records that are unreadable or name no known flag, but have a unit of control or of one candidate."""
 
-    records: ControlAndCandidate[int]
-    expected: ControlAndCandidate[float]
-    """How they would divide by chance, given the split of the periods in which their units entered."""
-    squares: int
-    """The sum of the squares of the units' numbers of records."""
-    example: str | None
-    """The position of one of them."""
+    groups: Sequence[StrayUnits] = ()
+    example: str = ""
+    """The position of one of the records."""
+
+    def count(self, most_per_unit: int = sys.maxsize) -> ControlAndCandidate[int]:
+        """Return each variation's number of records, counting at most so many of each unit."""
+        control = sum(min(group.per_unit, most_per_unit) * group.units.control for group in self.groups)
+        candidate = sum(min(group.per_unit, most_per_unit) * group.units.candidate for group in self.groups)
+        return ControlAndCandidate(control, candidate)
 
 
 @dataclass(frozen=True, slots=True)
@@ -409,10 +422,14 @@ class RecordLosses:
     """Whether the lake began after the phase, when Kafka had deleted older records."""
     strays: Mapping[str, StrayRecords] = field(default_factory=dict)
     """By candidate. They are not among the `refused`, since they may be another team's."""
+    strays_by_fault: Mapping[str, Sequence[StrayRecords]] = field(default_factory=dict)
+    """The same records, divided by their reason, flag and wrong field."""
     waived: int = 0
     """Rejected records that would be missing, if a person had not waived them."""
-    example_without_flag: str | None = None
-    """The position of one of the `refused` that does not name the flag."""
+    reasons: Sequence[str] = ()
+    """The reasons of the `refused` and `unassigned` records that name the flag."""
+    examples_without_flag: Sequence[str] = ()
+    """For each fault of the `refused` records that do not name the flag, the position of one such record."""
 
 
 @dataclass(frozen=True, slots=True)

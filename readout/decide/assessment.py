@@ -20,7 +20,7 @@ from readout.decide.remedies import suggest_remedy
 from readout.decide.rows import metric_row, segment_row
 from readout.decide.verdicts import MetricVerdict, VerdictContext, judge
 from readout.format import round_significant, to_second
-from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, metrics_by_role
+from readout.observed import CandidateStats, MetricStats, ObservedRelease, SamplePair, StrayRecords, metrics_by_role
 from readout.result import EffectTrend, MetricRow, SegmentRow, TrendPoint, UnitDeficit, Verdict
 from readout.statistics import ConfidenceLevel, ErrorBudget
 from readout.thresholds import DAY_TOLERANCE, MAX_SOURCE_DELAY, MAX_UNRELAYED_SHARE
@@ -84,30 +84,38 @@ class CandidateAssessment:
         return self.is_concurrent and self.observed.phase != "internal"
 
     @property
-    def strays(self) -> ControlAndCandidate[int]:
-        """How many `StrayRecords` each variation has."""
-        strays = self.observed.losses.strays.get(self.names.candidate)
-        return strays.records if strays else ControlAndCandidate(0, 0)
+    def strays(self) -> StrayRecords:
+        return self.observed.losses.strays.get(self.names.candidate, StrayRecords())
 
     @cached_property
-    def has_unequal_strays(self) -> bool:
-        """Whether stray records depend on the variation, which another team's records do not."""
-        strays = self.observed.losses.strays.get(self.names.candidate)
-        return strays is not None and strays_differ(strays, sum(self.observed.units[name] for name in self.names))
+    def unequal_strays(self) -> list[StrayRecords]:
+        """The stray records that depend on the variation, which another team's records do not.
+
+        Each fault is compared by itself, so that much junk with another fault hides nothing. If none differs, all stray
+        records are compared together.
+        """
+        units = sum(self.observed.units[name] for name in self.names)
+        by_fault = self.observed.losses.strays_by_fault.get(self.names.candidate, ())
+        unequal = [strays for strays in by_fault if strays_differ(strays, units)]
+        if not unequal and strays_differ(self.strays, units):
+            return [self.strays]
+        return unequal
 
     @property
     def refused(self) -> ControlAndCandidate[int]:
         """How many rejected records of each variation are missing. Stray records count only if they are unequal."""
         control, candidate = (self.observed.losses.refused.get(name, 0) for name in self.names)
-        if self.has_unequal_strays:
-            return ControlAndCandidate(control + self.strays.control, candidate + self.strays.candidate)
+        for strays in self.unequal_strays:
+            records = strays.count()
+            control += records.control
+            candidate += records.candidate
         return ControlAndCandidate(control, candidate)
 
     @property
     def has_unequal_refusals(self) -> bool:
         """Whether one variation lost more records than the other, which may bias the result for the candidate."""
         units = [self.observed.units[name] for name in self.names]
-        return self.has_unequal_strays or refused_unequally(self.refused, units)
+        return bool(self.unequal_strays) or refused_unequally(self.refused, units)
 
     @property
     def dropped_events(self) -> int:

@@ -47,15 +47,31 @@ def refused_unequally(records: Sequence[float], units: Sequence[float]) -> bool:
 def strays_differ(strays: StrayRecords, units: int) -> bool:
     """Return whether two variations with so many units differ in stray records, as in `refused_unequally`.
 
+    It compares the units' first record, their first two, and so on. Otherwise 5,000 records about one busy user would
+    hide that each user of the candidate has two.
+    """
+    return any(_capped_strays_differ(strays, group.per_unit, units) for group in strays.groups)
+
+
+def _capped_strays_differ(strays: StrayRecords, most_per_unit: int, units: int) -> bool:
+    """Like `strays_differ`, counting at most so many records of each unit.
+
     The records of one unit are not independent, so the counts are divided by their variance-to-mean ratio. For example,
     5,000 records about one busy user weigh as much as a single record.
     """
-    total = sum(strays.records)
-    if not total:
-        return False
-    dispersion = max(strays.squares / total - total / units, 1)
-    records = [count / dispersion for count in strays.records]
-    return refused_unequally(records, [units * expected / total / dispersion for expected in strays.expected])
+    squares = 0
+    expected_in_control = 0.0
+    for group in strays.groups:
+        per_unit = min(group.per_unit, most_per_unit)
+        squares += per_unit**2 * sum(group.units)
+        expected_in_control += per_unit * group.expected_in_control
+
+    records = strays.count(most_per_unit)
+    total = sum(records)
+    dispersion = max(squares / total - total / units, 1)
+    control_share = min(expected_in_control / total, 1)
+    expected_units = [units * share / dispersion for share in (control_share, 1 - control_share)]
+    return refused_unequally([count / dispersion for count in records], expected_units)
 
 
 def grade_evidence(faults: Collection[str]) -> Grade:

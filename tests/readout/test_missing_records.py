@@ -57,6 +57,45 @@ def test_junk_about_all_users_hides_no_damage_in_one_variation(tmp_path):
     assert not check.ok
 
 
+def cut_off(event):
+    return json.dumps(event).encode()[:-9]
+
+
+def misspell_flag(event):
+    return event | {"flagKey": "ruote"}
+
+
+def junk_about_a_busy_user(play, day, unit):
+    for _ in range(100 if unit == "u6" else 1):
+        play.publish(day, unit, JUNK)
+
+
+def exposures_of_an_unknown_flag(play, day, unit):
+    for number in range(play.rng.integers(20)):
+        play.publish(day, unit, play.event(day, unit, "on", flagKey="theirs", eventId=f"{unit}-{number}"), "exposures")
+
+
+@pytest.mark.nightly(except_for=["cut_off-junk_about_a_busy_user"])
+@pytest.mark.parametrize("publish_junk", [junk_about_a_busy_user, exposures_of_an_unknown_flag])
+@pytest.mark.parametrize("damage", [cut_off, misspell_flag, None])
+def test_much_junk_neither_hides_damage_nor_holds_a_healthy_test(tmp_path, damage, publish_junk):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.users():
+        publish_junk(play, day, unit)
+        for number, task in enumerate(play.tasks(day, unit, variation, is_better=damage is None)):
+            is_damaged = damage and variation == "candidate" and number >= 3
+            play.publish(day, unit, damage(task) if is_damaged else task)
+    assert play.read().next_step == ("pause" if damage else "expand")
+
+
+def test_wrong_flags_that_differ_for_each_unit_are_compared_together(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.better_users():
+        if variation == "candidate":
+            play.publish(day, unit, play.event(day, unit, variation, flagKey=unit))
+    assert "0 of control and 60 of candidate" in said(play.read())
+
+
 def test_rejected_records_of_another_known_flag_are_not_mentioned(tmp_path):
     play = DamagePlay(tmp_path)
     theirs = play.contract(key="theirs").text.replace('"route"', '"theirs"')

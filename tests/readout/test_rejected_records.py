@@ -109,7 +109,10 @@ def test_a_team_that_publishes_undated_records_without_ids_again_is_told_how_to_
     play.publish_again()
     result = play.read()
     assert result.next_step == "pause"
-    assert "other copies, or they do not matter, run evidence dlq waive --flag route --why TEXT" in said(result)
+    assert (
+        "other copies, or they do not matter, run evidence dlq waive --flag route --reason schema_violation --why TEXT"
+        in said(result)
+    )
 
 
 def test_a_few_rejected_records_hold_no_healthy_test(tmp_path):

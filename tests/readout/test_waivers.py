@@ -9,7 +9,7 @@ from readout.observe.lake import observe
 from readout.observe.saved import read_saved, text_to_save
 from readout.show.web.page import page
 from sinks.replay_ledger import ReplayLedger, read_letter_statuses
-from tests.support.readout.damage import DamagePlay, dlq
+from tests.support.readout.damage import DamagePlay, dlq, waive_as_advised
 from tests.support.readout.releases import at, said
 
 pytestmark = pytest.mark.slow
@@ -34,7 +34,7 @@ def play(tmp_path):
 def test_a_waiver_ends_the_hold_until_it_is_undone(play):
     held = said(play.read())
     assert "until evidence dlq replay sends them" in held
-    assert "run evidence dlq waive --flag route --why TEXT" in held
+    assert "run evidence dlq waive --flag route --reason schema_violation --why TEXT" in held
 
     assert dlq(play.root, "waive", "--why", "published again") == "61 dead letters waived\n"
     result = play.read()
@@ -57,6 +57,35 @@ def test_a_waiver_covers_no_later_record(play):
     assert result.next_step == "pause"
     assert "0 of control and 50 of candidate" in said(result)
     assert '60 rejected records ("fixed")' in said(result)
+
+
+@pytest.mark.nightly
+def test_one_readout_has_the_commands_for_all_faults_and_not_for_junk(play):
+    for day, unit, variation in play.candidates:
+        play.publish(day, unit, b"{")
+        play.publish(day, unit, play.event(day, unit, variation, flagKey="ruote"))
+        play.publish(day, unit, play.event(day, unit, variation, flagKey=None, timestamp="noon"))
+    for day, unit, _ in play.candidates[:2]:
+        play.publish(day, unit, play.event(day, unit, "on", flagKey="theirs"))
+    held = play.read()
+    assert "--like waives such records for all flags" in said(held)
+
+    waive_as_advised(play.root, held)
+    result = play.read()
+    assert result.next_step == "expand"
+    assert "name no known flag: 0 of control and 2 of candidate" in said(result)
+
+
+@pytest.mark.nightly
+def test_the_advised_waiver_does_not_cover_outcomes_without_an_exposure(tmp_path):
+    play = DamagePlay(tmp_path)
+    reject(play, [*play.better_users()][1::2])
+    for number in range(60):
+        play.publish(1, f"lost{number}", play.event(1, f"lost{number}", "candidate", solved=False))
+    waive_as_advised(play.root, play.read())
+    assert play.read().next_step == "pause"
+    dlq(play.root, "waive", "--reason", "no_exposure", "--why", "a load test")
+    assert play.read().next_step == "expand"
 
 
 def test_a_dismissed_record_is_missing_until_it_is_waived(play):

@@ -134,9 +134,9 @@ def describe_dominants(assessment: CandidateAssessment) -> Iterator[str]:
 
 def describe_strays(assessment: CandidateAssessment) -> Iterator[str]:
     """Mention the stray records that do not count as missing."""
-    if any(assessment.strays) and not assessment.has_unequal_strays:
+    if assessment.strays.groups and not assessment.unequal_strays:
         counts = join_names(
-            f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.strays, strict=True)
+            f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.strays.count(), strict=True)
         )
         yield (
             f"Some rejected records about the test's units are unreadable or name no known flag: {counts}. They may be "
@@ -182,7 +182,7 @@ def _describe_missing_records(assessment: CandidateAssessment) -> str:
         return f"{count_of(missing, 'record', 'were')} rejected or lost"
     if losses.waived:
         return f"{count_of(losses.waived, 'skipped row' if is_import else 'rejected record', 'were')} waived"
-    scope = " that names the flag" if any(assessment.strays) else ""
+    scope = " that names the flag" if assessment.strays.groups else ""
     return f"no row{scope} was skipped" if is_import else f"no record{scope} is missing"
 
 
@@ -236,7 +236,7 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
     counts = join_names(refused)
     units = sum(observed.units[name] for name in assessment.names)
     is_import = observed.imported is not None  # workers refuse records; an import skips rows
-    waive = _waive_commands(assessment)
+    waive = _describe_waiving(assessment)
     if assessment.has_unequal_refusals:
         cause = Cause.UNEQUAL_SKIPS if is_import else Cause.UNEQUAL_REFUSALS
         yield assessment.objection(cause, counts=counts, waive=waive, stops_rollout=True)
@@ -250,17 +250,18 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
             yield assessment.objection(Cause.UNUSED_COLUMN, text=text)
 
 
-def _waive_commands(assessment: CandidateAssessment) -> str:
-    """Return the commands that waive the missing records, and no records of another flag."""
+def _describe_waiving(assessment: CandidateAssessment) -> str:
+    """Say which commands waive the missing records. They leave out the outcomes that only lack their exposure."""
     losses = assessment.observed.losses
     selections = []
-    if losses.unassigned or any(losses.refused.get(name) for name in assessment.names):
-        selections.append(f"--flag {shlex.quote(assessment.contract.flag_key)}")
-    if losses.example_without_flag:
-        selections.append(f"--like {losses.example_without_flag}")
-    if assessment.has_unequal_strays:
-        selections.append(f"--like {losses.strays[assessment.names.candidate].example}")
-    return join_names(f"evidence dlq waive {selection} --why TEXT" for selection in selections)
+    if losses.reasons:
+        reasons = " ".join(f"--reason {reason}" for reason in losses.reasons)
+        selections.append(f"--flag {shlex.quote(assessment.contract.flag_key)} {reasons}")
+    examples = [*losses.examples_without_flag, *(strays.example for strays in assessment.unequal_strays)]
+    selections += [f"--like {example}" for example in examples]
+
+    commands = join_names(f"evidence dlq waive {selection} --why TEXT" for selection in selections)
+    return f"{commands} (--like waives such records for all flags)" if examples else commands
 
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: C901, PLR0911 - one per cause

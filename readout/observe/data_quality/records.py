@@ -1,7 +1,7 @@
 """Accounts for the records that do not count: refused, lost, deleted, or outside the compared phase."""
 
-from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -11,8 +11,8 @@ from contracts.text.formatting import count_of
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain, shortlist
 from readout.observe.data_quality.late_lake import find_time_before_lake
-from readout.observe.data_quality.refused import LetterCount, MissingLetters
-from readout.observed import RecordLosses, StrayRecords
+from readout.observe.data_quality.refused import ANY_FAULT, LetterCount, MissingLetters
+from readout.observed import RecordLosses, StrayRecords, StrayUnits
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.population import ExperimentPopulation
@@ -145,58 +145,73 @@ def _read_letters_of_phase(population: ExperimentPopulation) -> list[LetterCount
         with population.reader.reopen(with_earlier_weeks) as reader:
             letters = missing.count(reader, spans)
 
-    # A waiver of another variation's records, such as those of `off`, changes nothing in this test.
-    compared = {None, population.control, *population.candidates}
-    return [group for group in letters if group.why is None or group.variation in compared]
+    return [group for group in letters if group.why is None or _is_compared(group, population)]
+
+
+def _is_compared(group: LetterCount, population: ExperimentPopulation) -> bool:
+    """Return False for the records of another variation, such as `off`. Waiving them changes nothing in this test."""
+    return group.variation in {None, population.control, *population.candidates}
 
 
 def _sum_letters(letters: Sequence[LetterCount], population: ExperimentPopulation) -> RecordLosses:
     """Return the losses that are dead letters."""
-    unwaived = [group for group in letters if group.why is None]
-    strays = []
-    refused = Counter[str]()
-    without_variation = 0
-    units_without_exposure = {}
-    for group in unwaived:
+    strays = defaultdict[str | None, list[LetterCount]](list)  # by fault
+    rejected = []
+    units_without_exposure = Counter[str]()
+    for group in letters:
+        if group.why is not None:
+            continue
         if group.stray_entry is not None:
-            strays.append(group)
-        elif group.variation is None:
-            without_variation += group.records
-        elif group.reason == "no_exposure":
-            units_without_exposure[group.variation] = group.units
+            strays[group.fault].append(group)
+        elif group.reason == "no_exposure" and group.variation is not None:
+            units_without_exposure[group.variation] += group.units
         else:
-            refused[group.variation] += group.records
+            rejected.append(group)
 
+    refused = Counter[str | None]()
+    for group in rejected:
+        refused[group.variation] += group.records
+
+    compared = [group for group in rejected if _is_compared(group, population)]
+
+    any_fault = strays.pop(ANY_FAULT, [])
+    # One unit's records cannot differ significantly, and a wrong flag may be different for each unit.
+    by_fault = [groups for groups in strays.values() if sum(group.units for group in groups) > 1]
+    cohorts = {name: population.cohort(name) for name in population.candidates if any_fault}
     return RecordLosses(
-        dict(sorted(refused.items())),
-        unassigned=without_variation,
-        unexposed=units_without_exposure,
-        strays={name: _sum_strays(strays, population.cohort(name)) for name in population.candidates if strays},
+        {name: refused[name] for name in sorted(filter(None, refused))},
+        unassigned=refused[None],
+        unexposed=dict(units_without_exposure),
+        strays={name: _sum_strays(any_fault, cohort) for name, cohort in cohorts.items()},
+        strays_by_fault={
+            name: [_sum_strays(groups, cohort) for groups in by_fault] for name, cohort in cohorts.items()
+        },
         waived=sum(group.records for group in letters if group.why is not None),
-        example_without_flag=_find_example(group for group in unwaived if group.stray_entry is None),
+        reasons=sorted({group.reason for group in compared if group.fault is None}),
+        examples_without_flag=sorted({group.fault: group.example for group in compared if group.fault}.values()),
     )
 
 
 def _sum_strays(strays: Sequence[LetterCount], cohort: Cohort) -> StrayRecords:
     """Sum the stray records of a cohort by period, since junk may have begun or ended while the split was another."""
-    records = Counter[str | None]()
-    expected_in_control = 0.0
-    squares = 0
+    units = defaultdict[int, Counter[str | None]](Counter)  # by their number of records, and variation
+    expected_in_control = defaultdict[int, float](float)
+    example = ""
     for period in cohort.periods:
         control_share = period.control / (period.control + period.candidate)
         for group in strays:
             if group.variation in cohort.names and period.since <= (group.stray_entry or 0) < period.until:
-                records[group.variation] += group.records
-                expected_in_control += group.records * control_share
-                squares += group.squares
+                units[group.per_unit][group.variation] += group.units
+                expected_in_control[group.per_unit] += group.units * control_share
+                example = group.example
 
-    expected = ControlAndCandidate(expected_in_control, max(records.total() - expected_in_control, 0))
-    counts = ControlAndCandidate(*(records[name] for name in cohort.names))
-    return StrayRecords(counts, expected, squares, _find_example(strays))
-
-
-def _find_example(letters: Iterable[LetterCount]) -> str | None:
-    return max((group.example for group in letters if group.example), default=None)
+    groups = [
+        StrayUnits(
+            per_unit, ControlAndCandidate(*(counts[name] for name in cohort.names)), expected_in_control[per_unit]
+        )
+        for per_unit, counts in sorted(units.items())
+    ]
+    return StrayRecords(groups, example)
 
 
 def _describe_waivers(letters: Sequence[LetterCount]) -> Iterator[str]:

@@ -34,25 +34,32 @@ _ANY_LETTER: Final = """
 """
 
 
+ANY_FAULT: Final = ""
+"""The `LetterCount.fault` of the rows that count each unit's stray records again, whatever their faults."""
+
+
 class LetterCount(NamedTuple):
-    """The missing dead letters of one variation that have the same reason and waiver.
+    """The units of one variation that have equally many missing dead letters, with the same fault and waiver.
 
     A *stray* record is unreadable or names no known flag, so only its unit ties it to the test.
     """
 
     variation: str | None
     reason: str
-    """Empty for stray records."""
+    fault: str | None
+    """The reason, flag and wrong field, which `--like` compares; None if the records name the test's flag."""
     why: str | None
     """The text of the waiver; None unless the letters are waived."""
     stray_entry: Instant | None
     """For stray records, the minute in which their units entered; otherwise None."""
-    records: int
+    per_unit: int
     units: int
-    squares: int
-    """The sum of the squares of the units' numbers of records."""
-    example: str | None
-    """The position of a record that does not name the flag, if there is any."""
+    example: str
+    """The position of one of the records."""
+
+    @property
+    def records(self) -> int:
+        return self.per_unit * self.units
 
 
 @dataclass(frozen=True)

@@ -107,7 +107,8 @@ placed AS (
 ),
 missing AS (
     -- A row is a missing event of the test, however often it was rejected. Records that nothing identifies count one by one.
-    SELECT if(names_variation, variation, coalesce(met, variation)) AS variation, reason, unit_id, why, position, names_flag,
+    SELECT if(names_variation, variation, coalesce(met, variation)) AS variation, reason, unit_id, why, position,
+        if(names_flag, NULL, concat_ws(' ', reason, flag_key, field)) AS fault,
         if(names_flag OR names_metric, NULL, first_call // $minute * $minute) AS stray_entry
     FROM placed
     WHERE CASE
@@ -124,7 +125,7 @@ missing AS (
     )
     UNION ALL
     -- A row is an unjoined record whose exposure has not arrived since.
-    SELECT variation, reason, unit_id, why, position, names_flag, NULL
+    SELECT variation, reason, unit_id, why, position, NULL, NULL
     FROM letters
     WHERE stage = 'close' AND EXISTS (FROM spans WHERE time >= since AND time < until) AND NOT EXISTS (
         FROM exposures
@@ -133,13 +134,11 @@ missing AS (
     )
 ),
 by_unit AS (
-    -- A row counts a unit's missing events.
-    SELECT variation, if(stray_entry IS NULL, reason, '') AS cause, why, stray_entry, unit_id, count(*) AS records,
-        max(position) FILTER (NOT names_flag) AS example
-    FROM missing
-    GROUP BY ALL
+    -- A row counts a unit's missing events with one fault, or its stray records with any fault.
+    SELECT variation, reason, fault, why, stray_entry, unit_id, count(*) AS records, max(position) AS example FROM missing GROUP BY ALL
+    UNION ALL
+    SELECT variation, '', '', why, stray_entry, unit_id, count(*), max(position) FROM missing
+    WHERE stray_entry IS NOT NULL AND why IS NULL
+    GROUP BY variation, why, stray_entry, unit_id
 )
-SELECT variation, cause, why, stray_entry, sum(records), count(unit_id), sum(records * records), max(example)
-FROM by_unit
-GROUP BY ALL
-ORDER BY ALL
+SELECT variation, reason, fault, why, stray_entry, records, count(*), max(example) FROM by_unit GROUP BY ALL ORDER BY ALL

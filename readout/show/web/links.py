@@ -8,7 +8,7 @@ from markupsafe import Markup
 from readout.show.web.site import path_segment
 
 _COMMAND: Final = re.compile(
-    r"(evidence dlq (?:replay|history|waive \S+ \S+ --why TEXT)"
+    r"(evidence dlq (?:replay|history|waive (?:--[a-z]+ \S+ )+?--why TEXT)"
     r"|evidence (?:dlq ls|signals ack \w+ --why TEXT|signals|doctor|verify|status|respond|release advance [\w.-]*\w)"
     r"|(?<!\S)--[a-z-]+ [\w:=-]+)\b"
 )
