@@ -142,7 +142,8 @@ class Relay:
         With `stop_at_end`, `progress` gets the number of offsets read, and their total.
         """
         ends = self._ends.following(lambda: {topic for topic, _ in [*self.partitions]}, COMMIT_INTERVAL_S)
-        with closing(self._consumer), closing(self.publisher), ends:
+        # The publisher is closed last: closing the consumer may still call `_on_assign`, which flushes the publisher.
+        with closing(self.publisher), closing(self._consumer), ends:
             try:
                 self._subscribe()
                 due_s = time.monotonic() + COMMIT_INTERVAL_S

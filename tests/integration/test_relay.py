@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 import yaml
-from confluent_kafka import Producer
+from confluent_kafka import ConsumerGroupState, Producer
 from confluent_kafka.admin import NewPartitions, NewTopic
 
 from contracts.errors import RegistryUnavailable
@@ -23,7 +23,7 @@ from operations.status import read_status
 from pipeline.runtime import settings as settings_module
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import RELIABLE_PRODUCER_OPTIONS
-from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic
+from pipeline.runtime.kafka.relay_progress import count_relay_dead_letters, relay_dead_letter_topic, relay_group
 from pipeline.runtime.kafka.topics import await_brokers, offsets_of
 from tests.support.commands import environment, running
 from tests.support.deployment.kubernetes import assert_valid
@@ -56,6 +56,28 @@ def test_a_record_counts_once_after_a_kill(relayed):
     facts = relayed.deployment.facts()
     assert [(fact["exposures"], fact["outcomes"]) for fact in facts] == [(1, 1)] * 400
     assert relayed.relay_to_end()[topic].records == 0
+
+
+@pytest.mark.nightly
+def test_a_relay_stops_while_it_is_being_given_partitions(relayed, monkeypatch):
+    topic = relayed.source("calls", CALLS, partitions=1)
+    relayed.publish(topic, [call(0)])
+    group = relay_group(relayed.settings)
+    stop = threading.Event()
+    relay = Relay(relayed.settings, stop)
+
+    def has_joined():
+        description = relayed.admin.describe_consumer_groups([group])[group]
+        return description.exception() is None and description.result().state == ConsumerGroupState.STABLE
+
+    def stop_once_joined():
+        relay._consumer.consume(1, 0.01)  # noqa: SLF001 - starts to join
+        until(has_joined, 30)
+        return True
+
+    monkeypatch.setattr(stop, "is_set", stop_once_joined)
+    relay.run()
+    assert relayed.relay_to_end()[topic].records == 1
 
 
 def test_a_fully_relayed_partition_without_events_does_not_delay_windows(relayed):
