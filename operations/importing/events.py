@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 from pydantic import ValidationError
 
+from contracts.dead_letters import RecordNames
 from contracts.events import MODELS, Event, Exposure, Outcome
 from contracts.flags import ContractBook
 from contracts.records import Record
@@ -121,9 +122,10 @@ class EventReader:
         except ValueError as error:
             texts = {name: as_text(text) for name, text in standardize(kind, fields)[0].items()}
             flag = texts.get("flagKey") or self._flag_of.get(texts.get("experimentKey") or "")
-            skipped = SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation"))
+            names = extract_names(Record(0, 0, 0, None, value))
+            skipped = SkippedRow(BadRow(file, line, str(error)), kind, texts.get("variation"), event=names.event)
             # The ID of a mapped record may come from its file's content, which a correction changes.
-            self._skip(skipped if is_mapped else _with_identity(skipped, value), flag)
+            self._skip(skipped if is_mapped else _with_identity(skipped, names), flag)
             return None
 
         self._add_to_profile(event)
@@ -147,9 +149,8 @@ class EventReader:
                     field_profile.is_binary &= number in {0, 1}
 
 
-def _with_identity(skipped: SkippedRow, value: bytes) -> SkippedRow:
+def _with_identity(skipped: SkippedRow, names: RecordNames) -> SkippedRow:
     """Add an event's unit and ID, if it has an ID. With the unit alone, any later import could clear it."""
-    names = extract_names(Record(0, 0, 0, None, value))
     if names.event_id is None:
         return skipped
     return skipped._replace(unit_id=names.unit, event_id=names.event_id, event_version=names.event_version)

@@ -63,11 +63,12 @@ class SkippedRow(NamedTuple):
     time: Instant | None = None
     event_id: str | None = None
     event_version: float | None = None
+    event: str | None = None
 
     def placeholder(self, flag_key: str) -> SpooledEvent:
-        """Return an invalid record for this row. Workers refuse it, since it has no event name.
+        """Return an invalid record for this row. Workers refuse it, since it has no event name or no valid time.
 
-        The readout then counts the row as missing data.
+        The readout then counts the row as missing data, unless no metric reads an outcome of its name.
         """
         file, line, _ = self.row
         # A row without a unit gets an ID from its file and line, which is the same in every import.
@@ -76,6 +77,8 @@ class SkippedRow(NamedTuple):
         timestamp = format_time(time, "microseconds") if time else None
         fields: dict[str, object]
         fields = {"flagKey": flag_key, "variation": self.variation, "unitId": unit_id, "timestamp": timestamp}
+        if self.event:
+            fields |= {"event": self.event, "timestamp": "unknown"}
         if self.event_id:
             fields |= {"eventId": self.event_id, VERSION_MARKER: self.event_version}
         return SpooledEvent(file, line, self.kind, flag_key, None, unit_id, time, None, msgspec.json.encode(fields))

@@ -198,6 +198,13 @@ def test_skipped_events_with_numeric_ids_are_missing_until_a_corrected_import(tm
     assert "no row was skipped" in str(user.readout("x").proofs)
 
 
+@pytest.mark.parametrize(("name", "is_missing"), [("plan_shown", False), ("done", True), ("", True)])
+def test_a_skipped_event_is_missing_unless_no_metric_reads_its_name(tmp_path, name, is_missing):
+    user = User(tmp_path)
+    user.imports("x.jsonl", *as_events(lambda event: event | UNDATED | {"event": name}))
+    assert ("0 of control and 60 of candidate" in said(user.readout("x"))) == is_missing
+
+
 def rows_with_several_tasks(time=None):
     """Return three rows for each user. The candidate's last two have this time, if any is given."""
     rows = tickets(360, ticket=lambda n, _: f"t{n % 120}")

@@ -260,11 +260,11 @@ def test_an_imported_event_is_cleared_by_its_id(tmp_path):
     user = User(tmp_path)
     user.imports("x.csv", *tickets(40), flag="x")
     first, second = tickets(2)
-    event = {"event": "rated", "flagKey": "x", "variation": first["variation"], "unitId": first["ticket"]}
+    event = {"event": "imported_outcome", "flagKey": "x", "variation": first["variation"], "unitId": first["ticket"]}
     bad = event | {"eventId": "a", "timestamp": "noon"}
     user.imports(
         "bad.jsonl", *map(json.dumps, [bad, bad, event | {"eventId": "b", "timestamp": second["time"]}]), flag="x"
     )
     assert "1 row was skipped" in str(user.readout("x").proofs)
-    user.imports("fixed.jsonl", json.dumps(bad | {"timestamp": first["time"]}), flag="x")
+    user.imports("fixed.jsonl", json.dumps(bad | {"timestamp": first["time"].replace(":00Z", ":30Z")}), flag="x")
     assert "no row was skipped" in str(user.readout("x").proofs)
