@@ -24,7 +24,7 @@ class CauseWording(NamedTuple):
 _ACCEPT_FAULTS: Final = "If that is intended, add a guardrail metric with a margin for that field of the call outcome."
 _REPLAY_FIX: Final = (
     "Even if dismissed, they are missing until evidence dlq replay sends them, or your service publishes them again "
-    "with the same eventId. If it has published other copies, or they do not matter, run {waive}."
+    "with the same eventId. If it has published other copies, or they do not matter, run {waive} instead."
 )
 _IMPORT_FIX: Final = "Correct them, and import again. If they do not matter, run {waive}."
 _OTHER_ROUTE_FIX: Final = "See what ran with evidence doctor. {model_name_fix}"
