@@ -15,6 +15,8 @@ def digest_of(inputs: object) -> str:
 def _describe(value: object) -> str:
     """Return a value as text. Unlike `repr`, it does not depend on the order in any set or mapping."""
     match value:
+        case str():  # most values are the names of files
+            return repr(value)
         case Mapping():
             parts = sorted(map(_describe, value.items()))
         case set() | frozenset():

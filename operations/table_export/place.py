@@ -22,8 +22,7 @@ class ListedFile(NamedTuple):
 
 def list_files(place: str, folder: str) -> dict[str, ListedFile]:
     """Return the files below a folder of the place, by their names within that folder. Hidden files are left out."""
-    files = _list_bucket(place, folder) if is_bucket(place) else _list_directory(f"{place}/{folder}", "")
-    return {name: file for name, file in files if "/." not in f"/{name}"}
+    return dict(_list_bucket(place, folder) if is_bucket(place) else _list_directory(f"{place}/{folder}", ""))
 
 
 def top_names(place: str) -> list[str]:
@@ -64,7 +63,7 @@ def _list_bucket(place: str, folder: str) -> Iterator[tuple[str, ListedFile]]:
         for entry in (entry for page in client_of(place).list(f"{folder}/") for entry in page):
             # Consoles and mounts add an empty object for a folder, and the listing drops its final slash.
             is_folder = not entry["size"] and "." not in entry["path"].rpartition("/")[2]
-            if not is_folder:
+            if not is_folder and "/." not in entry["path"]:
                 version = f"{entry['e_tag']} {entry['last_modified']}"
                 yield entry["path"].removeprefix(f"{folder}/"), ListedFile(entry["size"], version)
 
@@ -73,12 +72,16 @@ def _list_directory(directory: str, prefix: str) -> Iterator[tuple[str, ListedFi
     try:
         with suppress(FileNotFoundError), os.scandir(directory) as entries:
             for entry in entries:
+                if entry.name.startswith("."):
+                    continue
                 if entry.is_dir():
                     yield from _list_directory(entry.path, f"{prefix}{entry.name}/")
                     continue
-                with suppress(FileNotFoundError):
+                try:
                     status = entry.stat()
-                    yield prefix + entry.name, ListedFile(status.st_size, f"{status.st_ino} {status.st_mtime_ns}")
+                except FileNotFoundError:  # another export has just removed it
+                    continue
+                yield prefix + entry.name, ListedFile(status.st_size, f"{status.st_ino} {status.st_mtime_ns}")
     except OSError as error:
         raise _listing_error(directory, error) from error
 

@@ -8,6 +8,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
+from functools import cache
 from typing import Any, Final
 
 import numpy as np
@@ -247,7 +248,12 @@ def _is_large_and_of_one_flag(file: FileRef) -> bool:
 
 def day_of(file: FileRef) -> Instant:
     """Return when the day (UTC) of a table file begins."""
-    return (date.fromisoformat(file.name.split("/")[2].removeprefix("dt=")) - _EPOCH).days * DAY
+    return _start_of_directory(file.name.split("/")[2])
+
+
+@cache
+def _start_of_directory(name: str) -> Instant:
+    return (date.fromisoformat(name.removeprefix("dt=")) - _EPOCH).days * DAY
 
 
 def _sort(rows: pa.Table, columns: Sequence[str]) -> pa.Table:

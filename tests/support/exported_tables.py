@@ -69,6 +69,7 @@ class Exported:
 
     def round(self):
         """Run one round of the daily tables, as `--every` does, and return the files that it has written."""
+        self.export.open()
         before = self.versions()
         while not self.export.update_events():
             pass
