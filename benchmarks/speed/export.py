@@ -49,7 +49,7 @@ def main() -> None:
     flags = [f"{FLAG_KEY}{number}" for number in range(options.flags)]
 
     with start_testbed() as testbed, ExitStack() as stack:
-        topics = testbed.prepare("export", _flag_files(flags, since), (), partitions=options.partitions)
+        topics = testbed.prepare("export", flag_files(flags, since), (), partitions=options.partitions)
         minio = stack.enter_context(minio_server(testbed.home / "minio")) if options.bucket else None
         if minio:
             os.environ.update(minio.environment)
@@ -63,7 +63,7 @@ def main() -> None:
             print(f"| {name} | {result} |", flush=True)
 
 
-def _flag_files(flags: list[str], since: float) -> Stream:
+def flag_files(flags: list[str], since: float) -> Stream:
     """Return the flag file of `evidence init` for each flag, in an A/B test that began before its first event."""
     [text] = flag_file().flags.values()
     states = f"states: [{{state: ab, from: {datetime.fromtimestamp(since - 60, UTC):%Y-%m-%dT%H:%M:%SZ}}}]"
@@ -123,7 +123,7 @@ def _watch(programs: Run, visits: list[Visits], minutes: float) -> Iterator[tupl
         with suppress(FileNotFoundError, ProcessLookupError):  # a child has just ended
             memory = max(memory, sum(map(resident_bytes, [export, *children_of(export)])))
         if "://" not in programs.settings["EVIDENCE_LAKE"]:  # its requests would count as the export's
-            age = max(age, time.time_ns() // 1_000 - _newest_event(read_exports(log)[0].place))
+            age = max(age, time.time_ns() // 1_000 - newest_event(read_exports(log)[0].place))
 
     yield (
         "a running export",
@@ -134,7 +134,7 @@ def _watch(programs: Run, visits: list[Visits], minutes: float) -> Iterator[tupl
         yield "the age of the newest event, at most", f"{age / MINUTE:.1f} minutes"
 
 
-def _newest_event(place: str) -> int:
+def newest_event(place: str) -> int:
     newest_file = max(Path(place).glob("events_once/*/*.parquet"))
     with duckdb.connect() as connection:
         return connection.read_parquet(str(newest_file)).aggregate("epoch_us(max(event_time))").fetchall()[0][0]
