@@ -85,8 +85,9 @@ lint: venv ## ruff, mypy, import-linter
 	$(BIN)/mypy --config-file client/pyproject.toml client/evidence_client
 	$(BIN)/lint-imports
 
-docs: venv ## regenerate docs/commands.md from the help texts
+docs: venv ## regenerate docs/commands.md from the help texts, and docs/columns.md from the columns' comments
 	$(BIN)/python -m tests.support.commands_page
+	$(BIN)/python -m tests.support.columns_page
 
 site: build/site/venv/has-site ## build the manual's site in build/site/html; a broken link or anchor is an error
 	build/site/venv/bin/python .ci/site_sources.py

@@ -47,9 +47,9 @@ def tables(
     ] = "parquet",
     as_json: JsonOption = False,
 ) -> None:
-    """Keep the tables events_once, units, unit_metrics and results up to date, for all flags and experiments.
+    """Write requests, events_once, facts, record_problems, units, unit_metrics and results, for all flags.
 
-    Exits 4 if a flag has failed; it keeps its earlier rows.
+    Exits 4 if a flag has failed, or if it names a file that needs your attention.
     """
     from operations.table_export.export import TableExport  # noqa: PLC0415 - loads DuckDB
 

@@ -28,6 +28,19 @@ class RecordFlow(Struct, frozen=True, kw_only=True):
     """Offsets that were rerouted, removed or lost, or that had no record."""
 
 
+class ExportOverview(Struct, frozen=True, kw_only=True):
+    """A destination of `evidence export tables`."""
+
+    place: str
+    format: str
+    complete_through: datetime | None
+    """`events_once` has all records that were published before this time; null if that is not known."""
+    is_running: bool
+    problem: str | None
+    """Set if the export should be running, but is silent, fails or is behind."""
+    fix: str | None
+
+
 class PipelineOverview(Struct, frozen=True, kw_only=True):
     """The pipeline at one time. A part that is not known is null."""
 
@@ -38,3 +51,4 @@ class PipelineOverview(Struct, frozen=True, kw_only=True):
     """The time of each partition's last checkpoint. A partition without new records needs none."""
     dead_letters: OpenDeadLetters | None
     orphans: Sequence[OrphanCount] | None
+    exports: Sequence[ExportOverview] | None

@@ -65,8 +65,9 @@ def test_queries_print_what_the_pages_show(demo: tuple[Terminal, str]) -> None:
         rehearse(terminal, exchanges("", docs(page)))
 
 
-def test_pandas_polars_and_the_demos_own_query_give_the_figures_of_the_readout(demo: tuple[Terminal, str]) -> None:
-    terminal, output = demo
+def test_pandas_and_polars_give_the_figures_of_the_readout(demo: tuple[Terminal, str]) -> None:
+    terminal, _ = demo
+    (terminal.directory / "analytics" / "unit_metrics" / ".DS_Store").write_bytes(b"\0\0\0\1Bud1")
     page = docs("other-tools")
     [shown] = blocks("pandas and Polars", "text", page)
     assert means(shown.text) == means(
@@ -75,23 +76,43 @@ def test_pandas_polars_and_the_demos_own_query_give_the_figures_of_the_readout(d
     for script in blocks("pandas and Polars", "python", page):
         (terminal.directory / "analyse.py").write_text(script.text)
         assert means(terminal.type("python analyse.py")) == means(shown.text)
+    (terminal.directory / "analytics" / "unit_metrics" / ".DS_Store").unlink()
 
-    query, _, answer = output.partition("any other tool\n")[2].partition("\n\n")[0].partition("→")
+
+def test_the_demos_own_query_shows_an_exposure_joined_with_its_outcome(demo: tuple[Terminal, str]) -> None:
+    terminal, output = demo
+    query, _, answer = output.partition("any other tool\n")[2].partition("\n\n")[0].partition("→ ")
     with chdir(terminal.directory):
-        figures = duckdb.connect().sql(query).select("variation, round(resolved, 3)").fetchall()
-    assert means(str(figures)) == means(answer) == means(shown.text)
+        [row] = duckdb.connect().sql(query).fetchall()
+    assert answer == ", ".join(map(str, row)).lower()
+
+    unit_id, planned_model, model, fallback_used, latency_ms, cost = row
+    assert (planned_model, model, fallback_used) == ("support_model_b", "support_model_a", True)
+    with closing(connect(terminal.directory / "lake")) as lake:
+        outcomes = "SELECT values['latencyMs'], values['estimatedCost'] FROM events_once WHERE unit_id = ?"
+        assert (latency_ms, cost) in lake.execute(outcomes, [unit_id]).fetchall()
 
 
 def test_the_recipes_for_maps_agree(demo: tuple[Terminal, str]) -> None:
     terminal, _ = demo
-    folder = terminal.directory / "analytics" / "units"
     recipes = dict(re.findall(r"^\| (\w+).*? \| `(.*plan.*)` \|", docs("other-tools"), re.MULTILINE))
-    plans = [
-        plan for (plan,) in duckdb.connect().read_parquet(f"{folder}/*.parquet").select(recipes["DuckDB"]).fetchall()
-    ]
-    assert {*plans} == {"business", "enterprise", "team"}
-    for tool, library in (("pandas", pd), ("Polars", pl)):
-        assert [*eval(recipes[tool], {"units": library.read_parquet(folder)})] == plans  # noqa: S307 - our own page
+    for table, without_plan in (("units", set()), ("events_once", {None})):
+        folder = terminal.directory / "analytics" / table
+        rows = duckdb.connect().read_parquet(f"{folder}/**/*.parquet").select(recipes["DuckDB"]).fetchall()
+        plans = [plan for (plan,) in rows]
+        assert {*plans} == {"business", "enterprise", "team"} | without_plan
+        for tool, library in (("pandas", pd), ("Polars", pl)):
+            values = eval(recipes[tool], {"units": library.read_parquet(folder)})  # noqa: S307 - our own page
+            assert [None if pd.isna(value) else value for value in values] == plans
+
+
+def test_polars_reads_the_days_of_a_daily_table(demo: tuple[Terminal, str]) -> None:
+    terminal, _ = demo
+    [reader] = re.findall(r"`(pl\.read_parquet.+?)`", docs("other-tools"))
+    with chdir(terminal.directory):
+        requests = eval(reader, {"pl": pl})  # noqa: S307 - our own page
+    assert (requests["dt"] == requests["requested_at"].dt.date()).all()
+    assert len(requests) > 10_000
 
 
 def test_the_export_of_results_and_the_python_api_work(demo: tuple[Terminal, str]) -> None:

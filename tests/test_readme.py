@@ -74,10 +74,11 @@ def test_json_on_kafka_becomes_a_row_and_a_dead_letter_that_is_repaired(tmp_path
     terminal = Terminal(tmp_path, replaced={"uv run --no-project --with confluent-kafka": "python"})
     assert SERVICE.text in terminal.type(init)
 
-    def wait_for_events(count):
-        files = partial(Path(terminal.variables["TABLES"], "events_once").glob, "dt=2*/*.parquet")
-        until(lambda: sum(pq.read_metadata(file).num_rows for file in files()) == count, 120, "the exported events")
-        until(lambda: not Path(terminal.variables["TABLES"], "events_once/dt=1970-01-01/00.parquet").exists())
+    def wait_for_rows(table: str, count: int) -> None:
+        folder = Path(terminal.variables["TABLES"], table)
+        files = partial(folder.glob, "dt=2*/*.parquet")
+        until(lambda: sum(pq.read_metadata(file).num_rows for file in files()) == count, 120, f"the rows of {table}")
+        until(lambda: not (folder / "dt=1970-01-01/00.parquet").exists())
 
     log = tmp_path / "dev.log"
     with running({}, *dev.split()[1:], "--port=0", "--broker-port=0", log=log) as process:
@@ -89,10 +90,13 @@ def test_json_on_kafka_becomes_a_row_and_a_dead_letter_that_is_repaired(tmp_path
             Path("publish.py").write_text(script.text.replace("127.0.0.1:19092", broker))
             terminal.type(publish.text)
 
-            wait_for_events(2)
+            wait_for_rows("events_once", 2)
+            wait_for_rows("requests", 1)
             rehearse(terminal, exchanges(chapter))
             terminal.type(re.search("evidence dlq replay .+", README)[0])
-            wait_for_events(3)
+            wait_for_rows("events_once", 3)
+            joined_rows = terminal.type(next(exchanges(chapter)).command).splitlines()[2:]
+            assert sorted(row.split()[-1] for row in joined_rows) == ["0.0", "1.0"]
             assert open_lake(terminal.variables["EVIDENCE_LAKE"]).sql("FROM live_facts WHERE metrics['solved'] = 0.5")
             diagnosis = terminal.type("evidence doctor; echo exit $?")
             assert diagnosis.endswith("exit 0\n"), diagnosis

@@ -85,19 +85,19 @@ def _decision(readout: BaseReadout) -> Iterator[Text]:
 
 
 def _query(home: Path) -> Iterator[Text]:
-    """Yield a query of the exported tables, and what DuckDB answers without any code of ours."""
-    files = literal(f"{glob.escape(str(home))}/{TABLES_FOLDER}/unit_metrics/*.parquet")
+    """Yield a query of one exported request, and what DuckDB answers without any code of ours."""
+    files = literal(f"{glob.escape(str(home))}/{TABLES_FOLDER}/requests/*/*.parquet")
     lines = [
-        "SELECT variation, sum(numerator) / sum(denominator) AS resolved",
+        "SELECT unit_id, planned_model, model, fallback_used, latency_ms, cost",
         f"FROM {files}",
-        "WHERE metric = 'resolved' GROUP BY variation ORDER BY resolved DESC",
+        "WHERE cost > 0 ORDER BY fallback_used DESC, unit_id, requested_at LIMIT 1",
     ]
     with closing(open_database()) as connection:
-        figures = connection.sql("\n".join(lines)).fetchall()
+        rows = connection.sql("\n".join(lines)).select("COLUMNS(*)::TEXT").fetchall()
 
-    yield Text("5. Analysts get the same figures from Parquet, with DuckDB or any other tool", "bold")
+    yield Text("5. Analysts get each request as one joined row, with DuckDB or any other tool", "bold")
     yield from (Text(_INDENT + line, "cyan") for line in lines)
-    yield Text(_INDENT + "→ " + ", ".join(f"{variation} {share:.3f}" for variation, share in figures))
+    yield from (Text(f"{_INDENT}→ {', '.join(map(str, row))}") for row in rows)
 
 
 def _next_commands(readout: BaseReadout, report: DemoReport, home: Path) -> Iterator[Text]:

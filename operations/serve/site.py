@@ -13,6 +13,7 @@ from contracts.errors import EvidenceError, StorageUnavailable, UnknownFlag
 from contracts.times import to_datetime
 from operations.serve.cache import CachedResult
 from operations.serve.content import CatalogReader, RenderedReadout, SiteCatalog
+from operations.serve.exports import describe_exports
 from operations.serve.readouts import CachedReadout, ReadoutCache
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
@@ -22,7 +23,7 @@ from readout.observe.data_quality.dead_letters import DeadLetterCounter
 from readout.observe.data_quality.orphans import count_orphans
 from readout.observe.data_quality.record_flow import count_records
 from readout.observe.live.activity import ActivityReader
-from readout.pipeline_result import PipelineOverview
+from readout.pipeline_result import ExportOverview, PipelineOverview
 from sinks.health_reader import HealthReader
 from sinks.pipeline_health import PipelineHealth
 from sinks.storage import open_storage
@@ -164,7 +165,9 @@ class SiteContent:
         """Return the state of the pipeline. The health of its workers never waits long for a query."""
         catalog = await self.current_catalog()
         last_weeks_orphans = self.detail("orphans", lambda: count_orphans(self.settings.lake, Clock().now() - 7 * DAY))
-        letters, orphans = await asyncio.gather(if_ready(self.dead_letters()), if_ready(last_weeks_orphans))
+        letters, orphans, exports = await asyncio.gather(
+            if_ready(self.dead_letters()), if_ready(last_weeks_orphans), self._exports()
+        )
 
         manifests = catalog.manifests
         return PipelineOverview(
@@ -174,7 +177,16 @@ class SiteContent:
             checkpoints={manifest.partition: to_datetime(manifest.committed_at) for manifest in manifests or ()},
             dead_letters=letters,
             orphans=orphans,
+            exports=exports,
         )
+
+    async def _exports(self) -> list[ExportOverview] | None:
+        """Return the exports of tables; None if they are not read yet. Waits up to a second for a newer result."""
+        read = CachedResult(lambda: describe_exports(self._storage, Clock().now()))
+        entry: CachedResult[list[ExportOverview]] = self._details.setdefault("exports", read)
+        if entry.staleness > self.live_s:
+            await asyncio.wait([entry.refresh(self._threads["live"])], timeout=_RETRY_S)
+        return entry.value
 
     async def look_up(self, compute: Callable[[], _T]) -> _T:
         """Compute a page's content without caching it.

@@ -4,7 +4,7 @@ import re
 
 from msgspec import inspect
 
-from readout.result import FullReadout
+from readout.result import FullReadout, MetricRow
 from tests.support.pages import docs
 
 
@@ -23,4 +23,16 @@ def names_of(described):
 def test_every_json_field_is_documented():
     names = set(names_of(inspect.type_info(FullReadout)))
     assert {"trace_id", "open_questions"} < names
-    assert names - set(re.findall(r"`(\w+)`", docs("readout-json"))) == set()
+    assert names - set(re.findall(r"`(\w+)`", docs("readout-json"))) - {*metric_row_fields()} == set()
+
+
+def metric_row_fields() -> list[str]:
+    """Return the columns of the table `results` to which the page refers for the fields of a metric row."""
+    [(first, last)] = re.findall(r"\(columns\.md#results\) from `(\w+)` to `(\w+)`", docs("readout-json"))
+    items = re.findall(r"^- (.+?): ", docs("columns").partition("\n## results\n")[2], re.MULTILINE)
+    columns = re.findall(r"`(\w+)`", " ".join(items))
+    return columns[columns.index(first) : columns.index(last) + 1]
+
+
+def test_the_named_columns_are_the_fields_of_a_metric_row() -> None:
+    assert metric_row_fields() == [field.encode_name for field in inspect.type_info(MetricRow).fields]

@@ -8,16 +8,19 @@ from urllib.request import urlopen
 
 import pytest
 
+from contracts.durations import HOUR, MINUTE
 from contracts.errors import DamagedFile, ReadoutAborted, StorageUnavailable
 from contracts.flags import load_contract
 from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.serve.content import RenderedReadout
 from operations.serve.server import warn_if_exposed
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings
 from readout.show.web.overview import FlagRow
 from signals.store import SignalStore
 from sinks.committing.contract_store import ContractStore
 from sinks.committing.lineage import open_lake
+from sinks.exports import TablesExport, record_export
 from sinks.storage import LocalStorage
 from sinks.worker_reports import write_report
 from tests.support.dead_letters.lakes import lab_on_disk
@@ -350,3 +353,24 @@ def test_every_page_warns_of_a_dead_worker_and_one_page_shows_the_pipeline(tmp_p
     expected = {"facts": 1, "joined": 1, "open": 1, "refused": {"not_json": 1}}
     assert status["records"].items() >= expected.items()
     assert status["records"]["read"] == {"exposures": 3, "outcomes": 0, "guardrails": 0}
+    assert "No export has written tables" in page
+
+
+def test_the_page_of_the_pipeline_shows_each_export_and_its_problem(tmp_path: Path) -> None:
+    storage, now = lab_on_disk(tmp_path).storage, Clock().now()
+    record_export(storage, TablesExport("s3://analytics", "delta", now, now - 5 * MINUTE, every=5 * MINUTE))
+    record_export(storage, TablesExport("/<b>silent", "parquet", now - HOUR, every=5 * MINUTE))
+    record_export(storage, TablesExport("/once", "parquet", now - 2 * HOUR, now - 2 * HOUR))
+
+    with served(tmp_path) as address:
+        exports = until(lambda: json.loads(get(address + "api/pipeline").text)["exports"])
+        page = get(address + "pipeline/").text
+
+    assert [(export["place"], export["is_running"], bool(export["problem"])) for export in exports] == [
+        ("s3://analytics", True, False),
+        ("/<b>silent", False, True),
+        ("/once", False, False),
+    ]
+    assert "The export needs attention" in page
+    assert "The export to /&lt;b&gt;silent has been silent" in page
+    assert "start it again" in page

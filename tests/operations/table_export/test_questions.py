@@ -1,6 +1,7 @@
-"""The manual's ten questions have the right answers, for the flag of `evidence init` and the events of the client."""
+"""The manual's questions have the right answers, for the flag of `evidence init` and the events of the client."""
 
 import json
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
@@ -29,7 +30,10 @@ NOW = START + timedelta(days=4, minutes=30)
 
 
 def publish_with_client(lab):
-    """Publish 40 users with two tasks each. Under v2, half of them solve none, and get a fallback for the second."""
+    """Publish 40 users with two tasks each. Under v2, half of them solve none, and get a fallback for the second.
+
+    These users give their first answer a thumb down, and it fails a check. Four users of v1 have a third request fail.
+    """
     published = MemoryPublisher()
     now = START
     evidence = Evidence(published, clock=lambda: now.timestamp())  # noqa: PLW0108 - `now` changes
@@ -44,6 +48,18 @@ def publish_with_client(lab):
                 if suffers and task:
                     run.fell_back(model_route="gpt-4o")
             evidence.outcome(user, "task_done", {"solved": not suffers})
+            is_bad = suffers and not task
+            run.guardrail("unsafe", is_bad, severity="warning")
+            evidence.outcome(user, "thumb", {"up": not is_bad}, user_request_id=run.user_request_id)
+        if number % 10 == 0:
+            now += timedelta(minutes=100)
+            with suppress(TimeoutError), evidence.run(user):
+                raise TimeoutError
+
+    now = START + timedelta(minutes=30)
+    evidence.outcome(Assignment("answer", "user_2", "v2", "user"), "copied", {})
+    now = START + timedelta(days=3, hours=12)
+    evidence.outcome(Assignment("answer", "user_2", "v3", "user"), "copied", {})
 
     now = START + timedelta(days=4)  # ends the others' windows
     with evidence.run(Assignment("answer", "newest", "v1", "user")) as run:
@@ -60,7 +76,7 @@ class StoppedClock(Clock):
         return to_microseconds(NOW)
 
 
-def test_the_ten_questions(tmp_path, monkeypatch):
+def test_the_questions(tmp_path, monkeypatch):
     flag = flag_in_its_test(START)
     lab = Lab(contracts=(flag,))
     latency = publish_with_client(lab)

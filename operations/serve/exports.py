@@ -1,0 +1,26 @@
+"""Describes the exports of tables for the pipeline's page, as `evidence status` judges them."""
+
+from contracts.durations import Instant
+from contracts.times import to_datetime
+from operations.status import export_risks
+from readout.pipeline_result import ExportOverview
+from sinks.exports import TablesExport, read_exports
+from sinks.storage import Storage
+
+
+def describe_exports(storage: Storage, now: Instant) -> list[ExportOverview]:
+    """Return each destination of tables, the most recently active first."""
+    exports = [export for export in read_exports(storage) if isinstance(export, TablesExport)]
+    return [_describe(export, now) for export in sorted(exports, key=lambda export: -export.seen_at)]
+
+
+def _describe(export: TablesExport, now: Instant) -> ExportOverview:
+    risk = next(export_risks([export], now), None)
+    return ExportOverview(
+        place=export.place,
+        format=export.format,
+        complete_through=None if export.complete_through is None else to_datetime(export.complete_through),
+        is_running=export.is_running(now),
+        problem=risk.text if risk else None,
+        fix=risk.fix if risk else None,
+    )
