@@ -11,6 +11,7 @@ import pytest
 from contracts.flags import load_contract
 from contracts.times import to_microseconds
 from evidence_client import Assignment, Evidence, MemoryPublisher
+from evidence_client.evidence import GUARDRAIL
 from examples.rollback_loop.model_server import chat
 from pipeline.runtime.clock import Clock
 from sinks.committing.contract_store import ContractStore
@@ -50,22 +51,23 @@ def publish_with_client(lab):
             evidence.outcome(user, "task_done", {"solved": not suffers})
             is_bad = suffers and not task
             run.guardrail("unsafe", is_bad, severity="warning")
-            evidence.outcome(user, "thumb", {"up": not is_bad}, user_request_id=run.user_request_id)
+            evidence.outcome(user, "feedback", {"up": not is_bad}, user_request_id=run.user_request_id)
         if number % 10 == 0:
             now += timedelta(minutes=100)
             with suppress(TimeoutError), evidence.run(user):
                 raise TimeoutError
 
     now = START + timedelta(minutes=30)
-    evidence.outcome(Assignment("answer", "user_2", "v2", "user"), "copied", {})
-    now = START + timedelta(days=3, hours=12)
-    evidence.outcome(Assignment("answer", "user_2", "v3", "user"), "copied", {})
+    evidence.outcome(Assignment("answer", "user_2", "v2", "user"), "copied", {})  # the user has v1
+    evidence.outcome(Assignment("answer", "user_2", "v3", "user"), "copied", {})  # rejected
 
     now = START + timedelta(days=4)  # ends the others' windows
     with evidence.run(Assignment("answer", "newest", "v1", "user")) as run:
         run.answered(chat("gpt-4o")[0], cost=0.5)
-    for topic, bodies in (("exposures", published.exposures), ("outcomes", published.outcomes)):
-        lab.publish(topic, *(json.dumps(body).encode() for body in bodies))
+    for topic in ("exposures", "outcomes", "guardrails"):
+        lab.publish(topic, *(json.dumps(body).encode() for body in getattr(published, topic)))
+    rejected = [body["variation"] for body in published.outcomes].index("v3")
+    lab.record_times["outcomes", rejected] = to_microseconds(NOW - timedelta(days=1))
     return published.outcomes[-1]["latencyMs"]
 
 
@@ -105,28 +107,41 @@ def test_the_questions(tmp_path, monkeypatch):
                     for row in answer.select(", ".join(f"{column}::TEXT" for column in rounded)).order("ALL").fetchall()
                 ]
 
-    users, conversion, finished, trend, spend, p95, fallbacks, one_user, by_tier, running = answers()
-    assert users == [["v1", "21"], ["v2", "20"]]
+    by_model, p95, thumbs, hits, one_user, marks, mismatched, rejected, *of_the_test = answers()
+    assert by_model == [["gpt-4.1", "0.3", "0.0"], ["gpt-4o", "1.0", str(round(4 / 55, 6))]]
+    assert p95 == [["v1", "1", str(float(latency))]]
+    assert thumbs == [["gpt-4.1", "30", "0.666667"], ["gpt-4o", "50", "1.0"]]
+    assert hits == [["gpt-4.1", "unsafe", "30", "10"], ["gpt-4o", "unsafe", "50", "0"]]
+    events_of_a_task = ["ai_model_call", "ai_model_route_exposure", "task_done", "feedback", GUARDRAIL]
+    assert sorted(row[3] for row in one_user) == sorted(events_of_a_task * 2)
+
+    assert marks == [
+        ["v1", "[]", "19"],
+        ["v1", "[variation_mismatch]", "1"],
+        ["v2", "[]", "10"],
+        ["v2", "[fallback_contaminated]", "10"],
+    ]
+    assert mismatched == [["user_2", "v2", "copied", "2026-06-01 00:30:00+00"]]
+    assert rejected == [["answer", "unknown_variation", "variation", "open", "1"]]
+
+    users, conversion, trend, by_tier, running, finished = of_the_test
+    assert users == [["v1", "21", "0"], ["v2", "20", "10"]]
     [(variation, control_value, value, low, high, _)] = conversion
     assert (variation, control_value, value) == ("v2", "1.0", "0.5")
     assert float(low) < -0.5 < float(high)
     assert finished == []
     assert trend == [[f"2026-06-0{day}", *figure] for day in (1, 2) for figure in (("v1", "1.0"), ("v2", "0.5"))]
-    assert spend[:2] == [["2026-06-01", "gpt-4.1", "0.15"], ["2026-06-01", "gpt-4o", "0.25"]]
-    assert spend[-1] == ["2026-06-05", "gpt-4o", "0.5"]
-    assert p95 == [["v1", "1", str(float(latency))]]
-    assert fallbacks == sorted(["v2", f"user_{number}", "1", "2"] for number in range(3, 40, 4))
-    assert sorted(row[3] for row in one_user) == sorted(["ai_model_call", "ai_model_route_exposure", "task_done"] * 2)
     assert by_tier == [["free", "v1", "1.0"], ["free", "v2", "1.0"], ["paid", "v1", "1.0"], ["paid", "v2", "0.0"]]
     assert [row[2:5] for row in running] == [["ab", "v2", "solved"]]
+    assert all(running[0][6:8])  # the headline and its explanation
 
     ended = load_contract(
         flag.text.replace("}]", f"}}, {{state: decision, from: {NOW:%Y-%m-%dT%H:%M:%SZ}}}]", 1), "answer.yaml"
     )
     ContractStore(LocalStorage(lake)).backdate(ended, to_microseconds(NOW), "here")
-    _, _, finished, *_, running = answers()
+    *_, running, finished = answers()
     assert (finished, running) == ([["answer_test", "v2", "solved", "1.0", "0.5", "too_few"]], [])
 
     write_report(LocalStorage(lake), worker_report(to_microseconds(NOW), flags_without_file=["answer"]))
-    assert [*answers()][2] == finished
+    assert [*answers()][-1] == finished
     assert exported.ask("SELECT DISTINCT state FROM results") == [("removed",)]
