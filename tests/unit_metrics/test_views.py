@@ -16,6 +16,7 @@ from contracts.errors import DamagedFile, LakeError, StorageUnavailable
 from contracts.fates import MARKS_OF_ALL_RELEASES
 from contracts.times import format_time
 from operations.live_facts import create_live_facts
+from operations.table_export.specs import EVENTS, FACTS
 from sinks.committing.lineage import Lineage, open_lake
 from sinks.committing.manifest import FileRef, Horizon
 from sinks.formats.tables import TABLES
@@ -23,6 +24,7 @@ from sinks.maintenance.rewriting import record_removal
 from sinks.snapshot import take_snapshot
 from sinks.storage import LocalStorage
 from tests.support import ROOT
+from tests.support.columns_page import column_names
 from tests.support.lake.rows import DAY, HOUR, NOON, events, manifest, segment_of, stage_rows, stamp, table, topic
 from unit_metrics.lake.flag_views import view_name
 from unit_metrics.lake.lazy import LazyDataset
@@ -103,6 +105,10 @@ def test_every_column_is_documented(lake: _Lake) -> None:
         relations = [name for (name,) in connection.execute("SHOW TABLES").fetchall()]
         columns = {re.sub("_f$", "_<flag key>", name): list(described(connection, name)) for name in relations}
     page = described_in(PAGE)
+    # For these two views, the page refers to the exported tables.
+    page["facts"] += [*column_names(FACTS), "epoch"]
+    position = [*EVENTS.columns].index("contract_version")
+    page["events_once"] = [*[*EVENTS.columns][:position], *page["events_once"], *[*EVENTS.columns][position:]]
     assert page.pop("metrics_<flag key>") == []
     assert columns.pop("metrics_<flag key>") == [*page["facts"], "<metric>"]
     assert columns.pop("live_facts") == [*page["facts"], *page.pop("live_facts")]
