@@ -17,7 +17,9 @@ _INTRODUCTION: Final = """\
 _FIRST_TABLES: Final = (REQUESTS, EVENTS, FACTS, PROBLEMS)
 """The page has the order of analysing.md."""
 
-_IDENTIFIER: Final = re.compile(r"values\['value'\]|sum\(\w+\) / sum\(\w+\)|[a-z]+(?:\.[a-z]+)?(?:_[a-z]+|[A-Z][a-z]+)+")
+_IDENTIFIER: Final = re.compile(
+    r"values\['value'\]|sum\(\w+\) / sum\(\w+\)|[a-z]+(?:\.[a-z]+)?(?:_[a-z]+|[A-Z][a-z]+)+"
+)
 """What a comment has as plain text, and the page as code."""
 
 
