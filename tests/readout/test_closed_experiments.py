@@ -89,3 +89,48 @@ def test_a_past_experiment_lists_the_newest_one_without_reading_it(tmp_path):
     play.edit(day=25, key="unused", states=[("ab", 25)], prompt="p4")
     play.work()
     assert observe(tmp_path, "route", at(25), experiment="first").experiments[-1].from_ is None
+
+
+def test_a_pause_before_the_successors_first_call_does_not_move_the_close(tmp_path):
+    play = finished_play(tmp_path / "lake", "successor", None)
+    correct(play, CLOSE + 1, "bob", None)
+    play.work()
+    kept = Exported(play, tmp_path / "kept")
+    assert costs(kept) == {"ada": 1, "bob": 1}
+
+    play.traffic(10, 40, 10)
+    play.work()
+    assert costs(kept) == costs(Exported(play, tmp_path / "new")) == {"ada": 1, "bob": 1}
+
+
+def test_a_successor_does_not_move_the_close_after_a_cleanup(tmp_path):
+    play = finished_play(tmp_path / "lake", "cleanup", "control")
+    correct(play, CLOSE - MINUTE, "ada", "control")
+    correct(play, CLOSE + MINUTE, "bob", "control")
+    play.traffic(END, 8, 10)
+    play.edit(day=8, key="next", states=[("ab", 8)], prompt="p2")
+    play.traffic(8, 20, 10)
+    play.work()
+    assert costs(Exported(play, tmp_path / "tables")) == {"ada": 9, "bob": 1}
+
+
+@pytest.mark.parametrize("delay", [3, 7])
+def test_the_close_follows_a_late_deploy_of_the_successor(tmp_path, delay):
+    play = finished_play(tmp_path / "lake", "late successor", "control")
+    play.traffic(END, END + delay, 10)
+    play.call(END + delay, "last", "control")
+    play.edit(day=END, key="next", prompt="p2")
+    correct(play, CLOSE + delay - MINUTE, "ada", "control")
+    correct(play, CLOSE + delay + MINUTE, "bob", "control")
+    play.traffic(END + delay + 0.1, 40, 20)
+    play.work()
+    assert costs(Exported(play, tmp_path / "tables")) == {"ada": 9, "bob": 1}
+
+
+@pytest.mark.parametrize(("last_day", "last_shown"), [(5, 4), (30, END + 0.25)])
+def test_the_timeline_of_a_test_that_finished_long_ago_leaves_out_the_days_for_corrections(
+    tmp_path, last_day, last_shown
+):
+    play = finished_play(tmp_path, "cleanup", "control")
+    play.traffic(END, last_day, 4 * (last_day - END))
+    assert play.read().timeline.days[-1].at == at(last_shown)

@@ -58,6 +58,11 @@ class ExperimentCalendar:
         later_starts = (self.starts[str(version.experiment_key)] for version in self.after(key))
         return TimeSpan(since, next(later_starts, ALL_TIME.until))
 
+    def finished_at(self, contract: Contract) -> Instant | None:
+        """Return when an experiment's state `cleanup` began, unless the next experiment followed within a week."""
+        since = cleanup_start(contract)
+        return since if since < self.span_of(contract.experiment_key).until - RECENT else None
+
     def before(self, key: str | None) -> list[Contract]:
         """Return the versions of the experiments that precede an experiment."""
         return _experiments_until(key, self.versions)
@@ -73,6 +78,11 @@ class ExperimentCalendar:
             if version.experiment_key:
                 experiments.setdefault(version.experiment_key, []).append(version)
         return experiments
+
+
+def cleanup_start(contract: Contract) -> Instant:
+    """Return when the state `cleanup` begins, if it is the last state; otherwise `ALL_TIME.until`."""
+    return next((since for state, since in contract.states[-1:] if state == "cleanup"), ALL_TIME.until)
 
 
 def look_back(contract: Contract) -> Duration:

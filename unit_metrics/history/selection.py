@@ -3,8 +3,8 @@
 These are the experiment's own days, and the metric windows of its last units. The newest experiment also needs the
 flag's latest traffic. For example, a readout of the 10th of 52 weekly releases reads week 10, and most of week 11.
 
-A finished experiment *closes* after `CORRECTION_PERIOD` and a metric window. Events of other times are left out, also
-if a selected file has them, so that neither the files' layout nor later traffic changes its result.
+A finished experiment *closes* after `CORRECTION_PERIOD` and a metric window. Later corrections are left out, also if a
+selected file has them, so that neither the files' layout, later traffic nor the next experiment changes its result.
 
 The flag files give a first estimate. If the traffic does not show the neighbouring experiments at its edges, the
 margin grows until it does, or until all files are read.
@@ -23,7 +23,7 @@ from sinks.committing.contract_store import releases_of
 from sinks.snapshot import LakeSnapshot
 from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
-from unit_metrics.history.calendar import RECENT, ExperimentCalendar
+from unit_metrics.history.calendar import RECENT, ExperimentCalendar, cleanup_start
 from unit_metrics.history.history import ExperimentHistory, newest_contract
 from unit_metrics.history.survey import FlagSurvey
 from unit_metrics.history.traffic import TrafficQuery
@@ -124,6 +124,8 @@ class _ExperimentDays:
     calendar: ExperimentCalendar
     contract: Contract
     snapshot: LakeSnapshot
+    ended_at: Instant
+    """When `cleanup` or the next experiment began, whichever was first; `ALL_TIME.until` if neither has."""
     margin_before: Duration
     margin_after: Duration
     with_later_versions: bool = False
@@ -131,7 +133,8 @@ class _ExperimentDays:
     @classmethod
     def estimate(cls, calendar: ExperimentCalendar, experiment: str | None, snapshot: LakeSnapshot) -> Self:
         contract = newest_contract(calendar.versions, experiment)
-        return cls(calendar, contract, snapshot, FIRST_MARGIN, max(FIRST_MARGIN, CORRECTION_PERIOD))
+        ended_at = min(cleanup_start(contract), calendar.span_of(contract.experiment_key).until)
+        return cls(calendar, contract, snapshot, ended_at, FIRST_MARGIN, max(FIRST_MARGIN, CORRECTION_PERIOD))
 
     @property
     def covered(self) -> TimeSpan:
@@ -143,15 +146,15 @@ class _ExperimentDays:
         # The flag's last events may be a day and a fact window later than `time_limits` says.
         last_event = self.snapshot.time_limits[1] + DAY + self.snapshot.fact_window
         skipped_until = last_event if self._is_past else self._latest.since
-        if self._closed_at is None or self._closed_at >= skipped_until:
+        if self._read_until >= skipped_until:
             return TimeSpan(since, ALL_TIME.until)
-        return TimeSpan(since, self._closed_at - self._window)
+        return TimeSpan(since, self._read_until - self._window)
 
     @property
     def selection(self) -> TimeSelection:
         since, until = self.covered
         if self._is_past:
-            spans = [TimeSpan(since, self._closed_at or until)]
+            spans = [TimeSpan(since, self._read_until)]
         else:
             spans = [TimeSpan(since, until + self._window), self._latest]
         return TimeSelection(spans, self.with_later_versions, self._closed_at)
@@ -162,6 +165,10 @@ class _ExperimentDays:
             return replace(self, margin_before=self.margin_before * _MARGIN_GROWTH)
         if not self._shows_end(history):
             return replace(self, margin_after=self.margin_after * _MARGIN_GROWTH)
+
+        observed_end = min(cleanup_start(self.contract), history.span.until)
+        if observed_end - FIRST_MARGIN > self.ended_at:  # the next flag file was deployed late
+            return replace(self, ended_at=observed_end)
 
         if history.survey.has_versions and not self.with_later_versions:
             wider = replace(self, with_later_versions=True)
@@ -197,17 +204,23 @@ class _ExperimentDays:
 
     @property
     def _closed_at(self) -> Instant | None:
-        """The event time from which nothing changes the experiment's metrics; None until its end is declared."""
-        end = self._finished_at or self._declared.until
-        return None if end == ALL_TIME.until else end + self.margin_after + self._window
+        """The event time from which nothing changes the experiment's metrics; None until its end is declared.
+
+        It does not follow `margin_after`, which depends on when the next experiment gets its first traffic.
+        """
+        return None if self.ended_at == ALL_TIME.until else self.ended_at + CORRECTION_PERIOD + self._window
+
+    @property
+    def _read_until(self) -> Instant:
+        """The end of the experiment's days: its close, or the end of the search for its successor's first calls."""
+        if self._closed_at is None:
+            return ALL_TIME.until
+        declared_end = self._finished_at or self._declared.until
+        return max(self._closed_at, declared_end + self.margin_after + self._window)
 
     @property
     def _finished_at(self) -> Instant | None:
-        """When the state `cleanup` began, unless the next experiment followed within a week."""
-        for state, since in self.contract.states[-1:]:
-            if state == "cleanup" and since + RECENT < self._declared.until:
-                return since
-        return None
+        return self.calendar.finished_at(self.contract)
 
     @property
     def _window(self) -> Duration:

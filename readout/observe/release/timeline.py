@@ -21,6 +21,7 @@ from readout.observe.release.timeline_steps import read_steps
 from readout.result import ExperimentRow, ReleaseTimeline, TimelineMilestone
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.history.selection import FIRST_MARGIN
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan, enclosing_span
 
 _STEPS: Final = {
@@ -123,8 +124,11 @@ def list_experiments(history: ExperimentHistory, last_event: Instant) -> Iterato
 
 
 def _span_of_calls(history: ExperimentHistory) -> TimeSpan | None:
-    traffic = history.traffic
-    return traffic.extent(history.span.intersection(history.covered).contains(traffic.first))
+    shown = history.span.intersection(history.covered)
+    finished_at = history.calendar.finished_at(history.contract)
+    if finished_at and history.covered.until != ALL_TIME.until:  # the later days are read only for corrections
+        shown = shown.intersection(TimeSpan(ALL_TIME.since, finished_at + FIRST_MARGIN))
+    return history.traffic.extent(shown.contains(history.traffic.first))
 
 
 def _complete_span(used: TimeSpan | None, declared: TimeSpan, covered: TimeSpan) -> TimeSpan | None:
