@@ -1,7 +1,7 @@
 """Answers the status's questions about a flag's recent events, at a cost that does not grow with the flag's traffic."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Final
 
 import numpy as np
@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from contracts.durations import HOUR, MINUTE, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEvents
-from sinks.committing.archives import read_closes, table_files
+from sinks.committing.archives import read_closes_backwards, table_files
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
@@ -87,8 +87,9 @@ class RecentTraffic:
             if self._flag_key in segment.flags and segment.offsets.get(topic, (-1, -1))[1] >= offset:
                 yield segment
 
-        closes = read_closes(self._storage, manifest)
-        first_close = next((close.seq for close in closes if close.next_offsets.get(topic, 0) > offset), None)
+        closes = read_closes_backwards(self._storage, manifest)  # a year has 100,000 closes
+        later_closes = takewhile(lambda close: close.next_offsets.get(topic, 0) > offset, closes)
+        first_close = min((close.seq for close in later_closes), default=None)
         if first_close is None:
             return
         tags = {ANY_FLAG, flag_tag(self._flag_key)}

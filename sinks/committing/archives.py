@@ -110,6 +110,17 @@ def read_closes(storage: Storage, manifest: Manifest) -> Iterator[Close]:
     return chain(_archived_entries(storage, manifest, "closes", Close), manifest.closes)
 
 
+def read_closes_backwards(storage: Storage, manifest: Manifest) -> Iterator[Close]:
+    """Like `read_closes`, but newest first. A caller that stops early does not pay for the older closes."""
+    yield from reversed(manifest.closes)
+    for archive in reversed(manifest.archives):
+        if archive.holds == "closes":
+            rows = _read_archive(storage, manifest, archive)
+            for position in reversed(range(rows.num_rows)):
+                [row] = rows.slice(position, 1).to_pylist()
+                yield _to_entry(row, Close)
+
+
 def read_removals(storage: Storage, manifest: Manifest) -> Iterator[Removal]:
     """Yield every removal of the partition, oldest first; DamagedFile if an archive was changed."""
     return chain(_archived_entries(storage, manifest, "removals", Removal), manifest.removals)
@@ -155,10 +166,14 @@ def _archived_entries(
     for archive in manifest.archives:
         if archive.holds == list_name:
             for row in _read_archive(storage, manifest, archive).to_pylist():
-                # Columns that older archives lack are null. Arrow returns a map as a list of pairs.
-                fields = {name: value for name, value in row.items() if value is not None}
-                maps = {name: dict(value) for name, value in fields.items() if isinstance(value, list)}
-                yield entry_type(**fields | maps)
+                yield _to_entry(row, entry_type)
+
+
+def _to_entry(row: Mapping[str, Any], entry_type: Callable[..., _T]) -> _T:
+    # Columns that older archives lack are null. Arrow returns a map as a list of pairs.
+    fields = {name: value for name, value in row.items() if value is not None}
+    maps = {name: dict(value) for name, value in fields.items() if isinstance(value, list)}
+    return entry_type(**fields | maps)
 
 
 def _read_archive(storage: Storage, manifest: Manifest, archive: ArchiveRef) -> pa.Table:

@@ -4,6 +4,7 @@ import pytest
 
 from contracts.durations import HOUR, MINUTE
 from operations.recent_traffic import RecentTraffic
+from sinks.committing.archives import MAX_INLINE_ENTRIES
 from sinks.committing.lineage import newest_manifests
 from tests.support.pipeline.lab import NOON, Lab, exposure
 
@@ -62,3 +63,22 @@ def test_a_batch_counts_by_its_offsets_whatever_its_event_times(monkeypatch, clo
 
     traffic = RecentTraffic(lab.storage, newest_manifests(lab.storage), "route", NOW)
     assert traffic.count("exposures", NOW - 10 * MINUTE, {0: 10}) == 48
+
+
+@pytest.mark.parametrize(("recent_offset", "count", "reads_archive"), [(50, 10, False), (10, 50, True)])
+def test_archived_closes_are_read_only_if_a_batch_began_before_them(monkeypatch, recent_offset, count, reads_archive):
+    """Each of six closes has ten events. The first four closes are in an archive."""
+    monkeypatch.setattr("operations.recent_traffic.MAX_SAMPLE_ROWS", 20)
+    monkeypatch.setitem(MAX_INLINE_ENTRIES, "closes", 3)
+    lab = Lab()
+    writer = lab.writer()
+    for step in range(6):
+        lab.publish("exposures", *(exposure(f"u{step}-{number}", step - 24) for number in range(10)))
+        lab.read_all(writer)
+        writer.checkpoint("everything")
+
+    read = []
+    lab.storage.on_call = lambda _operation, name: read.append(name)
+    traffic = RecentTraffic(lab.storage, [writer.base], "route", NOW)
+    assert traffic.count("exposures", NOW - 10 * MINUTE, {0: recent_offset}) == count
+    assert any(name.endswith(".closes.parquet") for name in read) == reads_archive
