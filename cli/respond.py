@@ -132,7 +132,7 @@ def respond(  # noqa: PLR0913 - the options of the command
     refreshing = ReadoutProcesses(1, settings.readout_disk_limit)
     world = ResponderConnections(
         storage=open_storage(settings.lake),
-        open_reader=partial(KafkaReader, settings),
+        open_reader=partial(KafkaReader, settings, stays_connected=True),
         release_service=connect(),
         publish=partial(publish_copy, settings),
         compute=partial(compute_in_child, quick, settings),

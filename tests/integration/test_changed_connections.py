@@ -12,6 +12,7 @@ from contracts.durations import MINUTE, SECOND
 from contracts.errors import KafkaUnavailable
 from pipeline.runtime.kafka import credential_watch
 from pipeline.runtime.kafka.credential_watch import CredentialWatch
+from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicTail
 from pipeline.runtime.kafka.topics import await_brokers
 from tests.support import commands
 from tests.support.commands import environment, running
@@ -19,10 +20,23 @@ from tests.support.flag_services.apis import webhook
 from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
 from tests.support.kafka.movable_broker import MovableBroker
 from tests.support.kafka.security import secure_settings
+from tests.support.pipeline.lab import FLAG
 from tests.support.relay.deployment import CALLS, call
 from tests.support.waiting import until
 
 PATIENCE_S = 8
+GUARDED_FLAG = FLAG + "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
+
+
+def with_login(deployment, broker, monkeypatch):
+    """Return a deployment whose processes log in at the proxy, and check their credentials every second."""
+    quick_checks = f"import {credential_watch.__name__} as watch; watch.CHECK_INTERVAL_S = 1"
+    quick_checks += f"; watch.MAX_FETCH_SILENCE = {PATIENCE_S * SECOND}"
+    monkeypatch.setattr(commands, "EVIDENCE", (sys.executable, "-c", f"{quick_checks}; {commands.EVIDENCE[-1]}"))
+    login = {"kafka_sasl_mechanism": "PLAIN", "kafka_sasl_username": "ada", "kafka_sasl_password": "old"}
+    return deployment.with_settings(
+        bootstrap_servers=broker.bootstrap, kafka_security_protocol="SASL_PLAINTEXT", **login
+    )
 
 
 @pytest.mark.nightly
@@ -41,17 +55,24 @@ def test_the_worker_and_the_relay_find_a_brokers_new_address(apache, relayed):
 
 
 @pytest.mark.nightly
+def test_a_reader_that_stays_connected_finds_a_brokers_new_address(apache, on_apache):
+    producer, topic = on_apache.producer(), on_apache.topic("exposure")
+    with closing(MovableBroker(apache)) as broker:
+        settings = on_apache.with_settings(bootstrap_servers=broker.bootstrap).settings
+        tail = TopicTail(KafkaReader(settings, stays_connected=True), topic, look_back=1)
+        for value in (b"before", b"after"):
+            producer.produce(topic, value, b"ada")
+            producer.flush(30)
+            assert [record.value for _, records in tail.read() for record in records] == [value]
+            broker.move()
+
+
+@pytest.mark.nightly
 def test_refused_logins_end_a_process_once_its_clients_fail_and_the_responder_tells_people_once(
     apache, relayed, monkeypatch
 ):
-    quick_checks = f"import {credential_watch.__name__} as watch; watch.CHECK_INTERVAL_S = 1"
-    quick_checks += f"; watch.MAX_FETCH_SILENCE = {PATIENCE_S * SECOND}"
-    monkeypatch.setattr(commands, "EVIDENCE", (sys.executable, "-c", f"{quick_checks}; {commands.EVIDENCE[-1]}"))
     broker = MovableBroker(apache)
-    login = {"kafka_sasl_mechanism": "PLAIN", "kafka_sasl_username": "ada", "kafka_sasl_password": "old"}
-    deployment = relayed.deployment.with_settings(
-        bootstrap_servers=broker.bootstrap, kafka_security_protocol="SASL_PLAINTEXT", **login
-    )
+    deployment = with_login(relayed.deployment, broker, monkeypatch)
     topic = relayed.source("calls", CALLS)
     relayed.publish(topic, [call(1)])
 
@@ -82,6 +103,38 @@ def test_refused_logins_end_a_process_once_its_clients_fail_and_the_responder_te
         restarted = deployment.evidence(*respond)
     assert restarted.returncode == 3
     assert str(chat.changes).count("The responder cannot log in to Kafka") == 1
+
+
+@pytest.mark.nightly
+def test_a_responder_follows_traffic_and_signals_while_only_new_logins_are_refused(apache, deploy, monkeypatch):
+    guarded = deploy(apache.bootstrap, flag=GUARDED_FLAG)
+    guarded.read_to_end()
+    producer = guarded.producer()
+    log = guarded.home / "respond.log"
+
+    def has_exited_in_traffic():
+        producer.produce(guarded.topic("exposure"), b"{}", b"ada")
+        producer.flush(30)
+        return responder.poll() is not None
+
+    with closing(MovableBroker(apache)) as broker:
+        settings = with_login(guarded, broker, monkeypatch).settings
+        with running(environment(settings), "respond", "--no-readouts", log=log) as responder:
+            until(lambda: has_exited_in_traffic() or (guarded.home / "lake" / "responders").exists(), 120)
+            followed_until = time.monotonic() + 3  # the responder reads the traffic every two seconds
+            until(lambda: has_exited_in_traffic() or time.monotonic() > followed_until, 120)
+
+            broker.refuses_logins = True
+            producer.produce(settings.signals_topic, b"junk")
+            refused_until = time.monotonic() + 3 * PATIENCE_S
+            until(lambda: has_exited_in_traffic() or time.monotonic() > refused_until, 120)
+            assert responder.poll() is None, log.read_text()
+            assert "it is not a rollback signal" in log.read_text()
+            assert "cannot read the" not in log.read_text()
+
+            broker.move()
+            assert responder.wait(120) == 3
+    assert "Kafka refuses the login" in log.read_text().splitlines()[-1]
 
 
 @pytest.fixture

@@ -2,10 +2,12 @@
 
 import logging
 import time
+import weakref
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
-from typing import Final, NamedTuple, Protocol
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple, Protocol, TypeVar
 
+from aiokafka import AIOKafkaConsumer
 from aiokafka.errors import KafkaError as ClientError
 from aiokafka.errors import OffsetOutOfRangeError
 from aiokafka.structs import TopicPartition
@@ -23,6 +25,8 @@ from unit_metrics.tasks.event_loop import EventLoopThread
 _TIMEOUT_S: Final = 60.0  # the longest wait for a record or for the end of a partition
 _WAIT_MS: Final = 200
 _PARTITION_BYTES: Final = 4 * 2**20  # per partition and response; a whole response has at most 50 MiB
+
+_Item = TypeVar("_Item")
 
 
 class OffsetSpan(NamedTuple):
@@ -51,9 +55,16 @@ class TopicReader(Protocol):
 class KafkaReader:
     """Reads from a cluster, with the worker's code; not for use inside of an event loop."""
 
-    def __init__(self, settings: Settings) -> None:
-        """Connect to the brokers of the settings. Raises KafkaUnavailable if none answers."""
+    def __init__(self, settings: Settings, *, stays_connected: bool = False) -> None:
+        """Connect to the brokers of the settings. Raises KafkaUnavailable if none answers.
+
+        With `stays_connected`, all reads share one login, so they also work while the cluster refuses new logins. The
+        connections then stay open until a read fails, the brokers change, or the reader is dropped.
+        """
         self._settings = settings
+        self._stays_connected = stays_connected
+        self._idle_fetchers: list[_Fetcher] = []  # at most one
+        weakref.finalize(self, _close_all, self._idle_fetchers)
         self._admin: AdminClient | None = await_brokers(settings.librdkafka())
         logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # its errors are raised here, or retried
 
@@ -70,31 +81,20 @@ class KafkaReader:
     def read(self, spans: Mapping[tuple[str, int], OffsetSpan]) -> Iterator[tuple[str, int, Sequence[Record]]]:
         remaining = {TopicPartition(*partition): span for partition, span in spans.items() if span.first < span.end}
         if not remaining:
+            if self._stays_connected and not self._idle_fetchers:
+                with suppress(KafkaError), self._fetching() as fetcher:  # before the first record arrives
+                    fetcher.log_in([TopicPartition(*partition) for partition in spans])
             return
-        with self._connected() as admin:
-            brokers = live_brokers(admin)  # a bootstrap server that hangs would delay every read
-        fetches = self._fetches(brokers, remaining)
 
-        async def next_fetch() -> PartitionFetch | None:
-            return await anext(fetches, None)
-
-        # The loop keeps running while the caller works on records. Otherwise pending requests would time out.
-        # Closing the loop also closes `fetches`, and so the consumer.
-        with closing(EventLoopThread()) as loop:
-            try:
-                while fetch := loop.run(next_fetch()):
-                    for part in fetch.parts():
-                        records = part.records
-                        end = spans[fetch.topic_partition].end
-                        if part.next_offset > end:
-                            records = [record for record in records if record.offset < end]
-                        if records:
-                            yield *fetch.topic_partition, records
-            except OffsetOutOfRangeError as error:
-                lost = ", ".join(map(_format_partition, error.args[0]))
-                raise OffsetsLost(f"{lost}: unread records were deleted; run the command again") from None
-            except ClientError as error:
-                raise tls_failure(self._settings) or _explain(error) from None
+        with self._fetching() as fetcher:
+            for fetch in fetcher.fetches(remaining):
+                for part in fetch.parts():
+                    records = part.records
+                    end = spans[fetch.topic_partition].end
+                    if part.next_offset > end:
+                        records = [record for record in records if record.offset < end]
+                    if records:
+                        yield *fetch.topic_partition, records
 
     @contextmanager
     def _connected(self) -> Iterator[AdminClient]:
@@ -105,46 +105,59 @@ class KafkaReader:
             yield self._admin
         except KafkaUnavailable:
             self._admin = None
+            _close_all(self._idle_fetchers)  # their certificates may be outdated too
             raise
 
-    async def _fetches(
-        self, brokers: list[str], remaining: dict[TopicPartition, OffsetSpan]
-    ) -> AsyncGenerator[PartitionFetch, None]:
-        """Yield fetches until all spans are read. An empty fetch skips offsets that have no records."""
-        fetch_whole_batches()
-        consumer = failover_consumer(
-            **aiokafka_options(self._settings) | {"bootstrap_servers": brokers},
-            client_id="evidence-reader",
-            enable_auto_commit=False,
-            auto_offset_reset="none",
-            isolation_level="read_committed",
-            max_partition_fetch_bytes=_PARTITION_BYTES,
-            fetch_max_wait_ms=_WAIT_MS,
-        )
+    @contextmanager
+    def _fetching(self) -> Iterator["_Fetcher"]:
+        """Give a fetcher, and translate its errors. Only a fetcher that has finished its read is used again."""
+        with self._connected() as admin:
+            brokers = live_brokers(admin)  # a bootstrap server that hangs would delay every read
+        if any(set(idle.brokers) != set(brokers) for idle in self._idle_fetchers):
+            _close_all(self._idle_fetchers)
+
+        fetcher = self._idle_fetchers.pop() if self._idle_fetchers else None
         try:
-            await consumer.start()
-            consumer.assign([*remaining])
-            for partition, span in remaining.items():
-                consumer.seek(partition, span.first)
-            deadline = time.monotonic() + _TIMEOUT_S
-            while remaining:
-                batches = await consumer.getmany(*remaining, timeout_ms=_WAIT_MS)
-                for partition, (first, end) in [*remaining.items()]:
-                    position = await consumer.position(partition)
-                    if position > first:
-                        yield PartitionFetch(
-                            partition, first, position, batches.pop(partition, ()), position, at_end=False
-                        )
-                        remaining[partition] = OffsetSpan(position, end)
-                        deadline = time.monotonic() + _TIMEOUT_S
-                    if position >= end:
-                        del remaining[partition]
-                        consumer.pause(partition)
-                if time.monotonic() >= deadline:
-                    silent = _format_partition(next(iter(remaining)))
-                    raise KafkaUnavailable(f"no more records of {silent} within {_TIMEOUT_S:.0f} s; check the brokers")
+            if fetcher is None:
+                fetcher = _Fetcher(brokers)
+                fetcher.start(self._settings)
+            yield fetcher
+            if self._stays_connected:
+                self._idle_fetchers.append(fetcher)
+                fetcher = None
+        except OffsetOutOfRangeError as error:
+            lost = ", ".join(map(_format_partition, error.args[0]))
+            raise OffsetsLost(f"{lost}: unread records were deleted; run the command again") from None
+        except ClientError as error:
+            raise tls_failure(self._settings) or _explain(error) from None
         finally:
-            await consumer.stop()
+            if fetcher:
+                fetcher.close()
+
+
+class _Fetcher:
+    """A consumer with its own event loop. The loop runs while the caller works on records, so no request times out."""
+
+    def __init__(self, brokers: list[str]) -> None:
+        self.brokers = brokers
+        self._loop = EventLoopThread()
+
+    def start(self, settings: Settings) -> None:
+        self._lifetime = _open_consumer(settings, self.brokers)
+        self._consumer: AIOKafkaConsumer = self._loop.run(_next_of(self._lifetime))
+
+    def log_in(self, partitions: list[TopicPartition]) -> None:
+        """Open a connection to the leader of each partition, which a consumer otherwise does at its first fetch."""
+        self._loop.run(self._consumer.end_offsets(partitions))
+
+    def fetches(self, remaining: dict[TopicPartition, OffsetSpan]) -> Iterator[PartitionFetch]:
+        fetches = _fetch_spans(self._consumer, remaining)
+        while fetch := self._loop.run(_next_of(fetches)):
+            yield fetch
+
+    def close(self) -> None:
+        """Close the loop. That closes its generators, and so stops the consumer."""
+        self._loop.close()
 
 
 class TopicTail:
@@ -177,6 +190,58 @@ class TopicTail:
         for _, partition, records in self._reader.read(unread):
             yield partition, records
         self._next_offsets = {partition: span.end for partition, span in spans.items()}
+
+
+def _close_all(fetchers: list[_Fetcher]) -> None:
+    while fetchers:
+        fetchers.pop().close()
+
+
+async def _open_consumer(settings: Settings, brokers: list[str]) -> AsyncGenerator[AIOKafkaConsumer, None]:
+    """Yield one started consumer, and stop it when the generator is closed."""
+    fetch_whole_batches()
+    consumer = failover_consumer(
+        **aiokafka_options(settings) | {"bootstrap_servers": brokers},
+        client_id="evidence-reader",
+        enable_auto_commit=False,
+        auto_offset_reset="none",
+        isolation_level="read_committed",
+        max_partition_fetch_bytes=_PARTITION_BYTES,
+        fetch_max_wait_ms=_WAIT_MS,
+    )
+    try:
+        await consumer.start()
+        yield consumer
+    finally:
+        await consumer.stop()
+
+
+async def _fetch_spans(
+    consumer: AIOKafkaConsumer, remaining: dict[TopicPartition, OffsetSpan]
+) -> AsyncGenerator[PartitionFetch, None]:
+    """Yield fetches until all spans are read. An empty fetch skips offsets that have no records."""
+    consumer.assign([*remaining])
+    for partition, span in remaining.items():
+        consumer.seek(partition, span.first)
+    deadline = time.monotonic() + _TIMEOUT_S
+    while remaining:
+        batches = await consumer.getmany(*remaining, timeout_ms=_WAIT_MS)
+        for partition, (first, end) in [*remaining.items()]:
+            position = await consumer.position(partition)
+            if position > first:
+                yield PartitionFetch(partition, first, position, batches.pop(partition, ()), position, at_end=False)
+                remaining[partition] = OffsetSpan(position, end)
+                deadline = time.monotonic() + _TIMEOUT_S
+            if position >= end:
+                del remaining[partition]
+                consumer.pause(partition)
+        if time.monotonic() >= deadline:
+            silent = _format_partition(next(iter(remaining)))
+            raise KafkaUnavailable(f"no more records of {silent} within {_TIMEOUT_S:.0f} s; check the brokers")
+
+
+async def _next_of(generator: AsyncGenerator[_Item, None]) -> _Item | None:
+    return await anext(generator, None)
 
 
 def _explain(error: ClientError) -> KafkaError:

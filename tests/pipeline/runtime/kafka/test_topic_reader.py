@@ -71,6 +71,15 @@ def test_a_reader_can_stop_early_and_read_again(settings: Settings) -> None:
     assert len(list(_read(reader, spans))) == 10
 
 
+def test_a_reader_that_stays_connected_reads_any_span_next(settings: Settings) -> None:
+    reader = KafkaReader(settings, stays_connected=True)
+    partition = settings.exposures_topic, 0
+    for first, end in [(0, 0), (3, 8), (8, 10), (10, 10), (1, 4), (1, 4)]:
+        assert [record.offset for record in _read(reader, {partition: OffsetSpan(first, end)})] == [*range(first, end)]
+
+    assert next(_read(reader, {partition: OffsetSpan(2, 10)})).offset == 2  # stopping early closes the connections
+
+
 def test_a_partition_without_records_ends_at_once(settings: Settings) -> None:
     assert list(_read(KafkaReader(settings), {(settings.exposures_topic, 1): OffsetSpan(0, 0)})) == []
 
