@@ -114,6 +114,11 @@ class HourPlan:
         """Return whether a file stays. Before the first sweep, it may know of links that the index does not."""
         return digest == planned or (not self.is_swept and digest[:_HALF] == planned[:_HALF])
 
+    @staticmethod
+    def provisional(digest: str) -> str:
+        """Return the digest of a file that depends on unknown hours. The file stays only until the first sweep."""
+        return digest[:_HALF] + "0" * _HALF
+
     def counts(self, spec: TableSpec, hours: Sequence[int]) -> list[int]:
         """Return the number of the records from which each hour's rows come."""
         return self._total(PARTS[spec], "count")[np.array(hours, np.int64) - self._hours[0]].tolist()  # type: ignore[no-any-return]

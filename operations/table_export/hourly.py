@@ -98,19 +98,27 @@ class HourWriter:
         return paths
 
     def _read_requests(self, digests: dict[int, str]) -> Iterator[pa.RecordBatch]:
-        """Yield the requests of some hours. If another export has replaced their events, clear their digests."""
+        """Yield the requests of some hours, and change their digests if their events may be outdated.
+
+        That is so if another export has replaced the events, or if the index does not know their hour yet.
+        """
         table = self.destination.tables[EVENTS.name]
+        hours = [*digests]
+        context = self.plan.context_of(hours)
+        if min(context) < self.plan.first_known_hour:
+            digests.update({hour: self.plan.provisional(digest) for hour, digest in digests.items()})
 
         def read_hour(hour: int) -> bytes | None:
+            if hour < self.plan.first_known_hour:
+                return table.read(key_of(hour))
             content = table.read(key_of(hour)) if hour in self._event_digests else None
             digest = describe_file(pq.read_metadata(pa.BufferReader(content))).digest if content else ""
             if not self.plan.is_current(digest, self._event_digests.get(hour, "")):
                 digests.update(dict.fromkeys(digests, ""))
             return content
 
-        hours = [*digests]
         reader = RequestReader(read_hour, self.plan.rules, self.plan.overused)
-        return reader.read(hours, self.plan.context_of(hours), sum(self.plan.counts(REQUESTS, hours)))
+        return reader.read(hours, context, sum(self.plan.counts(REQUESTS, hours)))
 
     def _with_earlier_rows(
         self, spec: TableSpec, pieces: Iterable[pa.Table], hour: int, damage: Damage

@@ -192,3 +192,25 @@ def test_a_round_removes_a_forgotten_id_that_a_distant_correction_has_brought_to
     forget(play, "bob_88")
     exported.round()
     assert exported.ask("SELECT count(*) FROM events_once WHERE events_once::TEXT LIKE '%bob_88%'") == [(0,)]
+
+
+@pytest.mark.parametrize("minute", [0, 30], ids=["across midnight", "within an hour"])
+def test_a_request_has_one_row_if_it_began_before_the_days_that_a_first_round_knows(tmp_path, minute):
+    play = Play(tmp_path / "lake")
+    for day in range(1, 8):
+        for second in (-1, 1):
+            play.expose(day + (60 * minute + second) / 86400, "ada_77", "control", userRequestId=f"r{day}")
+    play.work()
+    exported = Exported(play, tmp_path / "tables")
+    totals = "SELECT count(*), sum(attempts) FROM requests"
+
+    assert exported.round()
+    assert exported.round() == []
+    assert exported.sweep()
+    exported.round()
+    assert exported.ask(totals, "requests") == [(7, 14)]
+
+    shutil.rmtree(exported.folder / CACHE_FOLDER)
+    shutil.rmtree(exported.folder / "requests")
+    exported.anew().round()
+    assert exported.ask("SELECT DISTINCT attempts FROM requests", "requests") == [(2,)]
