@@ -107,8 +107,12 @@ class FileRows:
 
 
 def hours_of_rows(rows: pa.Table | pa.RecordBatch) -> Integers:
-    """Return the hour since 1970 of each row of a daily table: that of the first of these times that it has."""
+    """Return the hour since 1970 of each row of a daily table: that of the first of these times that it has.
+
+    A record without a time is dated 1970-01-01, 00:00. It gets hour 1, since `TableSpec.empty_key` is that of hour 0.
+    """
     names = [
         name for name in ("requested_at", "window_start", "record_time", "event_time") if name in rows.column_names
     ]
-    return np.asarray(to_microseconds(pc.coalesce(*(rows[name] for name in names))) // HOUR)
+    times = to_microseconds(pc.coalesce(*(rows[name] for name in names)))
+    return np.maximum(times // HOUR, 1)

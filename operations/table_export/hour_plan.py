@@ -16,6 +16,7 @@ from functools import cached_property
 from typing import Final
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -74,7 +75,8 @@ class Damage:
 class HourPlan:
     """The digests that the files of the daily tables should have, and what each file is computed from.
 
-    Its arrays have an element for each hour from the lake's first to its last.
+    Its arrays have an element for each hour of the days with rows or damage, and of the days next to these days. Other
+    days are left out, because a rejected record may be dated to the year 9999.
     """
 
     def __init__(self, snapshot: LakeSnapshot, shards: Sequence[IndexedShard], erasure: str, *, is_swept: bool) -> None:
@@ -91,9 +93,8 @@ class HourPlan:
         self._shards = shards
         self._totals = add_up(shard.totals for shard in shards)
         self._links: Links = np.frombuffer(b"".join(shard.links.tobytes() for shard in shards), LINK)
-        limits = [*self._totals["hour"][[0, -1]].tolist()] if len(self._totals) else [0]
-        limits += [hour for damage in self.damage for hour in (damage.hours.start, damage.hours.stop)]
-        self._hours = np.arange(min(limits) - HOURS_PER_DAY, max(limits) + HOURS_PER_DAY)
+        damaged_hours = (np.arange(damage.hours.start, damage.hours.stop) for damage in self.damage)
+        self._hours = _hours_around(np.concatenate([[0], self._totals["hour"], *damaged_hours]))
 
     def digests(self, spec: TableSpec, existing: Iterable[int]) -> dict[int, str]:
         """Return the digest of each known hour that should have a file, given the hours that have one."""
@@ -121,7 +122,7 @@ class HourPlan:
 
     def counts(self, spec: TableSpec, hours: Sequence[int]) -> list[int]:
         """Return the number of the records from which each hour's rows come."""
-        return self._total(PARTS[spec], "count")[np.array(hours, np.int64) - self._hours[0]].tolist()  # type: ignore[no-any-return]
+        return self._total(PARTS[spec], "count")[self._positions(hours)].tolist()  # type: ignore[no-any-return]
 
     def files_for(self, spec: TableSpec, hours: Sequence[int]) -> LakeSnapshot:
         """Return the files that have the records of some hours. For events, also those with the linked records."""
@@ -134,7 +135,7 @@ class HourPlan:
     def context_of(self, hours: Collection[int]) -> set[int]:
         """Return the hours of `events_once` from which the requests of some hours are computed."""
         with_attempts = {*hours} | _follow(self._links, SubjectKind.REQUEST, hours)
-        uncertain = [hour for hour in with_attempts if self._is_near_unpaired[hour - self._hours[0]]]
+        uncertain = [hour for hour in with_attempts if self._is_near_unpaired[self._positions(hour)]]
         near = with_attempts | {hour + distance for hour in uncertain for distance in _NEIGHBOURS}
         return near | _follow(self._links, SubjectKind.CALL, near)
 
@@ -168,9 +169,13 @@ class HourPlan:
         with_neighbours = own + self._is_near_unpaired * sum(np.roll(own, distance) for distance in _NEIGHBOURS)
         of_other_attempts = _hash_links(requests)
         for bit in range(HOURS_PER_DAY):
-            position = requests["day"].astype(np.int64) * HOURS_PER_DAY + bit - self._hours[0]
-            of_other_attempts += with_neighbours.take(position, mode="clip") * (requests["hours"] >> bit & 1)
+            position = self._positions(requests["day"].astype(np.int64) * HOURS_PER_DAY + bit)
+            of_other_attempts += with_neighbours[position] * (requests["hours"] >> bit & 1)
         return np.asarray(with_neighbours + self._by_hour(requests, of_other_attempts))
+
+    def _positions(self, hours: npt.ArrayLike) -> Integers:
+        """Return where the arrays have some hours. An hour that they lack gets the position of another hour."""
+        return np.asarray(self._hours[:-1].searchsorted(np.asarray(hours, np.int64)))
 
     def _total(self, part: Part, column: str) -> Integers:
         rows = self._totals[self._totals["part"] == part]
@@ -179,8 +184,8 @@ class HourPlan:
     def _by_hour(self, rows: np.ndarray, values: np.ndarray) -> Integers:
         """Add up a value of sums or of links. The links of hours that have just lost their records are left out."""
         sums = np.zeros(len(self._hours), np.int64)
-        positions = rows["hour"] - self._hours[0]
-        is_known = (positions >= 0) & (positions < len(sums))
+        positions = self._positions(rows["hour"])
+        is_known = self._hours[positions] == rows["hour"]
         np.add.at(sums, positions[is_known], values[is_known].astype(np.int64))
         return sums
 
@@ -223,6 +228,13 @@ class HourPlan:
         rules = read_rules(self.snapshot.contracts, frozenset().union(*map(decode_traits, lists)))
         hashes = {version: _number_of(of_version) for version, of_version in rules.items()}
         return rules, {each: {hashes.get(trait.contract_version, 0) for trait in decode_traits(each)} for each in lists}
+
+
+def _hours_around(hours: Integers) -> Integers:
+    """Return all hours of the days of some hours, and of the days before and after, in order."""
+    days = np.unique(hours // HOURS_PER_DAY)
+    with_neighbours = np.unique([days - 1, days, days + 1])
+    return np.ravel(np.add.outer(with_neighbours * HOURS_PER_DAY, np.arange(HOURS_PER_DAY)))
 
 
 def _follow(links: Links, kind: SubjectKind, hours: Collection[int]) -> set[int]:

@@ -1,5 +1,7 @@
 """`requests` has each attempt and each cost once, and `record_problems` each record that went wrong."""
 
+import tracemalloc
+
 import pytest
 
 from contracts.wire.markers import VERSION_MARKER
@@ -211,3 +213,24 @@ def test_each_problem_has_its_reason_and_status_but_no_content(play, exported):
     assert exported.ask(
         "SELECT count(*) FROM record_problems WHERE record_problems::TEXT LIKE '%secret%'", "record_problems"
     ) == [(0,)]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("time_ms", "day"),
+    [(-1, "1970-01-01"), (1_780_000_000_000, "2026-05-28"), (1_780_000_000_000_000, "9999-12-31")],
+    ids=["none", "right", "microseconds"],
+)
+def test_a_rejected_record_with_any_kafka_time_is_written_once_in_little_memory(play, exported, time_ms, day):
+    play.lab.record_times["outcomes", 0] = time_ms * 1_000
+    play.lab.publish("outcomes", b"junk")
+    play.call(1, "ada", "control")
+    assert ask(exported, "SELECT dt::TEXT FROM record_problems", "record_problems") == [(day,)]
+
+    tracemalloc.start()
+    try:
+        assert exported.round() == []
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 5 * 2**20
