@@ -63,7 +63,7 @@ class CallRecords:
     def __init__(self, rows: pa.Table) -> None:
         self.events = NamedEvents(rows)
         has_flag = is_set(rows["flag_key"].is_valid())
-        self.is_exposure = self.events.kinds.where("exposure".__eq__)
+        self.is_exposure = self.events.kinds.where(lambda kind: kind == "exposure")
         self.reports = np.zeros(len(rows), np.int64)
         for field, bit in _REPORTS_OF_FIELD.items():
             self.reports[~np.isnan(self.events.numbers(field)) & self.events.is_outcome & has_flag] |= bit.value

@@ -73,3 +73,13 @@ def test_the_tables_of_a_release_are_continued(tmp_path, name, table_format):
         assert DeltaTable(folder / "results").metadata().id == identity
         for spec in TABLES:
             assert DeltaTable(folder / spec.name).schema() == DeltaTable(new.folder / spec.name).schema()
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", ["0.0.1", "0.0.2", "0.1.0", RELEASES[-1]])
+def test_each_exposure_of_an_old_lake_is_an_attempt_of_a_request(tmp_path, name):
+    exported = Exported(SimpleNamespace(root=Release(name, tmp_path / "lake").lake), tmp_path / "new", clock=Clock())
+    exported.run()
+    assert exported.result.problems == []
+    [(exposures,)] = exported.ask("SELECT count(*) FROM events_once WHERE kind = 'exposure'")
+    assert exported.ask("SELECT sum(attempts) FROM requests") == [(exposures,)]

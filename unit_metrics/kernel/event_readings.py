@@ -28,7 +28,7 @@ class NamedEvents:
         self.rows = rows
         self.kinds = DictionaryColumn.encode(rows["kind"])
         self.names = DictionaryColumn.encode(rows["event"])
-        self.is_outcome = self.kinds.where("outcome".__eq__)
+        self.is_outcome = self.kinds.where(lambda kind: kind == "outcome")  # None in old unjoined rows
 
         keys, values, row = map_entries(rows["values"])
         fields = keys.dictionary_encode()
