@@ -135,7 +135,7 @@ class Hasher:
 
         marks = hashes["has_version"] * RecordMark.HAS_VERSION.value | calls.is_call * RecordMark.IS_CALL.value
         marks |= calls.is_unpaired * RecordMark.IS_UNPAIRED.value
-        call_or_row = np.where(calls.is_call, SubjectKind.CALL.subjects(calls.owner, calls.call_id), hashes["row"])
+        call_or_row = np.where(calls.names_call, SubjectKind.CALL.subjects(calls.owner, calls.call_id), hashes["row"])
         request = SubjectKind.REQUEST.subjects(calls.owner, calls.request_key)
         return Records(
             hour=(to_microseconds(rows["event_time"]) // HOUR).astype(np.uint32),

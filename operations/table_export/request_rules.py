@@ -19,6 +19,7 @@ from contracts.events import UNNAMED
 from contracts.flag_files.changes import is_shared_change
 from contracts.flags import Contract, Route
 from contracts.metrics.request_fields import CALL_FIELDS, COST_FIELD, FAULT_FIELDS, LATENCY_FIELD
+from contracts.wire.markers import DELETED_MARKER
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import hash_rows, hash_texts, is_set
 from unit_metrics.kernel.call_outcomes import OutcomePreference, hash_call_ids, outcome_preferences
@@ -72,6 +73,9 @@ class CallRecords:
         self.owner = hash_owners(rows)
         self.call_id, is_from_client = hash_call_ids(rows["event_id"], self.events.names, self.events.is_outcome)
         self.is_unpaired: Booleans = (self.reports > 0) & ~is_from_client
+        is_deleted = self.events.numbers(DELETED_MARKER) > 0
+        self.names_call: Booleans = self.is_call | (has_flag & (is_from_client | is_deleted))
+        """Also true of a deletion or correction that reports nothing, since it takes away what its original reports."""
         self.request_key: Integers = np.where(self.is_exposure, read_request_keys(rows), NO_KEY)
 
     def traits(self) -> DictionaryColumn:

@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 
-from contracts.wire.markers import VERSION_MARKER
+from contracts.wire.markers import DELETED_MARKER, VERSION_MARKER
 from contracts.wire.positions import PositionSet
 from operations.table_export.links import MAX_REQUEST_HOURS
 from sinks.replay_ledger import ReplayLedger
@@ -234,3 +234,17 @@ def test_a_rejected_record_with_any_kafka_time_is_written_once_in_little_memory(
     finally:
         tracemalloc.stop()
     assert peak < 5 * 2**20
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("event_id", "changes", "cost"),
+    [("a.call", {}, None), ("a#ai_model_call", {DELETED_MARKER: True}, None), ("a.call", {"estimatedCost": 4}, 4)],
+)
+def test_a_request_follows_a_new_version_of_its_outcome_in_a_later_hour(play, exported, event_id, changes, cost):
+    outcome = {"event": "ai_model_call", "eventId": event_id}
+    play.expose(1, "ada", "candidate", eventId="a")
+    play.send("outcomes", 1 + 5 * HOUR, "ada", "candidate", estimatedCost=3, **outcome)
+    assert ask(exported, "SELECT cost FROM requests") == [(3,)]
+    play.send("outcomes", 1 + 5 * HOUR, "ada", "candidate", **outcome, **changes, **{VERSION_MARKER: 1})
+    assert ask(exported, "SELECT cost FROM requests") == [(cost,)]
