@@ -10,6 +10,7 @@ An outcome that names no call belongs to an attempt of the preceding hour. Aroun
 on the two hours before and after, since the outcome may fit an attempt of another hour better.
 """
 
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -85,8 +86,9 @@ class HourPlan:
         self.damage = [Damage.of(file, error, snapshot) for shard in shards for file, error in shard.damaged]
         self.erasure = erasure
         self.is_swept = is_swept
-        self.first_known_hour = max((shard.first_known_hour for shard in shards), default=0)
-        """Earlier hours stay as they are, because the index does not know all their records or links yet."""
+        first_known_day = math.ceil(max((shard.first_known_hour for shard in shards), default=0) / HOURS_PER_DAY)
+        self.first_known_hour = first_known_day * HOURS_PER_DAY
+        """Earlier days stay as they are, because the index does not know all their records or links yet."""
         if not is_swept:
             self.first_known_hour += NEAR_DAYS * HOURS_PER_DAY
 

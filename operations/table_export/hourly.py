@@ -68,15 +68,19 @@ class HourWriter:
                     progress(f"Exporting {spec.name} of {day}", 1 - (len(due) - len(new)) / len(planned))
                     new |= self._write_hours(spec, {hour: planned[hour] for hour in group}, Path(scratch))
 
-                kept = {key for hour, key in hours.items() if hour in planned or hour < self.plan.first_known_hour}
-                if self.plan.first_known_hour:  # another writer's file may have the rows of unknown hours
-                    kept |= existing.keys() - hours.values() - {spec.empty_key}
+                kept = {key for hour, key in hours.items() if hour in planned}
+                kept |= {key for key in existing.keys() - {spec.empty_key} if self._is_of_unknown_day(key)}
                 self.destination.update(spec, existing, {key_of(hour): path for hour, path in new.items()}, kept)
 
             is_complete &= len(new) == len(due)
             if spec is EVENTS:
                 self._event_digests, self._unwritten_events = planned, {*due} - new.keys()
         return is_complete
+
+    def _is_of_unknown_day(self, key: str) -> bool:
+        """Return whether a file, which another writer may have merged, is in the folder of a day that stays."""
+        folder, _, _ = key.partition("/")
+        return (_hour_of(f"{folder}/00") or 0) < self.plan.first_known_hour
 
     def _write_hours(self, spec: TableSpec, digests: dict[int, str], scratch: Path) -> dict[int, Path]:
         """Write a temporary file for each of these hours. An hour that has only surplus copies gets an empty file."""

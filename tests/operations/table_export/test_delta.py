@@ -1,12 +1,14 @@
 """A Delta table is repaired, or its error names the cause. Its log describes its files and columns."""
 
 import json
+import shutil
 
 import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 
 from contracts.errors import StorageUnavailable
+from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.specs import TABLES
 from tests.support.commands import run_here
 from tests.support.exported_tables import Exported
@@ -82,3 +84,18 @@ def test_the_empty_objects_of_folders_stop_no_export(exported, s3, bucket_lake, 
         options = ["--to", bucket_lake, "--format", table_format, "--json"]
         done = run_here({"EVIDENCE_LAKE": str(exported.play.root)}, "export", "tables", *options)
         assert json.loads(done.stdout or "{}").get("rows") == exported.result.rows, done.stderr
+
+
+@pytest.mark.parametrize("has_cache", [False, True])
+def test_files_that_another_writer_has_merged_are_replaced_without_doubling_or_losing_rows(tmp_path, has_cache):
+    play = Play(tmp_path / "lake")
+    play.traffic(0, 7, 14)
+    play.work()
+    exported = Exported(play, tmp_path / "tables", "delta")
+    exported.run()
+    DeltaTable(exported.folder / "events_once").optimize.compact()
+    if not has_cache:
+        shutil.rmtree(exported.folder / CACHE_FOLDER)
+
+    assert exported.anew().round()
+    assert exported.ask("SELECT count(*) FROM events_once", "events_once") == [(28,)]
