@@ -76,10 +76,16 @@ class Erasure:
         if not state.noticed_at:
             return []
         requests = ["", *state.noticed_at]
+        is_pending = state.completed != requests[-1]
 
         def progress_of(erasure: str | None) -> int:
-            """Return the number of the requests that some files reflect. None stands for files of unknown age."""
-            erasure = state.completed if erasure is None else erasure
+            """Return the number of the requests that some files reflect. None stands for files of unknown age.
+
+            A round may see a request that the next request replaces before `notice` does. Its files are not older than
+            the completed request.
+            """
+            if erasure is None or (erasure not in requests and is_pending):
+                erasure = state.completed
             return requests.index(erasure) if erasure in requests else 0
 
         def is_overdue(erasure: str | None) -> bool:

@@ -6,6 +6,7 @@ import shutil
 import pytest
 from deltalake import DeltaTable
 
+from operations.table_export.comparisons import ComparisonLane
 from operations.table_export.delta_table import DeltaFiles
 from operations.table_export.erasure import ERASURE_DEADLINE
 from tests.support.exported_tables import Exported, forget
@@ -131,3 +132,20 @@ def test_an_old_request_removes_no_units_when_results_are_missing(tmp_path):
     erasure = exported.anew().export.erasure
     assert (erasure.enforce(), erasure.problems) == ([], [])
     assert exported.ask("SELECT count(*) FROM units", "units") == [(2,)]
+
+
+@pytest.mark.parametrize(("waited", "alarms"), [(0, 0), (ERASURE_DEADLINE, 1)])
+def test_two_requests_in_quick_succession_get_their_whole_deadline(tmp_path, waited, alarms):
+    exported = exported_as(tmp_path, "parquet")
+    forget(exported.play, "ada_77")
+    exported.run()
+    exported.clock.ahead += 2 * ERASURE_DEADLINE
+
+    forget(exported.play, "bob_88")
+    exported.round()
+    exported.export.update_comparisons(ComparisonLane("any", lambda task: task()))
+    forget(exported.play, "cy_99")
+    erasure = exported.export.erasure
+    erasure.notice()
+    exported.clock.ahead += waited
+    assert (len(erasure.enforce()), len(erasure.problems)) == (alarms, alarms)
