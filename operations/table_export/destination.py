@@ -82,6 +82,9 @@ class TableDestination:
         # If the place is emptied during a round, these come back before the marker.
         self._own_names.update(self.tables, [CACHE_FOLDER, ERASURE_FILE])
 
+    def is_empty(self) -> bool:
+        return not self._top_names()
+
     def check_tables(self) -> None:
         """Raise SettingsError if a table's folder has other files, whose rows readers would take for the table's."""
         if self.format == "parquet" and (names := self.foreign_files()):

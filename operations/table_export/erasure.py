@@ -60,6 +60,13 @@ class Erasure:
         self.problems: list[str] = []
         """The files that may still have a forgotten ID."""
 
+    def skip_earlier_requests(self) -> None:
+        """Complete all requests so far if the destination is empty, so that a long first export raises no alarm."""
+        newest = read_erasure(self._lake)
+        if newest and self._destination.is_empty():
+            self._state = _State(noticed_at={newest: self._clock()}, completed=newest)
+            self._write_state()
+
     def notice(self) -> bool:
         """Note a new request, and return whether any request is not completed."""
         state = self._read_state()

@@ -68,7 +68,9 @@ class TableExport:
 
     def open(self) -> None:
         """Check the lake and the destination. Raises LakeError, SettingsError or StorageUnavailable."""
-        self.destination.claim(read_lake_id(self.lake))
+        lake_id = read_lake_id(self.lake)
+        self.erasure.skip_earlier_requests()
+        self.destination.claim(lake_id)
         self.destination.check_tables()
 
     def run(self, progress: Progress = no_progress) -> ExportedTables:

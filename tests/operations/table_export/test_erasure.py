@@ -149,3 +149,16 @@ def test_two_requests_in_quick_succession_get_their_whole_deadline(tmp_path, wai
     erasure.notice()
     exported.clock.ahead += waited
     assert (len(erasure.enforce()), len(erasure.problems)) == (alarms, alarms)
+
+
+@pytest.mark.parametrize(("folder", "alarms"), [("new", 0), ("tables", 1)])
+def test_a_long_first_round_is_overdue_only_in_a_folder_from_before_the_request(tmp_path, folder, alarms):
+    exported = exported_as(tmp_path, "parquet")
+    forget(exported.play, "ada_77")
+    export = exported.anew(tmp_path / folder).export
+    export.open()
+    export.erasure.enforce()
+
+    exported.clock.ahead += ERASURE_DEADLINE
+    export.erasure.enforce()
+    assert len(export.erasure.problems) == alarms
