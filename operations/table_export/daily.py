@@ -68,11 +68,15 @@ class DailyExport:
         """Continue a round while there is time. Return whether it is over: the rest, if any, needs a sweep."""
         self.is_current = False
         self._prepare_index()
-        try:
-            return retry_on_compaction(lambda: self._write_due_hours(start_timer, progress))
-        except DamagedFile as error:  # since it was read
-            self._index.distrust(error)
-            raise
+        errors = set[str]()
+        while True:
+            try:
+                return retry_on_compaction(lambda: self._write_due_hours(start_timer, progress))
+            except DamagedFile as error:  # since the index has read it; the next attempt works around the file
+                self._index.distrust(error)
+                if str(error) in errors:
+                    raise
+                errors.add(str(error))
 
     def sweep(self, progress: Progress = no_progress) -> None:
         """Sweep in this thread."""

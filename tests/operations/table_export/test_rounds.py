@@ -517,3 +517,22 @@ def test_both_kinds_of_export_to_one_place_stay_known(exported):
         "ResultsExport",
         "TablesExport",
     ]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("is_damaged", [True, False])
+def test_a_file_of_the_lake_that_is_damaged_after_an_export_holds_up_no_new_events(exported, is_damaged):
+    play = exported.play
+    play.work()
+    exported.run()
+    facts = min(play.root.glob("tables/facts/*/*.parquet"))
+    if is_damaged:
+        facts.write_bytes(facts.read_bytes()[::-1])
+    shutil.rmtree(exported.folder / "facts")
+    play.call(2.11, "dan", "candidate")
+    play.work(close=False)
+
+    restarted = exported.anew()
+    restarted.run()
+    assert restarted.ask("SELECT count(*) FROM events_once") == [(8,)]
+    assert any(facts.name in problem for problem in restarted.result.problems) == is_damaged
