@@ -21,7 +21,7 @@ from operations.table_export.destination import TableDestination, scratch_direct
 from operations.table_export.erasure import without_forgotten
 from operations.table_export.hour_plan import PARTS, Damage, HourPlan
 from operations.table_export.hour_rows import divide_by_hour, read_events, read_stored
-from operations.table_export.request_rows import RequestReader
+from operations.table_export.request_rows import RequestReader, UnreadableHour
 from operations.table_export.specs import EVENTS, REQUESTS, TableSpec
 from operations.table_export.table import TableFile, describe_file, write_file
 from sinks.storage import open_storage
@@ -42,10 +42,23 @@ class HourWriter:
     existing: Mapping[TableSpec, Mapping[str, TableFile]]
     """The files of each table, from before the plan's snapshot. So another export's newer files are not removed."""
     _event_digests: dict[int, str] = field(default_factory=dict)
+    _written_events: set[int] = field(default_factory=set)
     _unwritten_events: set[int] = field(default_factory=set)
 
     def write(self, has_time: Callable[[], bool], progress: Progress) -> bool:
-        """Write each table's due hours, the newest first, while there is time. Return whether none is left."""
+        """Write each table's due hours, the newest first, while there is time. Return whether none is left.
+
+        If `requests` needs a damaged file of `events_once`, remove that file. The next writer then finds its hour due.
+        """
+        try:
+            return self._write_tables(has_time, progress)
+        except UnreadableHour as error:
+            if error.hour in self._written_events:  # writing it again would never end
+                raise
+            self.destination.tables[EVENTS.name].update({}, [key_of(error.hour)])
+            return False
+
+    def _write_tables(self, has_time: Callable[[], bool], progress: Progress) -> bool:
         is_complete = True
         for spec in PARTS:
             existing = self.existing[spec]
@@ -74,7 +87,9 @@ class HourWriter:
 
             is_complete &= len(new) == len(due)
             if spec is EVENTS:
-                self._event_digests, self._unwritten_events = planned, {*due} - new.keys()
+                self._event_digests = planned
+                self._written_events = {*new}
+                self._unwritten_events = {*due} - new.keys()
         return is_complete
 
     def _is_of_unknown_day(self, key: str) -> bool:

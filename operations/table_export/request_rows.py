@@ -10,7 +10,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from contracts.durations import HOUR
+from contracts.errors import EvidenceError
 from contracts.flags import ROUTE_COLUMNS
+from contracts.times import format_time
 from contracts.wire.columns import TIMESTAMP
 from operations.table_export.record_hashes import Hashes, SubjectKind
 from operations.table_export.request_rules import CallRecords, Reports, RequestRules, Trait, hash_owners
@@ -38,6 +40,14 @@ _REPEATED: Final = ["flag_key", "variation", "kind", "event", "contract_version"
 _MAX_TOKENS: Final = 2**62
 
 
+class UnreadableHour(EvidenceError):
+    """A file of `events_once` is damaged, although its size and its digest are right."""
+
+    def __init__(self, hour: int) -> None:
+        super().__init__(f"cannot read the file of events_once for {format_time(hour * HOUR)}; delete it")
+        self.hour = hour
+
+
 @dataclass
 class _Outcomes(CallOutcomes):
     input_tokens: Floats
@@ -56,7 +66,7 @@ class RequestReader:
     def read(self, hours: Collection[int], context: Collection[int], records: int) -> Iterator[pa.RecordBatch]:
         """Yield the requests that began in some hours, which have this many records.
 
-        `context` must have all other hours with events that can change these requests.
+        `context` must have all other hours with events that can change these requests. Raises UnreadableHour.
         """
         passes = records // RECORDS_PER_PASS + 1
         for number in range(passes):
@@ -74,13 +84,22 @@ class RequestReader:
         self, hours: Collection[int], is_wanted: Callable[[Integers], Booleans]
     ) -> Iterator[tuple[pa.Table, Attempts, _Outcomes]]:
         """Yield the calls of some owners, a row group at a time. Their `unit` is the hash of the owner."""
-        for content in filter(None, map(self.read_hour, hours)):
+        for hour in hours:
+            yield from map(self._convert, self._read_rows(hour, is_wanted))
+
+    def _read_rows(self, hour: int, is_wanted: Callable[[Integers], Booleans]) -> Iterator[pa.Table]:
+        try:
+            content = self.read_hour(hour)
+            if not content:
+                return
             file = pq.ParquetFile(pa.BufferReader(content), read_dictionary=_REPEATED)
             for group in range(file.num_row_groups):
                 owners = file.read_row_group(group, ["flag_key", "unit_id", "variation"], use_threads=False)
                 if len(owners) and (is_kept := is_wanted(hash_owners(owners))).any():
                     rows = file.read_row_group(group, _READ, use_threads=False).filter(is_kept)
-                    yield self._convert(rows.combine_chunks())
+                    yield rows.combine_chunks()
+        except (OSError, pa.ArrowInvalid) as error:
+            raise UnreadableHour(hour) from error
 
     def _convert(self, rows: pa.Table) -> tuple[pa.Table, Attempts, _Outcomes]:
         """Return the exposures that are attempts, these attempts, and the call outcomes."""

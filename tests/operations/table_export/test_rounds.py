@@ -536,3 +536,17 @@ def test_a_file_of_the_lake_that_is_damaged_after_an_export_holds_up_no_new_even
     restarted.run()
     assert restarted.ask("SELECT count(*) FROM events_once") == [(8,)]
     assert any(facts.name in problem for problem in restarted.result.problems) == is_damaged
+
+
+@pytest.mark.nightly
+@BOTH_FORMATS
+@pytest.mark.parametrize("is_damaged", [True, False])
+def test_events_with_damaged_pages_are_written_again_when_requests_need_them(exported, is_damaged):
+    [file] = exported.folder.glob(f"{hour_of(1.1)}.*parquet")
+    if is_damaged:
+        with file.open("r+b") as stream:
+            stream.write(b"PAR1" + bytes(300))
+    shutil.rmtree(exported.folder / "requests")
+
+    assert (hour_of(1.1) in exported.round()) == is_damaged
+    assert exported.ask("SELECT count(*) FROM requests JOIN events_once USING (flag_key, unit_id)") == [(6,)]
