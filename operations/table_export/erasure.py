@@ -71,6 +71,10 @@ class Erasure:
         """Note a new request, and return whether any request is not completed."""
         state = self._read_state()
         newest = read_erasure(self._lake)
+        if newest in ["", *state.noticed_at][:-1]:  # the lake was restored from a backup, and lacks the later requests
+            read_lake_id(self._lake)  # a lake that has vanished must not seem restored
+            state = self._state = _State()
+            self._write_state()
         if newest and newest not in state.noticed_at:
             state.noticed_at[newest] = self._clock()
             self._write_state()
@@ -81,6 +85,7 @@ class Erasure:
         self.notice()
         state = self._read_state()
         if not state.noticed_at:
+            self.problems = []
             return []
         requests = ["", *state.noticed_at]
         is_pending = state.completed != requests[-1]

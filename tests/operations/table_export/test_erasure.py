@@ -162,3 +162,19 @@ def test_a_long_first_round_is_overdue_only_in_a_folder_from_before_the_request(
     exported.clock.ahead += ERASURE_DEADLINE
     export.erasure.enforce()
     assert len(export.erasure.problems) == alarms
+
+
+@pytest.mark.parametrize(("is_restored", "units"), [(True, 3), (False, 2)])
+def test_a_lake_from_before_its_first_request_raises_no_alarm(tmp_path, is_restored, units):
+    exported = exported_as(tmp_path, "parquet")
+    lake = exported.play.root
+    shutil.copytree(lake, tmp_path / "backup")
+    forget(exported.play, "ada_77")
+    exported.run()
+    if is_restored:
+        shutil.rmtree(lake)
+        shutil.copytree(tmp_path / "backup", lake)
+
+    restarted = exported.anew()
+    restarted.run()
+    assert (restarted.result.problems, restarted.result.rows["units"]) == ([], units)
