@@ -114,7 +114,7 @@ class DailyExport:
         self._destination.claim(read_lake_id(self._storage))  # a lake that has just vanished must not seem empty
 
         shards = self._index.update(snapshot, erasure, start_timer, progress)
-        plan = HourPlan(snapshot, shards, erasure, is_swept=self._index.state.swept_at is not None)
+        plan = HourPlan(snapshot, shards, erasure, was_ever_swept=self._index.state.swept_at is not None)
         self.problems = {damage.name: self._describe(damage, erasure) for damage in plan.damage}
         is_written = HourWriter(self._lake, self._destination, plan, existing).write(start_timer(), progress)
 
@@ -124,7 +124,7 @@ class DailyExport:
         self.is_current = is_written and not plan.first_known_hour
         if self.is_current:
             self.erasure = erasure
-        return self.is_current or (is_written and not plan.is_swept)
+        return self.is_current or (is_written and not plan.was_ever_swept)
 
     def _describe(self, damage: Damage, erasure: str) -> str:
         problem = f"some rows are not updated: {damage.error}"

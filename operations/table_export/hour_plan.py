@@ -80,16 +80,17 @@ class HourPlan:
     days are left out, because a rejected record may be dated to the year 9999.
     """
 
-    def __init__(self, snapshot: LakeSnapshot, shards: Sequence[IndexedShard], erasure: str, *, is_swept: bool) -> None:
-        """`is_swept` says whether the index has ever seen the whole lake."""
+    def __init__(
+        self, snapshot: LakeSnapshot, shards: Sequence[IndexedShard], erasure: str, *, was_ever_swept: bool
+    ) -> None:
         self.snapshot = snapshot
         self.damage = [Damage.of(file, error, snapshot) for shard in shards for file, error in shard.damaged]
         self.erasure = erasure
-        self.is_swept = is_swept
+        self.was_ever_swept = was_ever_swept
         first_known_day = math.ceil(max((shard.first_known_hour for shard in shards), default=0) / HOURS_PER_DAY)
         self.first_known_hour = first_known_day * HOURS_PER_DAY
         """Earlier days stay as they are, because the index does not know all their records or links yet."""
-        if not is_swept:
+        if not was_ever_swept:
             self.first_known_hour += NEAR_DAYS * HOURS_PER_DAY
 
         self._shards = shards
@@ -115,7 +116,7 @@ class HourPlan:
 
     def is_current(self, digest: str, planned: str) -> bool:
         """Return whether a file stays. Before the first sweep, it may know of links that the index does not."""
-        return digest == planned or (not self.is_swept and digest[:_HALF] == planned[:_HALF])
+        return digest == planned or (not self.was_ever_swept and digest[:_HALF] == planned[:_HALF])
 
     @staticmethod
     def provisional(digest: str) -> str:
@@ -167,7 +168,10 @@ class HourPlan:
             return own
 
         own += self._by_hour(calls, _hash_links(calls)) + (self._rule_hashes if is_whole else 0)
-        own = hash_rows(own)
+        return self._with_other_attempts(hash_rows(own), requests)
+
+    def _with_other_attempts(self, own: Integers, requests: Links) -> Integers:
+        """Add to each hour's hash those of the hours that may have attempts or outcomes of its requests."""
         with_neighbours = own + self._is_near_unpaired * sum(np.roll(own, distance) for distance in _NEIGHBOURS)
         of_other_attempts = _hash_links(requests)
         for bit in range(HOURS_PER_DAY):

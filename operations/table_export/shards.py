@@ -67,7 +67,7 @@ class Shard(msgspec.Struct):
     def totals(self) -> Sums:
         return add_up(summary.sums for summary in self.files.values())
 
-    def forget_days(self, days: Iterable[int]) -> None:
+    def mark_changed(self, days: Iterable[int]) -> None:
         """Let the next round compare these days again, also with the distant days that they are linked with."""
         for day in days:
             self.linked.pop(day, None)
@@ -154,7 +154,7 @@ class ShardUpdate:
             shard.linked |= {day: sums[day] for day in days}
             if viewed == sums.keys() and not any(self._unread()):
                 shard.swept |= {day: sums[day] for day in days}
-            shard.forget_days(outdated)
+            shard.mark_changed(outdated)
             self._trim()
             if not has_time():
                 break
@@ -167,9 +167,9 @@ class ShardUpdate:
         """
         shard = self.shard
         self._drop_links(lambda own, other: ~np.isin(own, [*sums]) | ~np.isin(other, [*sums]))
-        shard.forget_days((shard.linked.keys() | shard.swept.keys()) - sums.keys())
+        shard.mark_changed((shard.linked.keys() | shard.swept.keys()) - sums.keys())
         if erasure != shard.erasure:
-            shard.forget_days(_changed_days(sums, shard.swept) & self._days_linked_with(sums))
+            shard.mark_changed(_changed_days(sums, shard.swept) & self._days_linked_with(sums))
             shard.erasure = erasure
 
     def first_known_hour(self) -> int:
