@@ -29,7 +29,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - {name: EVIDENCE_LOG_FORMAT, value: json}
             # The cache of the bucket takes up to 4Gi more, and the hashes of four days 2Gi at 200 events per second.
-            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 4GiB}
+            - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 3GiB}
           ports:
             - {name: web, containerPort: 6063}
           startupProbe:
@@ -44,10 +44,10 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 300m, memory: 1Gi, ephemeral-storage: 12Gi}
+            requests: {cpu: 300m, memory: 1Gi, ephemeral-storage: 10Gi}
             limits: {memory: 3Gi}
           volumeMounts:
             - {name: scratch, mountPath: /tmp}
       volumes:
         - name: scratch
-          emptyDir: {sizeLimit: 12Gi}
+          emptyDir: {sizeLimit: 10Gi}

@@ -223,6 +223,7 @@ def _names(choices: Choices, unit: str, variations: int, contract: Contract) -> 
         "event_id": choices.pick((None, None, None, "e1", "e2")),
         "event": choices.pick(("done", "done", "asked")),
         "trace_id": choices.pick((None, None, "t1", "t2")),
+        "user_request_id": choices.pick((None, None, "r1", "r2")),
         "segments": choices.pick((None, (), ("paid",), ("free",), ("paid", "incident"))),
     }
 
@@ -249,7 +250,6 @@ def _exposure_fields(choices: Choices, contract: Contract, variation: str) -> di
         "fallback_used": choices.pick((False, False, False, True)),
         "failed": choices.pick((None, None, False, True)),
         "cancelled": choices.pick((None, None, False, True)),
-        "user_request_id": choices.pick((None, None, "r1", "r2")),
         "attributes": choices.pick((None, {}, {"locale": "de"}, {"locale": "fr", "plan": "pro", "status": "open"})),
     }
     for _ in range(choices.pick((0, 1, 1, 2))):
