@@ -120,7 +120,7 @@ class FileReader:
             for rows in SegmentRows(self.storage, with_only(self.snapshot, {file.name})).read(stored):
                 yield filter_batch(rows.rename_columns([*EVENTS.columns]), is_open[: len(rows)])
                 is_open = is_open[len(rows) :]
-        elif isinstance(file, FileRef) and file.table in {*DECIDED_TABLES, "unit_events"}:
+        elif isinstance(file, FileRef) and has_events(file):
             for table in read_table_file(self.storage, file, EVENTS.columns):
                 yield from map(with_event_columns, table.to_batches())
 
@@ -153,6 +153,10 @@ def add_up(pieces: Iterable[Sums]) -> Sums:
 @lru_cache(maxsize=4_096)
 def decode_traits(encoded: bytes) -> frozenset[Trait]:
     return msgspec.json.decode(encoded, type=frozenset[Trait])
+
+
+def has_events(file: LakeFile) -> bool:
+    return isinstance(file, SegmentRef) or file.table in {*DECIDED_TABLES, "unit_events"}
 
 
 def possible_hours(file: LakeFile, snapshot: LakeSnapshot) -> range:

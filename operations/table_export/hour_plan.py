@@ -132,7 +132,7 @@ class HourPlan:
         names = set[str]()
         for shard in self._shards:
             linked = _follow(shard.links, SubjectKind.COPY, hours) if spec is EVENTS else ()
-            names |= shard.files_with(PARTS[spec], [*hours, *linked])
+            names |= shard.files_with(PARTS[spec], [*hours, *linked]) | shard.unread_files_with(linked)
         return with_only(self.snapshot, names)
 
     def context_of(self, hours: Collection[int]) -> set[int]:

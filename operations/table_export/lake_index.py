@@ -6,7 +6,7 @@ that is dated days from its original. For that, it reads the whole lake once.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Self
@@ -67,6 +67,7 @@ class IndexedShard:
     overused: frozenset[int]
     traits: Mapping[int, set[bytes]]
     damaged: Sequence[tuple[LakeFile, DamagedFile]]
+    unread_events: Mapping[str, range]
     first_known_hour: int
     is_swept: bool
     has_unswept_versions: bool
@@ -93,6 +94,7 @@ class IndexedShard:
             overused=frozenset(shard.overused),
             traits=traits,
             damaged=[(update.files[name], error) for name, error in update.damaged.items()],
+            unread_events=update.unread_events(),
             first_known_hour=first_known_hour,
             is_swept=days == shard.swept and not first_known_hour,
             has_unswept_versions=any(
@@ -103,6 +105,10 @@ class IndexedShard:
     def files_with(self, part: Part, hours: Sequence[int]) -> set[str]:
         is_wanted = (self.sums["part"] == part) & np.isin(self.sums["hour"], hours)
         return {self.names[number] for number in np.unique(self.file_of_sum[is_wanted]).tolist()}
+
+    def unread_files_with(self, hours: Collection[int]) -> set[str]:
+        """Return the unread files that may have events in some hours."""
+        return {name for name, possible in self.unread_events.items() if any(hour in possible for hour in hours)}
 
 
 class LakeIndex:

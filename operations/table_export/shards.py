@@ -21,6 +21,7 @@ from operations.table_export.file_summaries import (
     Part,
     Sums,
     add_up,
+    has_events,
     possible_hours,
     sum_events,
     with_only,
@@ -138,10 +139,16 @@ class ShardUpdate:
         return summary
 
     def _link(self, since_day: int, erasure: str, has_time: Callable[[], bool], *, sweeps: bool) -> None:
-        """Compare the days that have changed."""
+        """Compare the days that have changed.
+
+        A day with an unread file, as after a compaction, keeps its links and waits. Only a sweep could find its
+        distant links again.
+        """
         shard = self.shard
-        sums, counts = sum_days(shard.totals())
-        self._drop_outdated(sums, erasure)
+        all_sums, counts = sum_days(shard.totals())
+        unread_days = {day for hours in self.unread_events().values() for day in _days_of(hours)}
+        sums = {day: total for day, total in all_sums.items() if day not in unread_days}
+        self._drop_outdated(sums, unread_days, erasure)
 
         compared = set[int]()
         while days := _next_days(_changed_days(sums, shard.swept if sweeps else shard.linked), counts, since_day):
@@ -154,22 +161,23 @@ class ShardUpdate:
             shard.linked |= {day: sums[day] for day in days}
             if viewed == sums.keys() and not any(self._unread()):
                 shard.swept |= {day: sums[day] for day in days}
-            shard.mark_changed(outdated)
+            shard.mark_changed(outdated | (near & unread_days))
             self._trim()
             if not has_time():
                 break
 
-    def _drop_outdated(self, sums: DaySums, erasure: str) -> None:
+    def _drop_outdated(self, sums: DaySums, unread_days: set[int], erasure: str) -> None:
         """Drop what is known of deleted days.
 
         New records leave a day's links to distant days as they are, until the next sweep. After `evidence forget`, that
         would be too late: a distant hour may show the attributes of a correction.
         """
         shard = self.shard
-        self._drop_links(lambda own, other: ~np.isin(own, [*sums]) | ~np.isin(other, [*sums]))
-        shard.mark_changed((shard.linked.keys() | shard.swept.keys()) - sums.keys())
+        days = sums.keys() | unread_days
+        self._drop_links(lambda own, other: ~np.isin(own, [*days]) | ~np.isin(other, [*days]))
+        shard.mark_changed((shard.linked.keys() | shard.swept.keys()) - days)
         if erasure != shard.erasure:
-            shard.mark_changed(_changed_days(sums, shard.swept) & self._days_linked_with(sums))
+            shard.mark_changed((_changed_days(sums, shard.swept) | unread_days) & self._days_linked_with(days))
             shard.erasure = erasure
 
     def first_known_hour(self) -> int:
@@ -177,6 +185,10 @@ class ShardUpdate:
         sums, _ = sum_days(self.shard.totals())
         ends = [(day + 1) * HOURS_PER_DAY for day in _changed_days(sums, self.shard.linked)]
         return max([*ends, *(hours.stop for _, hours in self._unread())], default=0)
+
+    def unread_events(self) -> dict[str, range]:
+        """Return the hours in which each unread file may have events."""
+        return {file.name: hours for file, hours in self._unread() if has_events(file)}
 
     def _trim(self) -> None:
         """Delete the hashes that the next round is unlikely to need."""
@@ -285,6 +297,10 @@ def sum_days(totals: Sums) -> tuple[DaySums, Counter[int]]:
         if part is Part.EVENTS:
             counts.update(dict(zip(days.tolist(), np.add.reduceat(rows["count"], starts).tolist(), strict=True)))
     return {day: (events, versions) for day, (events, versions) in sums.items()}, counts
+
+
+def _days_of(hours: range) -> range:
+    return range(hours[0] // HOURS_PER_DAY, hours[-1] // HOURS_PER_DAY + 1)
 
 
 def _changed_days(sums: DaySums, known: DaySums) -> set[int]:

@@ -6,10 +6,13 @@ import pytest
 
 from contracts.durations import DAY, HOUR
 from contracts.wire.markers import VERSION_MARKER
+from contracts.wire.positions import PositionSet
 from operations.table_export import shards
 from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.file_summaries import FileReader
 from operations.table_export.lake_index import SWEEP_PAUSE_FACTOR
+from sinks.committing.commit import recover_partition
+from sinks.replay_ledger import ReplayLedger
 from sinks.storage.temporary import process_directory
 from tests.support.exported_tables import Exported, forget
 from tests.support.readout.releases import Play, at
@@ -140,6 +143,55 @@ def test_new_traffic_does_not_read_the_distant_day_of_a_correction_again(exporte
     play.work(close=False)
     assert {name.split("/")[1] for name in exported.round()} == {f"dt={at(play.now).date()}"}
     assert [name.partition("/")[0] for name in hashed] == ["segments"]
+
+
+def compact(play):
+    play.lab.compactor(play.storage).compact(recover_partition(play.storage, 0))
+
+
+def dismiss_a_letter(play):
+    ledger = ReplayLedger(play.storage, "command")
+    ledger.read_sent()
+    ledger.dismiss(PositionSet(play.ask('SELECT generation, topic, partition, "offset" FROM unjoined')[:1]), 1)
+
+
+@pytest.fixture
+def corrected(tmp_path):
+    """Give the tables of a lake whose first day has only two late orders. One was corrected twelve days later."""
+    play = Play(tmp_path / "lake")
+    play.call(3, "ada_77", "control")
+    play.work()
+    order(play, 0.2, 1)
+    play.send("outcomes", 0.3, "bob_88", "control", event="viewed")
+    play.work()
+    order(play, 0.4, 2)
+    play.work()
+    order(play, 12.1, 1, cost=10, **{VERSION_MARKER: 1})
+    play.work()
+    exported = Exported(play, tmp_path / "tables")
+    exported.run()
+    return exported
+
+
+@pytest.mark.parametrize("has_time", [True, False], ids=["with time", "without time"])
+@pytest.mark.parametrize(
+    "change",
+    [lambda _: None, compact, dismiss_a_letter, lambda play: forget(play, "bob_88")],
+    ids=["nothing", "compaction", "dismissal", "forget"],
+)
+def test_a_distant_correction_stays_applied_when_the_files_of_its_original_are_read_again(corrected, change, has_time):
+    play = corrected.play
+    change(play)
+    for is_first in (True, False):
+        play.call(play.now + 0.001, "cy_99", "control")  # in the hour of the correction
+        play.work(close=False)
+        corrected.export.daily.update(lambda is_first=is_first: lambda: has_time or not is_first)
+        assert orders(corrected) == [("order 1", 10), ("order 2", 1)]
+
+
+def test_a_dismissal_rewrites_only_the_hour_of_its_letter(corrected):
+    dismiss_a_letter(corrected.play)
+    assert [name.partition("/")[0] for name in corrected.round()] == ["record_problems"]
 
 
 @pytest.mark.parametrize("damage", [shutil.rmtree, lambda folder: (folder / "index.zlib").write_bytes(b"x")])
