@@ -201,6 +201,8 @@ class LakeIndex:
     def _prepare(self, reader: FileReader, progress: Progress) -> dict[int, ShardUpdate]:
         """Return an update for each shard of a snapshot, and drop all other shards and files."""
         parts = _divide(reader.snapshot)
+        if reader.snapshot.generation > 1 and self.state.shards.keys() - {_ACROSS_PARTITIONS}:
+            self.state.swept_at = None  # a change of topics drops the partitions' shards, with their links
         self.state.shards = {number: self.state.shards.get(number) or Shard() for number in parts}
         self._indexed = {number: known for number, known in self._indexed.items() if number in parts}
 

@@ -12,9 +12,12 @@ from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.file_summaries import FileReader
 from operations.table_export.lake_index import SWEEP_PAUSE_FACTOR
 from sinks.committing.commit import recover_partition
+from sinks.committing.lineage import newest_manifests
+from sinks.maintenance.generations import GenerationChange, NextGeneration
 from sinks.replay_ledger import ReplayLedger
 from sinks.storage.temporary import process_directory
-from tests.support.exported_tables import Exported, forget
+from tests.support.exported_tables import Exported, forget, new_id
+from tests.support.pipeline.lab import TOPICS, new_partition
 from tests.support.readout.releases import Play, at
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
@@ -192,6 +195,28 @@ def test_a_distant_correction_stays_applied_when_the_files_of_its_original_are_r
 def test_a_dismissal_rewrites_only_the_hour_of_its_letter(corrected):
     dismiss_a_letter(corrected.play)
     assert [name.partition("/")[0] for name in corrected.round()] == ["record_problems"]
+
+
+@pytest.mark.parametrize("changes_topics", [True, False])
+def test_a_change_of_topics_makes_a_sweep_due_that_finds_distant_copies_again(exported, changes_topics):
+    play = exported.play
+    order(play, play.now, 1)
+    play.work()
+    exported.run()
+    if changes_topics:
+        change = GenerationChange(play.storage, play.lab.clock, new_id(), allowed_lateness=0)
+        change.start(change.seal(newest_manifests(play.storage), 1), NextGeneration([new_partition().topics]))
+        play.lab.logs = {topic: [] for topic in TOPICS}
+
+    assert exported.round() == []
+
+    order(play, play.now, 3)  # in the hour of the copy
+    play.work()
+    exported.round()
+    assert exported.sweep() == changes_topics
+    exported.round()
+    assert orders(exported) == [("order 1", 1), ("order 2", 1), ("order 3", 1)]
+    assert exported.export.daily.is_current
 
 
 @pytest.mark.parametrize("damage", [shutil.rmtree, lambda folder: (folder / "index.zlib").write_bytes(b"x")])
