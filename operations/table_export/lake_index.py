@@ -38,7 +38,7 @@ SWEEP_PAUSE_FACTOR: Final = 10
 StartTimer = Callable[[], Callable[[], bool]]
 """Returns a function that says whether there is still time for a step that begins now."""
 
-_FORMAT: Final = 1
+_FORMAT: Final = 2
 """Raise it when summaries or links are computed in another way."""
 
 _ACROSS_PARTITIONS: Final = -1

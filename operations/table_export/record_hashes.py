@@ -30,7 +30,7 @@ import pyarrow as pa
 from contracts.durations import DAY, HOUR
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
-from operations.table_export.request_rules import CallRecords
+from operations.table_export.request_rules import CallRecords, hash_units
 from operations.table_export.specs import EVENTS
 from sinks.formats.arrays import Booleans, Integers, as_entry_lists, to_microseconds
 from sinks.sql_text import literal, quote_identifier
@@ -54,7 +54,7 @@ class SubjectKind(IntEnum):
     REQUEST = 3
 
     def subjects(self, owners: Integers, ids: Integers) -> Hashes:
-        """Return the subjects of some hashed IDs, given `CallRecords.owner`; 0 where there is no ID."""
+        """Return the subjects of some hashed IDs, given the hashes of their owners or units; 0 where there is no ID."""
         return np.where(ids != 0, hash_rows(owners, ids) << 3 | self.value << 1, 0).view(np.uint64)
 
 
@@ -135,7 +135,8 @@ class Hasher:
 
         marks = hashes["has_version"] * RecordMark.HAS_VERSION.value | calls.is_call * RecordMark.IS_CALL.value
         marks |= calls.is_unpaired * RecordMark.IS_UNPAIRED.value
-        call_or_row = np.where(calls.names_call, SubjectKind.CALL.subjects(calls.owner, calls.call_id), hashes["row"])
+        call = SubjectKind.CALL.subjects(hash_units(rows), calls.call_id)
+        call_or_row = np.where(calls.names_call, call, hashes["row"])
         request = SubjectKind.REQUEST.subjects(calls.owner, calls.request_key)
         return Records(
             hour=(to_microseconds(rows["event_time"]) // HOUR).astype(np.uint32),

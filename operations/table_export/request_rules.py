@@ -128,6 +128,11 @@ class RequestRules:
         return next((route.model_route for route in named if route.accepts_model(str(model))), model)
 
 
+def hash_units(rows: pa.Table) -> Integers:
+    """Return a hash of each event's flag and unit. A correction may name another variation than its original."""
+    return hash_rows(hash_texts(rows["flag_key"]), hash_texts(rows["unit_id"]))
+
+
 def hash_owners(rows: pa.Table) -> Integers:
     """Return a hash of each event's flag, unit and variation. A request has events of only one owner."""
     return hash_rows(*(hash_texts(rows[name]) for name in ("flag_key", "unit_id", "variation")))

@@ -248,3 +248,14 @@ def test_a_request_follows_a_new_version_of_its_outcome_in_a_later_hour(play, ex
     assert ask(exported, "SELECT cost FROM requests") == [(3,)]
     play.send("outcomes", 1 + 5 * HOUR, "ada", "candidate", **outcome, **changes, **{VERSION_MARKER: 1})
     assert ask(exported, "SELECT cost FROM requests") == [(cost,)]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("variation", "cost"), [("control", None), ("candidate", 4)])
+def test_a_request_loses_a_cost_that_is_corrected_to_another_variation(play, exported, variation, cost):
+    play.expose(1 - SECOND, "ada", "candidate", eventId="a")
+    measure(play, 1 + SECOND, "ada", "a", 3)
+    assert ask(exported, "SELECT cost FROM requests") == [(3,)]
+    correction = {"event": "ai_model_call", "eventId": "a.call", "estimatedCost": 4, VERSION_MARKER: 1}
+    play.send("outcomes", 1 + SECOND, "ada", variation, **correction)
+    assert ask(exported, "SELECT cost FROM requests") == [(cost,)]
