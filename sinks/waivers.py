@@ -37,7 +37,7 @@ class _WaiverFile(msgspec.Struct, omit_defaults=True):
 def write_waiver(storage: Storage, waiver: Waiver) -> None:
     """Add a waiver after all others."""
     content = msgspec.json.encode(_WaiverFile(waiver.at, waiver.why, waiver.letters.blocks(), waiver.is_undo))
-    number = len(storage.list(_DIRECTORY)) + 1
+    number = count_waivers(storage) + 1
     while not storage.create_once(f"{_DIRECTORY}/{number:09d}.json", content):
         number += 1
 

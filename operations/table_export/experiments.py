@@ -118,7 +118,11 @@ def _metadata_before(metadata: FlagMetadata, until: Instant) -> list[object]:
     """Return the signals, reviews, import findings and relay losses that may concern the events before a time."""
     signals = [(signal, metadata.reviews.get(signal.id)) for signal in metadata.signals if signal.time < until]
     letters = metadata.relay.letters if metadata.relay else ()
-    losses = [letter for letter in letters if any((event.hour or 0) < until for event in letter.lost)]
+    losses = []
+    for letter in letters:
+        hours = [event.hour or 0 for event in letter.lost]  # an event without a time may be of any time
+        if any(hour < until for hour in hours):
+            losses.append(letter)
     return [signals, metadata.imported, losses]
 
 

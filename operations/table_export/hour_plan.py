@@ -116,7 +116,9 @@ class HourPlan:
 
     def is_current(self, digest: str, planned: str) -> bool:
         """Return whether a file stays. Before the first sweep, it may know of links that the index does not."""
-        return digest == planned or (not self.was_ever_swept and digest[:_HALF] == planned[:_HALF])
+        if self.was_ever_swept:
+            return digest == planned
+        return digest[:_HALF] == planned[:_HALF]
 
     @staticmethod
     def provisional(digest: str) -> str:
@@ -214,7 +216,8 @@ class HourPlan:
         """A hash of what decides after how long an ID may be used again: each flag's longest window, and its events."""
         newest = {flag: versions[-1] for flag, versions in self.snapshot.versions_by_flag.items()}
         events = {flag: {metric.event or "" for metric in contract.plain_metrics} for flag, contract in newest.items()}
-        return _number_of([events, {flag: longest_window_of(contract) for flag, contract in newest.items()}])
+        windows = {flag: longest_window_of(contract) for flag, contract in newest.items()}
+        return _number_of([events, windows])
 
     @cached_property
     def _rule_hashes(self) -> Integers:
@@ -225,7 +228,8 @@ class HourPlan:
             for day, lists in shard.traits.items():
                 by_day.setdefault(day, set()).update(*(hashes[encoded] for encoded in lists))
         days, day_of_hour = np.unique(self._hours // HOURS_PER_DAY, return_inverse=True)
-        return np.array([sum(by_day.get(day, ())) % 2**63 for day in days.tolist()], np.int64)[day_of_hour]
+        day_hashes = [sum(by_day.get(day, ())) % 2**63 for day in days.tolist()]
+        return np.array(day_hashes, np.int64)[day_of_hour]
 
     @cached_property
     def _rules_and_hashes(self) -> tuple[dict[str, RequestRules], dict[bytes, set[int]]]:
@@ -233,7 +237,10 @@ class HourPlan:
         lists = {encoded for shard in self._shards for of_day in shard.traits.values() for encoded in of_day}
         rules = read_rules(self.snapshot.contracts, frozenset().union(*map(decode_traits, lists)))
         hashes = {version: _number_of(of_version) for version, of_version in rules.items()}
-        return rules, {each: {hashes.get(trait.contract_version, 0) for trait in decode_traits(each)} for each in lists}
+        hashes_of_list = {}
+        for encoded in lists:
+            hashes_of_list[encoded] = {hashes.get(trait.contract_version, 0) for trait in decode_traits(encoded)}
+        return rules, hashes_of_list
 
 
 def _hours_around(hours: Integers) -> Integers:
@@ -246,7 +253,8 @@ def _hours_around(hours: Integers) -> Integers:
 def _follow(links: Links, kind: SubjectKind, hours: Collection[int]) -> set[int]:
     """Return the hours that some hours are linked with."""
     followed = links[(links["kind"] == kind) & np.isin(links["hour"], [*hours])]
-    return {hour for day, bits in {*followed[["day", "hours"]].tolist()} for hour in linked_hours(day, bits)}
+    targets = set(followed[["day", "hours"]].tolist())
+    return {hour for day, bits in targets for hour in linked_hours(day, bits)}
 
 
 def _hash_links(links: Links) -> Integers:

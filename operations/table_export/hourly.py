@@ -62,7 +62,8 @@ class HourWriter:
         is_complete = True
         for spec in PARTS:
             existing = self.existing[spec]
-            hours = {hour: key for key in existing.keys() - {spec.empty_key} if (hour := _hour_of(key)) is not None}
+            keys = existing.keys() - {spec.empty_key}
+            hours = {hour: key for key in keys if (hour := _hour_of(key)) is not None}
             planned = self.plan.digests(spec, hours)
             due = [
                 hour
@@ -82,7 +83,7 @@ class HourWriter:
                     new |= self._write_hours(spec, {hour: planned[hour] for hour in group}, Path(scratch))
 
                 kept = {key for hour, key in hours.items() if hour in planned}
-                kept |= {key for key in existing.keys() - {spec.empty_key} if self._is_of_unknown_day(key)}
+                kept |= {key for key in keys if self._is_of_unknown_day(key)}
                 self.destination.update(spec, existing, {key_of(hour): path for hour, path in new.items()}, kept)
 
             is_complete &= len(new) == len(due)

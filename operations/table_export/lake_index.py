@@ -212,7 +212,8 @@ class LakeIndex:
             number: ShardUpdate(shard, self._lake, reader, parts[number], self._store, first_recent_day, progress)
             for number, shard in self.state.shards.items()
         }
-        self._store.trim({name: None for name in self._store if not any(name in files for files in parts.values())})
+        replaced = set(self._store).difference(*parts.values())
+        self._store.trim(dict.fromkeys(replaced))
         return updates
 
 
