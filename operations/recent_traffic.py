@@ -14,7 +14,7 @@ from signals.evaluation.new_events import UNIT_EVENTS_SOURCE, EventFilter, NewEv
 from sinks.committing.archives import read_closes_backwards, table_files
 from sinks.committing.manifest import FileRef, Manifest, SegmentRef
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
-from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
+from sinks.formats.file_index import may_have_flag
 from sinks.formats.parquet import writer_checkpoint
 from sinks.formats.segments import open_segment
 from sinks.formats.tables import read_table_file
@@ -92,9 +92,8 @@ class RecentTraffic:
         first_close = min((close.seq for close in later_closes), default=None)
         if first_close is None:
             return
-        tags = {ANY_FLAG, flag_tag(self._flag_key)}
         for file in table_files(self._storage, manifest):
-            has_flag = file.table in DECIDED_TABLES and tags.intersection(split_tags(file.flag_tags))
+            has_flag = file.table in DECIDED_TABLES and may_have_flag(file.flag_tags, self._flag_key)
             if has_flag and writer_checkpoint(file.name) >= first_close:
                 yield file
 

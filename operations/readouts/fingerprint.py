@@ -10,8 +10,7 @@ from contracts.times import to_datetime
 from operations.readouts.freshness import ReadoutInputs
 from operations.readouts.inputs import ReadoutInputsReader
 from readout.observe.metadata import FlagMetadata
-from sinks.committing.manifest import FileRef
-from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
+from sinks.formats.file_index import may_have_flag
 from sinks.formats.tables import day_of
 from sinks.responder_presence import read_presences, running_responders
 from sinks.snapshot import LakeSnapshot, list_snapshot, longest_window_of
@@ -49,12 +48,7 @@ def records_fingerprint(lake: str, snapshot: LakeSnapshot) -> dict[str, object]:
     It leaves out rejected records that do not name the flag, or other teams' junk would keep each finished test due.
     """
     flag_key = snapshot.contracts[-1].flag_key
-    own_tags = {flag_tag(flag_key), ANY_FLAG}
-
-    def may_concern_flag(file: FileRef) -> bool:
-        return file.table != "refused" or not own_tags.isdisjoint(split_tags(file.flag_tags))
-
-    files = [file for file in snapshot.files if may_concern_flag(file)]
+    files = [file for file in snapshot.files if file.table != "refused" or may_have_flag(file.flag_tags, flag_key)]
     return {
         "versions": [version.version for version in snapshot.contracts],
         "files": {file.name for file in files},

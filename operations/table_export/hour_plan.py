@@ -32,7 +32,7 @@ from operations.table_export.shards import NEAR_DAYS
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS, REQUESTS, TableSpec
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.arrays import Booleans, Integers
-from sinks.formats.file_index import ANY_FLAG, flag_tag, split_tags
+from sinks.formats.file_index import flag_tag, may_have_flag
 from sinks.snapshot import LakeSnapshot, longest_window_of
 from unit_metrics.kernel.arrays import hash_rows
 
@@ -58,18 +58,18 @@ class Damage:
     error: DamagedFile
     tables: Collection[TableSpec]
     hours: range
-    flag_tags: frozenset[str]
+    flag_tags: str | None
 
     @classmethod
     def of(cls, file: LakeFile, error: DamagedFile, snapshot: LakeSnapshot) -> "Damage":
         hours = possible_hours(file, snapshot)
         if isinstance(file, SegmentRef):
-            return cls(file.name, error, (EVENTS, REQUESTS), hours, frozenset(map(flag_tag, file.flags)))
-        return cls(file.name, error, _TABLES_FROM[file.table], hours, frozenset(split_tags(file.flag_tags)))
+            return cls(file.name, error, (EVENTS, REQUESTS), hours, " ".join(map(flag_tag, file.flags)))
+        return cls(file.name, error, _TABLES_FROM[file.table], hours, file.flag_tags)
 
     def affects(self, rows: pa.Table) -> pa.ChunkedArray:
         flags = rows["flag_key"].unique().to_pylist()
-        affected = [flag for flag in flags if not self.flag_tags.isdisjoint({flag_tag(flag), ANY_FLAG})]
+        affected = [flag for flag in flags if may_have_flag(self.flag_tags, flag)]
         return pc.is_in(rows["flag_key"], pa.array(affected, pa.string()))
 
 

@@ -33,6 +33,12 @@ def split_tags(flag_tags: str | None) -> list[str]:
     return (flag_tags or ANY_FLAG).split()
 
 
+def may_have_flag(flag_tags: str | None, flag_key: str | None) -> bool:
+    """Return whether a file with these tags may have rows of a flag."""
+    tags = split_tags(flag_tags)
+    return ANY_FLAG in tags or flag_tag(flag_key) in tags
+
+
 @dataclass(slots=True)
 class FileIndex:
     """Collects the flags of the rows of one file, or their event times if the table has no flags."""
