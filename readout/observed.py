@@ -385,7 +385,7 @@ class StrayUnits:
 
 @dataclass(frozen=True, slots=True)
 class StrayRecords:
-    """Rejected records that are unreadable or name no known flag, but have a unit of control or of one candidate."""
+    """Rejected records about control's and a candidate's units that may not belong to the test, such as junk."""
 
     groups: Sequence[StrayUnits] = ()
     example: str = ""

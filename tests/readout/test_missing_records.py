@@ -138,6 +138,25 @@ def test_before_a_unit_has_entered_only_a_possible_entry_counts(tmp_path):
     assert count_missing(play) == {"control": 1}
 
 
+@pytest.mark.parametrize(
+    ("first_variations", "next_step"),
+    [({"control": "off", "candidate": "off"}, "expand"), ({"candidate": "Candidate"}, "pause")],
+    ids=["off", "misspelt"],
+)
+def test_an_unknown_variation_before_the_entry_holds_if_the_variations_differ(tmp_path, first_variations, next_step):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.better_users():
+        if day > 0.5 and variation in first_variations:
+            for topic in ("exposures", "outcomes"):
+                play.publish(day - 0.3, unit, play.event(day - 0.3, unit, first_variations[variation]), topic)
+    result = play.read()
+    assert result.next_step == next_step
+
+    if next_step == "pause":
+        waive_as_advised(play.root, result)
+        assert play.read().next_step == "expand"
+
+
 def test_an_exposure_without_a_variation_could_have_been_the_entry(tmp_path):
     play = DamagePlay(tmp_path)
     for unit, named in {"control": "off", "candidate": None}.items():

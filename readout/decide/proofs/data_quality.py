@@ -139,8 +139,9 @@ def describe_strays(assessment: CandidateAssessment) -> Iterator[str]:
             f"{count:,} of {name}" for name, count in zip(assessment.names, assessment.strays.count(), strict=True)
         )
         yield (
-            f"Some rejected records about the test's units are unreadable or name no known flag: {counts}. They may be "
-            "another team's, and the variations do not differ significantly in them, so they do not count as missing."
+            "Some rejected records about the test's units have an unknown variation before the unit's entry, are "
+            f"unreadable or name no known flag: {counts}. They may not belong to the test, and the variations do not "
+            "differ significantly in them, so they do not count as missing."
         )
 
 

@@ -41,13 +41,14 @@ ANY_FAULT: Final = ""
 class LetterCount(NamedTuple):
     """The units of one variation that have equally many missing dead letters, with the same fault and waiver.
 
-    A *stray* record is unreadable or names no known flag, so only its unit ties it to the test.
+    A *stray* record may not belong to the test: it is unreadable, names no known flag, or has an unknown variation,
+    such as `off`, before its unit's entry.
     """
 
     variation: str | None
     reason: str
     fault: str | None
-    """The reason, flag and wrong field, which `--like` compares; None if the records name the test's flag."""
+    """The reason, flag and wrong field, which `--like` compares; None if the records are surely of the test's flag."""
     why: str | None
     """The text of the waiver; None unless the letters are waived."""
     stray_entry: Instant | None

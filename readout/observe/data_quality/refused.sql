@@ -107,14 +107,15 @@ placed AS (
 ),
 missing AS (
     -- A row is a missing event of the test, however often it was rejected. Records that nothing identifies count one by one.
+    -- Before its unit's entry, an unknown variation may be `off`, or a misspelling in the true entry, so the record is stray.
     SELECT if(names_variation, variation, coalesce(met, variation)) AS variation, reason, unit_id, why, position,
-        if(names_flag, NULL, concat_ws(' ', reason, flag_key, field)) AS fault,
-        if(names_flag OR names_metric, NULL, first_call // $minute * $minute) AS stray_entry
+        if(names_flag, is_early AND NOT names_variation, NOT names_metric) AS is_stray,
+        if(is_stray OR NOT names_flag, concat_ws(' ', reason, flag_key, field), NULL) AS fault,
+        if(is_stray, first_call // $minute * $minute, NULL) AS stray_entry
     FROM placed
     WHERE CASE
         WHEN names_metric AND NOT fits_metric THEN false
-        -- An exposure could have been its unit's entry, unless it names another variation, such as `off`.
-        WHEN is_early AND (kind = 'outcome' OR names_flag AND NOT names_variation) THEN false
+        WHEN is_early AND kind = 'outcome' THEN false -- but an exposure could have been its unit's entry
         WHEN EXISTS (FROM spans WHERE time >= since AND time < until) THEN true
         -- A metric window may outlast the spans, and an undated record may be published after them, as by a judge.
         ELSE if(is_undated, kind <> 'exposure' AND NOT is_early AND time < followed_until, fits_metric)
@@ -125,7 +126,7 @@ missing AS (
     )
     UNION ALL
     -- A row is an unjoined record whose exposure has not arrived since.
-    SELECT variation, reason, unit_id, why, position, NULL, NULL
+    SELECT variation, reason, unit_id, why, position, false, NULL, NULL
     FROM letters
     WHERE stage = 'close' AND EXISTS (FROM spans WHERE time >= since AND time < until) AND NOT EXISTS (
         FROM exposures
