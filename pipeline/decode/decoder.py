@@ -201,6 +201,8 @@ class BatchDecoder:
 
         for row in rows:
             event = structs[row]
+            if any(map(is_request_id, getattr(event, "others", ()))):  # a slower reader has kept the number
+                continue
             fields = {REQUEST_ID: event.user_request_id}
             if row in odd or not isinstance(as_text(event.user_request_id), str):  # respelt, or a rounded integer
                 fields = {
