@@ -58,7 +58,10 @@ def assert_stopped_or_told(scene, *, can_notify=True):
     scene.candidate_fails = True
 
     def is_told():
-        return scene.health()["status"] != "healthy" and (scene.pages or not can_notify)
+        health = scene.health()
+        late_links = [link["link"] for link in health["links"] if link["is_late"]]
+        # On a busy machine, another link may be late for a moment.
+        return health["status"] != "healthy" and (scene.pages if can_notify else "responder" in late_links)
 
     wait(lambda: scene.is_rolled_back() or is_told(), "a rollback or a warning")
 
