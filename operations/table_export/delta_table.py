@@ -27,11 +27,12 @@ _ROWS_FILE: Final = re.compile(r"(dt=[^/]+/)?[^/_][^/]*\.parquet")
 _LOG: Final = "_delta_log/"
 _LOG_FILE: Final = re.compile(rf"{_LOG}\d+\.(json|checkpoint[\d.]*\.parquet)")
 _MAX_COMMIT_ATTEMPTS: Final = 20
+_RETENTION: Final = "delta.deletedFileRetentionDuration"
 _PROPERTIES: Final = {
     "delta.checkpointInterval": "10",  # opening a log takes a request per version since the last checkpoint
     "delta.dataSkippingNumIndexedCols": "0",  # or other writers would copy IDs to the log, as a file's lowest value
     "delta.logRetentionDuration": "interval 1 day",
-    "delta.deletedFileRetentionDuration": "interval 45 minutes",  # running queries can finish, and an hour suffices
+    _RETENTION: "interval 45 minutes",  # running queries can finish, and an hour suffices
 }
 
 
@@ -92,6 +93,20 @@ class DeltaFiles:
             for name in self._list().keys() - self._listed.keys()
             if _ROWS_FILE.fullmatch(name) and not _NAME.fullmatch(name)
         )
+
+    def conflicts(self) -> list[str]:
+        """See `Table.conflicts`. These are the files of a user's own table, which a round would replace and delete.
+
+        A table is an export's if it has a file of an export. After `OPTIMIZE` and `VACUUM`, only its log shows that.
+        """
+        names = sorted(self._list())
+        if any(map(_NAME.fullmatch, names)):
+            return []
+        with self._translated_errors():
+            log = find_log(self._location)
+        if log is None:
+            return [*filter(_ROWS_FILE.fullmatch, names)]
+        return [] if log.metadata().configuration.get(_RETENTION) == _PROPERTIES[_RETENTION] else names
 
     def read(self, key: str) -> bytes | None:
         with suppress(FileNotFoundError, KeyError):

@@ -86,10 +86,11 @@ class TableDestination:
         return not self._top_names()
 
     def check_tables(self) -> None:
-        """Raise SettingsError if a table's folder has other files, whose rows readers would take for the table's."""
-        if self.format == "parquet" and (names := self.foreign_files()):
-            problem = f"has a file that no export has written, {names[0]}"
-            raise self._error(problem, "move it out of the table's folder")
+        """Raise SettingsError if a table's folder has `Table.conflicts`."""
+        for folder, table in self.tables.items():
+            if names := table.conflicts():
+                problem = f"has a file that no export has written, {folder}/{names[0]}"
+                raise self._error(problem, "move it out of the table's folder")
 
     def foreign_files(self) -> list[str]:
         """Return `Table.foreign` of all tables."""

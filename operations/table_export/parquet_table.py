@@ -45,6 +45,10 @@ class ParquetTable:
         others = sorted(listing.keys() - own)
         return [name for name in others if not name.startswith("_") and not name.endswith("$folder$")]  # readers skip
 
+    def conflicts(self) -> list[str]:
+        """See `Table.conflicts`. Readers would take the rows of any other file for the table's."""
+        return self.foreign()
+
     def read(self, key: str) -> bytes | None:
         with suppress(FileNotFoundError):
             return self._storage.read(self._name(key))

@@ -45,6 +45,9 @@ class Table(Protocol):
     def foreign(self) -> list[str]:
         """Return the files among the table's rows that no export has written, and that an export will never delete."""
 
+    def conflicts(self) -> list[str]:
+        """Return the files that keep an export from starting. It changes nothing, since the folder may be a user's."""
+
     def read(self, key: str) -> bytes | None:
         """Return the content of a file that `files` has listed, or `update` has written; None if it is gone."""
 

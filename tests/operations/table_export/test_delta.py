@@ -3,11 +3,12 @@
 import json
 import shutil
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from deltalake import DeltaTable
+from deltalake import DeltaTable, write_deltalake
 
-from contracts.errors import StorageUnavailable
+from contracts.errors import SettingsError, StorageUnavailable
 from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.specs import TABLES
 from tests.support.commands import run_here
@@ -99,3 +100,25 @@ def test_files_that_another_writer_has_merged_are_replaced_without_doubling_or_l
 
     assert exported.anew().round()
     assert exported.ask("SELECT count(*) FROM events_once", "events_once") == [(28,)]
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_an_analyst_s_table_with_the_name_of_a_new_table_is_refused_and_stays_as_it_is(exported, has_log):
+    folder = exported.folder / "requests"
+    shutil.rmtree(folder)
+    write_deltalake(folder, pa.table({"unit_id": ["ada"]}))
+    if not has_log:
+        shutil.rmtree(folder / "_delta_log")
+    before = sorted(folder.rglob("*"))
+
+    with pytest.raises(SettingsError, match="no export has written, requests/"):
+        exported.anew().run()
+    assert sorted(folder.rglob("*")) == before
+
+
+def test_a_table_that_has_only_another_writer_s_files_is_continued(exported):
+    table = DeltaTable(exported.folder / "units")
+    table.optimize.z_order(["unit_id"])
+    table.vacuum(0, dry_run=False, enforce_retention_duration=False)
+    assert exported.anew().run()
+    assert exported.ask("SELECT count(*) FROM units") == [(4,)]
