@@ -66,7 +66,8 @@ class ExportProcess:
             ReadoutProcesses(1, settings.readout_disk_limit),
             ReadoutProcesses(1, settings.readout_disk_limit, has_low_priority=True),
         ]
-        self._new_sweeper = partial(ReadoutProcesses, 1, settings.readout_disk_limit, has_low_priority=True)
+        # Unlike a readout, a sweep cannot do with less disk, and older days would wait for it forever.
+        self._new_sweeper = partial(ReadoutProcesses, 1, disk_limit=None, has_low_priority=True)
         self._sweeper = self._new_sweeper()
         self._began = self.clock.mono()
         quick = ComparisonLane("quick", partial(_compute_in_child, self._children[0]))

@@ -219,3 +219,17 @@ def test_a_failing_comparison_is_reported_and_keeps_no_forgotten_unit_beyond_the
         samples = {(name, *labels): value for name, labels, value in monitor_of(process).samples()}
     assert {name for name, *_ in samples} < EXPORT_METRICS.keys()
     assert samples["evidence_export_delay_seconds", "comparisons"] * SECOND > MAX_DELAY
+
+
+@pytest.mark.nightly
+def test_the_disk_limit_of_readouts_does_not_stop_a_sweep(tmp_path, monkeypatch):
+    play = Play(tmp_path / "lake")
+    for day in range(8):
+        play.call(day + 0.1, "ada_77", "control")
+    play.work()
+    exported = Exported(play, tmp_path / "out")
+    exported.settings = Settings(lake=str(play.root), readout_disk_limit=1)
+    with process_of(exported, monkeypatch) as process:
+        until(lambda: process.problems or exported.export.daily.is_current, 60)
+        assert process.problems == []
+    assert exported.ask("SELECT count(*) FROM requests") == [(8,)]
