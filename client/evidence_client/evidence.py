@@ -278,6 +278,15 @@ class Evidence:
             known.setdefault(key, self._request_ids.assign(run_id, (trace_id, key), began_at))
         return known.setdefault(key, run_id)
 
+    def _predict_request_id(
+        self, assignment: Assignment, run_id: str, trace_id: str | None, began_at: float, known: dict[str, str]
+    ) -> str:
+        """Like `_request_id`, but decide nothing. Feedback must not change which runs count as retries."""
+        key = assignment_key(assignment)
+        if key not in known and isinstance(trace_id, str):
+            return self._request_ids.predict(run_id, (trace_id, key), began_at)
+        return known.get(key, run_id)
+
     def skip(self, reason: SkipReason, why: str) -> None:
         """Count a call that should not publish an event."""
         self._publisher.skip(reason, why)

@@ -41,6 +41,11 @@ class _Trace(NamedTuple):
     answered_at: float = math.inf
     """When the first answer ended."""
 
+    def find_retried(self, began_at: float) -> _Failure | None:
+        """Return the failure that a run retries, given the run's start."""
+        earlier = [failure for failure in self.failures if 0 <= began_at - failure.ended_at <= MAX_BACKOFF_S]
+        return earlier[-1] if earlier and began_at < self.answered_at else None
+
 
 class RequestIds:
     """Names a request after its first run.
@@ -57,15 +62,20 @@ class RequestIds:
         """Remember this many traces."""
         self._traces: ExpiringCache[Hashable, _Trace] = ExpiringCache(max_traces, DAY_S)
 
+    def predict(self, run_id: str, trace: Hashable, began_at: float) -> str:
+        """Return what `assign` would return now. Another run may still retry the same failure first."""
+        retried = (self._traces.get(trace) or _Trace()).find_retried(began_at)
+        return retried.request_id if retried else run_id
+
     def assign(self, run_id: str, trace: Hashable, began_at: float) -> str:
         """Return the request ID of a run; call it once per run. `trace` stands for its trace and its assignment."""
-        failures, answered_at = self._traces.get(trace) or _Trace()
-        earlier = [failure for failure in failures if 0 <= began_at - failure.ended_at <= MAX_BACKOFF_S]
-        if not earlier or began_at >= answered_at:
+        known = self._traces.get(trace) or _Trace()
+        retried = known.find_retried(began_at)
+        if retried is None:
             return run_id
 
-        retried = earlier[-1]
-        self._traces.put(trace, _Trace(tuple(failure for failure in failures if failure != retried), answered_at))
+        failures = tuple(failure for failure in known.failures if failure != retried)
+        self._traces.put(trace, _Trace(failures, known.answered_at))
         return retried.request_id
 
     def note_end(self, request_id: str, trace: Hashable, ended_at: float, *, is_answered: bool) -> None:

@@ -90,7 +90,7 @@ class Run:
         without an assignment.
         """
         try:
-            request_id = next(iter(self._assignments_by_request()))
+            request_id = next(iter(self._assignments_by_request(decides=True)))
         except Exception as error:  # noqa: BLE001 - the request must continue
             self._on_error(error)
             return None
@@ -263,8 +263,11 @@ class Run:
         trace_id = self._given_trace or _current_trace()
         self._call = CallState(self._evidence.now(), trace_id, self._allow_empty, self._user_request_id or None, ids)
 
-    def _assignments_by_request(self) -> Mapping[str | None, AssignmentList]:
-        """Return the assignments by the request ID of their exposures. Nearly always, all have the same ID."""
+    def _assignments_by_request(self, *, decides: bool = False) -> Mapping[str | None, AssignmentList]:
+        """Return the assignments by the request ID of their exposures. Nearly always, all have the same ID.
+
+        Until the run is recorded, the IDs are predicted. With `decides`, its exposures are sure to get them.
+        """
         with self._lock:
             if not self._call.ids.event_id:
                 self._start_call()
@@ -274,13 +277,12 @@ class Run:
         if call.user_request_id or self._hedged or not assignments:
             return {call.user_request_id: self._assignments}
 
+        find_id = self._evidence._request_id if decides else self._evidence._predict_request_id  # noqa: SLF001
         groups: dict[str | None, list[Assignment]] = {}
         for assignment in assignments:
             request_id = None
             if isinstance(assignment, Assignment):
-                request_id = self._evidence._request_id(  # noqa: SLF001 - internal
-                    assignment, call.ids.event_id, call.trace_id, call.began_at, call.ids.request_ids
-                )
+                request_id = find_id(assignment, call.ids.event_id, call.trace_id, call.began_at, call.ids.request_ids)
             groups.setdefault(request_id, []).append(assignment)
         return groups
 

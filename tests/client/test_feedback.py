@@ -117,3 +117,21 @@ def test_another_process_names_the_request_and_a_bad_id_loses_no_event(evidence,
     evidence.guardrail(unit, "pii", value=True, severity="warning", user_request_id=given)
     assert ids(published.outcomes + published.guardrails) == [(sent, None)] * 2
     assert evidence.counts().skipped.get("odd_value", 0) == (2 if given and not sent else 0)
+
+
+def test_feedback_of_a_run_without_an_exposure_leaves_the_retry_to_the_next_run(evidence, published):
+    failed = fail(evidence)
+    with evidence.run(ASSIGNMENT, trace_id="t") as blocked:
+        blocked.guardrail("pii", value=True, severity="warning")
+    with evidence.run(ASSIGNMENT, trace_id="t") as retry:
+        retry.executed(model_route="a")
+    assert ids(published.exposures) == [(failed, "t")] * 2
+
+
+def test_feedback_before_a_failure_does_not_keep_a_run_from_retrying_it(evidence, published):
+    retry = evidence.run(ASSIGNMENT, trace_id="t")
+    retry.outcome("queued", {})
+    failed = fail(evidence)
+    with retry:
+        retry.executed(model_route="a")
+    assert ids(published.exposures) == [(failed, "t")] * 2
