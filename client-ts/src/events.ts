@@ -75,7 +75,8 @@ export function outcome(
     if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
   }
   const fields = { ...Object.fromEntries(values), ...versionField(options) };
-  return encode("outcome", unit, event, { ...options, eventId: options.eventId ?? defaultId }, fields);
+  const { at, eventId, traceId, userRequestId } = options;
+  return encode("outcome", unit, event, { at, eventId: eventId ?? defaultId, traceId, userRequestId }, fields);
 }
 
 function versionField({ version, eventId, at }: OutcomeOptions): object {

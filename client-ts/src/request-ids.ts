@@ -35,16 +35,12 @@ export class RunIds {
   /** By trace and assignment. They differ only if the run is a retry under some of its flags. */
   readonly #requestIds = new Map<string, string>();
 
-  constructor(
-    traces: RequestIds,
-    request: Request,
-    assignments: Assignments,
-    { traceId, userRequestId }: RequestNames,
-  ) {
+  /** `given` is read anew each time, because a handler may set the IDs once it knows them. */
+  constructor(traces: RequestIds, request: Request, assignments: Assignments, given: RequestNames) {
     this.#traces = traces;
     this.#request = request;
     this.#assignments = assignments;
-    this.#given = { traceId, userRequestId };
+    this.#given = given;
   }
 
   /** Returns the assignments with the IDs of their exposures. Nearly always, all have the same IDs. */
@@ -52,7 +48,8 @@ export class RunIds {
     const each = asList(this.#assignments).flatMap((one): [Assignment, RequestNames][] =>
       one ? [[one, this.#of(one)]] : [],
     );
-    const first = each[0]?.[1] ?? this.#given;
+    const { traceId, userRequestId } = this.#given;
+    const first = each[0]?.[1] ?? { traceId, userRequestId };
     return each.every(([, ids]) => ids.userRequestId === first.userRequestId) ? [[this.#assignments, first]] : each;
   }
 

@@ -77,3 +77,22 @@ test("another process names the request, and a bad ID loses no event", () => {
   assert.deepEqual(sent, ["r1", undefined, undefined, "r1", undefined, undefined]);
   assert.deepEqual(evidence.counts().skipped, { odd_value: 2 });
 });
+
+test("a handler can still set the IDs in the options of its run", () => {
+  const { published, evidence } = recording();
+  const options: { traceId?: string; userRequestId?: string } = {};
+  const handler = (run: Run) => {
+    run.executed({ modelRoute: "a" });
+    Object.assign(options, { traceId: "t", userRequestId: "r" });
+  };
+  evidence.run(assignment, handler, options);
+  assert.deepEqual(ids(published.exposures), [["r", "t"]]);
+});
+
+test("the options of an outcome may be inherited, as the getters of a class are", () => {
+  const { evidence, feedback } = recording();
+  const at = new Date();
+  at.setMinutes(at.getMinutes() - 5);
+  evidence.outcome(assignment, "thumbs", {}, Object.create({ at, traceId: "t" }));
+  assert.deepEqual([feedback()[0]?.timestamp, feedback()[0]?.traceId], [at.toISOString(), "t"]);
+});
