@@ -180,6 +180,8 @@ class Run:
         version: float | None = None,
     ) -> None:
         """Record an outcome of the run's request, now or later; see `Evidence.outcome`."""
+        if event_id is None and version is None:  # a version without an ID stays invalid
+            event_id = self._new_id()
         record = partial(self._evidence.outcome, at=at, event_id=event_id, version=version)
         for request_id, assignments in self._assignments_by_request().items():
             record(assignments, event, metrics, user_request_id=request_id, trace_id=self._call.trace_id)
@@ -197,6 +199,8 @@ class Run:
         event_id: str | None = None,
     ) -> None:
         """Record the result of a check of the run's request; see `Evidence.guardrail`."""
+        if event_id is None:
+            event_id = self._new_id()
         record = partial(
             self._evidence.guardrail, severity=severity, confirmed=confirmed, event=event, at=at, event_id=event_id
         )
@@ -255,11 +259,15 @@ class Run:
                 return
             self._start_call()
 
+    def _new_id(self) -> str:
+        """Return an event ID, which the copies for all flags share."""
+        return self._evidence._new_id()  # noqa: SLF001 - internal
+
     def _start_call(self) -> None:
         """Create the state of a block. The block keeps the IDs that were needed before it was entered."""
         ids = self._call.ids
         if self._call.has_exited or not ids.event_id:
-            ids = RunIds(self._evidence._new_id())  # noqa: SLF001 - internal
+            ids = RunIds(self._new_id())
         trace_id = self._given_trace or _current_trace()
         self._call = CallState(self._evidence.now(), trace_id, self._allow_empty, self._user_request_id or None, ids)
 

@@ -135,3 +135,13 @@ def test_feedback_before_a_failure_does_not_keep_a_run_from_retrying_it(evidence
     with retry:
         retry.executed(model_route="a")
     assert ids(published.exposures) == [(failed, "t")] * 2
+
+
+def test_the_copies_of_feedback_share_their_id_even_if_they_name_different_requests(evidence, published):
+    fail(evidence, OTHER_FLAG)
+    with evidence.run([ASSIGNMENT, OTHER_FLAG], trace_id="t") as run:
+        run.executed(model_route="a")
+    run.outcome("thumbs", {})
+    run.guardrail("pii", value=True, severity="warning")
+    for first, second in (published.outcomes, published.guardrails):
+        assert first["eventId"] == second["eventId"]
