@@ -21,7 +21,7 @@ from evidence_client.loops import watch_loops
 from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
 from evidence_client.recent import ExpiringCache
-from evidence_client.request_ids import RequestIds, assignment_key
+from evidence_client.request_ids import IDS_OF_RUN, RequestIds, assignment_key
 from evidence_client.run import Run
 
 EXPOSURE: Final = "ai_model_route_exposure"
@@ -307,8 +307,9 @@ class Evidence:
 
     def _feedback_ids(self, trace_id: str | None, user_request_id: str | None) -> events.Body:
         """Return the fields by which an outcome or guardrail names its request; none if an ID is invalid."""
+        trace_of_run, request_of_run = IDS_OF_RUN.get()
         try:
-            return events.request_ids(trace_id or None, user_request_id or None)
+            return events.request_ids(trace_id or trace_of_run or None, user_request_id or request_of_run)
         except InvalidEvent as problem:
             self.skip("odd_value", str(problem))
             return {}

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Hashable
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -10,6 +11,12 @@ from evidence_client.recent import ExpiringCache
 
 MAX_BACKOFF_S: Final = 60.0
 _MAX_FAILURES: Final = 100
+
+IDS_OF_RUN: Final = ContextVar[tuple[str | None, str | None]]("ids_of_run", default=(None, None))
+"""The trace ID and request ID of the run whose outcome or guardrail is being recorded.
+
+They are no arguments, because a subclass of `Evidence` may override `outcome` and `guardrail` without these options.
+"""
 
 
 @dataclass

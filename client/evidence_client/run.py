@@ -5,7 +5,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime
 from functools import partial
 from types import TracebackType
@@ -18,7 +18,7 @@ from evidence_client.events import Metrics
 from evidence_client.guard import never_raises
 from evidence_client.loops import watch_loops
 from evidence_client.reading import ReplyReader
-from evidence_client.request_ids import RunIds
+from evidence_client.request_ids import IDS_OF_RUN, RunIds
 from evidence_client.streams import observe
 
 if TYPE_CHECKING:
@@ -183,8 +183,7 @@ class Run:
         if event_id is None and version is None:  # a version without an ID stays invalid
             event_id = self._new_id()
         record = partial(self._evidence.outcome, at=at, event_id=event_id, version=version)
-        for request_id, assignments in self._assignments_by_request().items():
-            record(assignments, event, metrics, user_request_id=request_id, trace_id=self._call.trace_id)
+        self._record_feedback(lambda assignments: record(assignments, event, metrics))
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
@@ -204,8 +203,7 @@ class Run:
         record = partial(
             self._evidence.guardrail, severity=severity, confirmed=confirmed, event=event, at=at, event_id=event_id
         )
-        for request_id, assignments in self._assignments_by_request().items():
-            record(assignments, name, value, user_request_id=request_id, trace_id=self._call.trace_id)
+        self._record_feedback(lambda assignments: record(assignments, name, value))
 
     def __enter__(self) -> "Run":
         """Start the run."""
@@ -258,6 +256,15 @@ class Run:
                 self._overlapping = True
                 return
             self._start_call()
+
+    def _record_feedback(self, record: Callable[[AssignmentList], None]) -> None:
+        """Call `record` with the assignments of each of the run's requests, while `IDS_OF_RUN` names that request."""
+        for request_id, assignments in self._assignments_by_request().items():
+            token = IDS_OF_RUN.set((self._call.trace_id, request_id))
+            try:
+                record(assignments)
+            finally:
+                IDS_OF_RUN.reset(token)
 
     def _new_id(self) -> str:
         """Return an event ID, which the copies for all flags share."""

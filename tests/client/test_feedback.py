@@ -145,3 +145,15 @@ def test_the_copies_of_feedback_share_their_id_even_if_they_name_different_reque
     run.guardrail("pii", value=True, severity="warning")
     for first, second in (published.outcomes, published.guardrails):
         assert first["eventId"] == second["eventId"]
+
+
+def test_a_subclass_need_not_know_the_options_for_ids(published):
+    class Renaming(Evidence):
+        def outcome(self, assignment, event, metrics, *, at=None, event_id=None, version=None):
+            super().outcome(assignment, f"our_{event}", metrics, at=at, event_id=event_id, version=version)
+
+    evidence = Renaming(published)
+    evidence.run(ASSIGNMENT, trace_id="t", user_request_id="r").outcome("thumbs", {})
+    evidence.outcome(ASSIGNMENT, "visit", {})
+    assert [outcome["event"] for outcome in published.outcomes] == ["our_thumbs", "our_visit"]
+    assert ids(published.outcomes) == [("r", "t"), (None, None)]
