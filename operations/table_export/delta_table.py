@@ -179,16 +179,16 @@ class DeltaFiles:
         return find_log(self._location) or create_log(self._location, self._schema, self._partition_by, _PROPERTIES)
 
     def _upgrade_log(self) -> None:
-        """Give the log of an earlier version today's columns, comments and properties."""
+        """Give the log of an earlier version the columns, comments and properties that it lacks. A user's own stay."""
         log = find_log(self._location)
         if log is None:
             return
-        comments = {field.name: field.metadata.get("comment") for field in log.schema().fields}
-        if new_columns := [field for field in self._schema.fields if field.name not in comments]:
+        existing = {field.name.lower(): field for field in log.schema().fields}  # Delta ignores the case of names
+        if new_columns := [field for field in self._schema.fields if field.name not in existing]:
             log.alter.add_columns(new_columns)
         for field in self._schema.fields:
-            if field.name in comments and comments[field.name] != field.metadata["comment"]:
-                log.alter.set_column_metadata(field.name, field.metadata)
+            if (column := existing.get(field.name)) and "comment" not in column.metadata:
+                log.alter.set_column_metadata(column.name, field.metadata)
 
         properties = log.metadata().configuration
         if new_properties := {name: value for name, value in _PROPERTIES.items() if name not in properties}:

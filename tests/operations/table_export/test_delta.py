@@ -77,6 +77,23 @@ def test_each_column_has_a_comment_in_the_log_and_in_the_files(exported):
         assert all(comment.endswith(".") and "\n" not in comment for comment in comments.values())
 
 
+def test_an_analyst_s_comments_and_columns_stay(exported):
+    folder = exported.folder / "results"
+    schema = pa.schema(DeltaTable(folder).schema().to_arrow())
+    own = pa.field("Headline", pa.string(), metadata={"comment": "Ours."})
+    shutil.rmtree(folder)
+    DeltaTable.create(
+        folder,
+        schema.set(schema.get_field_index("headline"), own),
+        configuration={"delta.deletedFileRetentionDuration": "interval 45 minutes"},
+    )
+    DeltaTable(folder).alter.set_column_metadata("verdict", {"comment": "Ours."})
+
+    assert exported.anew().run()
+    fields = DeltaTable(folder).schema().fields
+    assert {field.name for field in fields if field.metadata["comment"] == "Ours."} == {"verdict", "Headline"}
+
+
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
 def test_the_empty_objects_of_folders_stop_no_export(exported, s3, bucket_lake, table_format):
     for folder in ("", "units/", "events_once/dt=2020-01-01/", "results/_delta_log/")[: 3 + (table_format == "delta")]:
