@@ -28,7 +28,7 @@ spec:
             - name: EVIDENCE_WEB_HOST
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - {name: EVIDENCE_LOG_FORMAT, value: json}
-            # The cache of the bucket takes up to 4Gi more, and the hashes of four days 1Gi per 100 events per second.
+            # The cache of the bucket takes up to 4Gi more, and the hashes of four days 2Gi per 100 events per second.
             - {name: EVIDENCE_READOUT_DISK_LIMIT, value: 4GiB}
           ports:
             - {name: web, containerPort: 6063}
