@@ -9,11 +9,13 @@ from readout.decide.readout import readout
 from readout.observe.lake import observe
 from sinks.replay_ledger import ReplayLedger
 from tests.support.importing_user import User, tickets
+from tests.support.readout.damage import DamagePlay
 from tests.support.readout.releases import MINUTE, SOLVED, Play, at, metric, row, said
 
 pytestmark = pytest.mark.slow
 
 FAULTS = {"no zone": {"timestamp": "2026-06-07T12:00:00"}, "no event": {"event": None}}
+ROUTE = {"modelRoute": "b", "promptVersion": "p1", "retrievalProfile": "r1", "fallbackUsed": False}
 
 
 class TaskPlay(Play):
@@ -268,3 +270,20 @@ def test_an_imported_event_is_cleared_by_its_id(tmp_path):
     assert "1 row was skipped" in str(user.readout("x").proofs)
     user.imports("fixed.jsonl", json.dumps(bad | {"timestamp": first["time"].replace(":00Z", ":30Z")}), flag="x")
     assert "no row was skipped" in str(user.readout("x").proofs)
+
+
+@pytest.mark.parametrize(
+    ("fields", "next_step"),
+    [
+        ({"event": "exposed", "service": "chat", "assignmentUnit": "user", **ROUTE}, "pause"),
+        ({"event": "review", "guardrail": "toxicity", "value": True, "severity": "severe"}, "pause"),
+        ({"event": "plan_shown", **FAULTS["no zone"]}, "expand"),
+    ],
+    ids=["exposure", "guardrail", "unread outcome"],
+)
+def test_another_kind_of_event_in_the_outcomes_topic_is_missing_whatever_its_name(tmp_path, fields, next_step):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.better_users():
+        if variation == "candidate":
+            play.publish(day, unit, play.event(day, unit, variation, **fields))
+    assert play.read().next_step == next_step

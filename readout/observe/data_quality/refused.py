@@ -11,6 +11,7 @@ import pyarrow as pa
 from contracts.durations import MINUTE, Instant
 from contracts.flag_files.fields import GrossHarmRule
 from contracts.flags import ALLOWED_EARLINESS, Contract
+from contracts.wire.forms import standard_only_fields
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
 from readout.observe.data_quality.dead_letters import POSITION_BLOCK
 from sinks.imports import import_findings
@@ -83,6 +84,7 @@ class MissingLetters:
             "variations": sorted({name for version in history.calendar.versions for name in version.variations}),
             "metrics": self._describe_metrics(),
             "read_outcomes": _read_outcomes(contract),
+            "outcome_fields": sorted(standard_only_fields("outcome")),
             "spans": [span._asdict() for span in spans],
             "next_experiment": max(history.span.until, declared.until),
             "is_import": import_findings(self._storage, contract.flag_key) is not None,

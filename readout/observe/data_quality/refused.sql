@@ -24,6 +24,8 @@ letters AS MATERIALIZED (
     FROM (
         FROM ({refused}) LEFT JOIN source.logs USING (generation, topic, partition)
         WHERE kind IS DISTINCT FROM 'outcome' OR event IS NULL OR event IN $read_outcomes::TEXT[]
+            -- Only an exposure or a guardrail event in the outcomes topic is rejected for a field that outcomes lack.
+            OR (reason = 'schema_violation' AND field NOT IN $outcome_fields::TEXT[])
         UNION ALL BY NAME
         -- These are valid, but have no exposure, or came late in a format that cannot count late records.
         SELECT generation, topic, partition, "offset", reason, 'close' AS stage, flag_key, variation, unit_id, event_time
