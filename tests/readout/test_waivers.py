@@ -1,12 +1,14 @@
 """`evidence dlq waive` ends a hold for rejected records, from the lake alone."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observe.saved import read_saved, text_to_save
+from readout.observed import RecordLosses
 from readout.show.web.page import page
 from sinks.replay_ledger import ReplayLedger, read_letter_statuses
 from tests.support.readout.damage import DamagePlay, dlq, waive_as_advised
@@ -140,3 +142,10 @@ def test_the_reason_stays_text_and_is_saved_with_the_readout(play, tmp_path_fact
     history = dlq(play.root, "history")
     assert "[red]" in history
     assert "\x1b" not in html + history
+
+
+def test_a_readout_that_was_saved_without_reasons_advises_a_waiver_for_the_flag(play):
+    play.read()
+    observed = observe(play.root, "route", at(play.now))
+    losses = RecordLosses({"candidate": 120})  # as version 0.13.0 saved them
+    assert "run evidence dlq waive --flag route --why TEXT instead" in said(readout(replace(observed, losses=losses)))

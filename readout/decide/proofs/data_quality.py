@@ -254,11 +254,11 @@ def _lost_record_objections(assessment: CandidateAssessment) -> Iterator[Release
 def _describe_waiving(assessment: CandidateAssessment) -> str:
     """Say which commands waive the missing records. They leave out the outcomes that only lack their exposure."""
     losses = assessment.observed.losses
-    selections = []
-    if losses.reasons:
-        reasons = " ".join(f"--reason {reason}" for reason in losses.reasons)
-        selections.append(f"--flag {shlex.quote(assessment.contract.flag_key)} {reasons}")
     examples = [*losses.examples_without_flag, *(strays.example for strays in assessment.unequal_strays)]
+    selections = []
+    if losses.reasons or not examples:  # readouts that version 0.13.0 saved have neither
+        reasons = "".join(f" --reason {reason}" for reason in losses.reasons)
+        selections.append(f"--flag {shlex.quote(assessment.contract.flag_key)}{reasons}")
     selections += [f"--like {example}" for example in examples]
 
     commands = join_names(f"evidence dlq waive {selection} --why TEXT" for selection in selections)
