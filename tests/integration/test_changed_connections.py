@@ -4,12 +4,14 @@ import shutil
 import sys
 import threading
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 
 import pytest
 
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import KafkaUnavailable
+from operations.memory import gc_disabled
 from pipeline.runtime.kafka import credential_watch
 from pipeline.runtime.kafka.credential_watch import CredentialWatch
 from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicTail
@@ -135,6 +137,25 @@ def test_a_responder_follows_traffic_and_signals_while_only_new_logins_are_refus
             broker.move()
             assert responder.wait(120) == 3
     assert "Kafka refuses the login" in log.read_text().splitlines()[-1]
+
+
+def client_threads():
+    """Return the IDs of this process's threads that librdkafka has started."""
+    names = Path("/proc/self/task").glob("*/comm")
+    with suppress(FileNotFoundError, ProcessLookupError):  # a thread has just ended
+        return {name.parent.name for name in names if name.read_text().startswith("rdk:")}
+    return client_threads()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_a_refused_login_leaves_no_client_that_tries_again(apache, on_apache):
+    login = secure_settings(apache, "PLAIN") | {"kafka_sasl_password": "former"}
+    watch = CredentialWatch(on_apache.with_settings(bootstrap_servers=apache.secure, **login).settings)
+    threads = client_threads()
+    with gc_disabled():
+        watch.check()
+        assert "Kafka refuses the login" in watch.problem
+        until(lambda: client_threads() <= threads, 10, "the end of the client's threads")
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import re
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
@@ -189,10 +189,22 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
         raise SettingsError(
             f"the Kafka client rejects its settings ({error.args[0].str()}); correct EVIDENCE_KAFKA_*"
         ) from None
+
+    with ExitStack() as on_failure:
+        on_failure.enter_context(client)  # otherwise the error's traceback keeps it alive, and it keeps logging in
+        cluster_id = _await_cluster_id(client, config, errors, timeout_s)
+        on_failure.pop_all()
+    return _EmbeddedBrokerClient(config) if cluster_id == EMBEDDED_CLUSTER_ID else client
+
+
+def _await_cluster_id(
+    client: AdminClient, config: Mapping[str, str | int], errors: Sequence[Code], timeout_s: float
+) -> str | None:
+    """Ask until a broker answers. The client's callback adds its `errors`. Raises like `await_brokers`."""
     deadline = time.monotonic() + timeout_s
     while True:
         try:
-            cluster = client.list_topics(timeout=min(1.0, timeout_s))
+            cluster_id: str | None = client.list_topics(timeout=min(1.0, timeout_s)).cluster_id
         except KafkaException as error:
             client.poll(0)
             for failure in errors:
@@ -208,7 +220,7 @@ def await_brokers(config: Mapping[str, str | int], timeout_s: float = TIMEOUT_S)
                 f"no Kafka broker answers at {config['bootstrap.servers']} ({(reasons or error.args)[0].str()}); "
                 f"start it,{expiry} or correct EVIDENCE_BOOTSTRAP_SERVERS and EVIDENCE_KAFKA_*",
             ) from None
-        return _EmbeddedBrokerClient(config) if cluster.cluster_id == EMBEDDED_CLUSTER_ID else client
+        return cluster_id
 
 
 def await_fault(future: Future[Any]) -> Code | None:
