@@ -37,14 +37,7 @@ from pipeline.runtime.kafka.relay_progress import (
     read_relay_progress,
 )
 from pipeline.runtime.kafka.topic_checks import END_TRANSACTION, TopicProblem
-from pipeline.runtime.kafka.topics import (
-    await_brokers,
-    can_search_by_time,
-    held_before,
-    lossy_settings,
-    offsets_of,
-    offsets_since,
-)
+from pipeline.runtime.kafka.topics import await_brokers, first_offsets_between, held_before, lossy_settings, offsets_of
 from pipeline.runtime.settings import Settings
 from pipeline.telemetry.health import overdue_after
 from signals.responses import RollbackReader, RollbackRecord
@@ -342,9 +335,8 @@ def _read_kafka(settings: Settings, contracts: ContractBook, now: Instant) -> _K
         kafka.topics = offsets_of(client, kafka.required_topics)
         kafka.held_partitions = held_before(client, kafka.topics, now - overdue_after(settings.checkpoint_interval))
         kafka.lossy_settings = lossy_settings(settings, contracts)
-        if can_search_by_time(client):
-            with suppress(KafkaError):  # the first rejections then stand in
-                kafka.recent_offsets = offsets_since(settings, settings.topics, now - SAMPLE_SPAN)
+        with suppress(KafkaError):  # the first rejections then stand in
+            kafka.recent_offsets = first_offsets_between(client, settings.topics, now - SAMPLE_SPAN, now)
         try:
             kafka.relay = read_relay_progress(client, settings, now)
             check_sources_visible(client, settings, kafka.relay)

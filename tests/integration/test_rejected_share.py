@@ -41,3 +41,12 @@ def test_earlier_records_do_not_dilute_the_share_on_the_embedded_broker(embedded
     publish(deployment, 300, now - HOUR, now - HOUR)
     publish(deployment, 10, now, now, "canddate")
     assert shares(deployment) == [1]
+
+
+def test_a_record_with_a_future_kafka_timestamp_does_not_dilute_the_share(apache, deploy):
+    deployment, now = deploy(apache.bootstrap, partitions=1), Clock().now()
+    publish(deployment, 1, now - HOUR, now + HOUR // 2)
+    publish(deployment, 300, now - HOUR, now - HOUR)
+    publish(deployment, 10, now, now, "canddate")
+    [share] = shares(deployment)
+    assert share > 0.9

@@ -409,9 +409,17 @@ def topic_exists(client: AdminClient, name: str) -> bool:
     return bool(_retry_until_ready(lambda: _describe_partitions(client, [name])))
 
 
-def can_search_by_time(client: AdminClient) -> bool:
-    """Return whether `offsets_since` is exact. The embedded broker answers each search with the first offset."""
-    return not isinstance(client, _EmbeddedBrokerClient)
+def first_offsets_between(
+    client: AdminClient, names: Collection[str], since_us: Instant, now_us: Instant
+) -> dict[tuple[str, int], int]:
+    """Return the first offset that was published since a time, for the partitions in which Kafka can tell.
+
+    It cannot if the search finds a record with a future timestamp, which may be days old. Nor can the embedded broker,
+    which answers each search with the first offset. Raises KafkaError.
+    """
+    recent = _search_by_time(client, names, since_us)
+    future = _search_by_time(client, names, now_us)
+    return {partition: offset for partition, offset in recent.items() if offset != future.get(partition)}
 
 
 def offsets_since(settings: Settings, names: Collection[str], since_us: Instant) -> dict[tuple[str, int], int]:
@@ -419,7 +427,10 @@ def offsets_since(settings: Settings, names: Collection[str], since_us: Instant)
 
     Omits missing topics, and partitions without such a record. Raises KafkaUnavailable if no broker answers.
     """
-    client = await_brokers(settings.librdkafka())
+    return _search_by_time(await_brokers(settings.librdkafka()), names, since_us)
+
+
+def _search_by_time(client: AdminClient, names: Collection[str], since_us: Instant) -> dict[tuple[str, int], int]:
     spec = OffsetSpec.for_timestamp(max(since_us // 1_000, 0))
     offsets = _retry_until_ready(lambda: _list_offsets(client, _describe_partitions(client, names).values(), spec))
     return {
