@@ -5,6 +5,7 @@ import json
 import pytest
 
 from contracts.flags import load_contract
+from operations.importing.spool import SkippedRow
 from readout.observe.lake import observe
 from tests.support.importing_user import User, tickets
 from tests.support.readout.damage import SECOND, DamagePlay, waive_as_advised
@@ -222,6 +223,16 @@ def test_a_skipped_event_is_missing_unless_no_metric_reads_its_name(tmp_path, na
     user = User(tmp_path)
     user.imports("x.jsonl", *as_events(lambda event: event | UNDATED | {"event": name}))
     assert ("0 of control and 60 of candidate" in said(user.readout("x"))) == is_missing
+
+
+def test_a_row_that_was_first_skipped_without_its_name_counts_once(tmp_path, monkeypatch):
+    user, events = User(tmp_path), as_events(lambda event: event | UNDATED)
+    placeholder = SkippedRow.placeholder
+    with monkeypatch.context() as version_0_13:
+        version_0_13.setattr(SkippedRow, "placeholder", lambda row, flag: placeholder(row._replace(event=None), flag))
+        user.imports("x.jsonl", *events)
+    user.imports("x.jsonl", *events)
+    assert "0 of control and 60 of candidate" in said(user.readout("x"))
 
 
 def rows_with_several_tasks(time=None):

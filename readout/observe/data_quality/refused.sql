@@ -123,7 +123,8 @@ missing AS (
         ELSE if(is_undated, kind <> 'exposure' AND NOT is_early AND time < followed_until, fits_metric)
     END
     QUALIFY 1 = row_number() OVER (
-        PARTITION BY unit_id, kind, event, coalesce(if(unit_id IS NULL, position, event_id), key || if($is_import, nth, 0), position)
+        PARTITION BY unit_id, kind, if($is_import, NULL, event), -- rows that 0.13.0 skipped have no name
+            coalesce(if(unit_id IS NULL, position, event_id), key || if($is_import, nth, 0), position)
         ORDER BY why NULLS FIRST, names_flag DESC, time, position, attribute NULLS FIRST
     )
     UNION ALL
