@@ -13,6 +13,7 @@ from pipeline.guard.signal_publisher import SignalPublisher
 from pipeline.guard.value_watch import ValueWatch
 from pipeline.partitions.reader import PartitionReader
 from pipeline.runtime.clock import Clock
+from pipeline.runtime.kafka.standby_producer import StandbyProducer
 from pipeline.runtime.kafka.topic_reader import KafkaReader
 from pipeline.runtime.settings import Settings
 from signals.rule_progress import RuleProgress
@@ -33,12 +34,13 @@ class Guard:
         on_signal: Callable[[Signal], None],
         relay_backlog: Callable[[], int],
         topics: Callable[[], Mapping[str, TopicOffsets]],
+        standby: StandbyProducer,
         is_batch: bool,
     ) -> None:
         """Connect the parts. A batch run looks for no outage, and evaluates the rules as for a backfill."""
         self._clock = clock
         self._is_batch = is_batch
-        self.signals = SignalPublisher(settings, SignalStore(storage), clock, on_signal)
+        self.signals = SignalPublisher(settings, SignalStore(storage), clock, on_signal, standby)
         self.values = ValueWatch(self.signals)
         self.rules = RuleScheduler(
             settings, storage, clock, self.signals, is_backfill=is_batch, relay_backlog=relay_backlog, topics=topics

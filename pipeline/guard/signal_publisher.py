@@ -21,6 +21,7 @@ from contracts.flags import Contract, ContractBook
 from pipeline.runtime.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
+from pipeline.runtime.kafka.standby_producer import StandbyProducer
 from pipeline.runtime.settings import Settings
 from signals.failures import Failures
 from signals.rules.severe_issue import severe_issues
@@ -53,13 +54,19 @@ class SignalPublisher:
     """Publishes the signals of one worker. Any thread may give it events and signals."""
 
     def __init__(
-        self, settings: Settings, store: SignalStore, clock: Clock, on_change: Callable[[Signal], None] = lambda _: None
+        self,
+        settings: Settings,
+        store: SignalStore,
+        clock: Clock,
+        on_change: Callable[[Signal], None] = lambda _: None,
+        standby: StandbyProducer | None = None,
     ) -> None:
         """`on_change` is called whenever a signal changes, and with every known signal at each periodic check."""
         self.store = store
         self._settings = settings
         self._clock = clock
         self._on_change = on_change
+        self._standby = standby
         self._contracts: Sequence[Contract] = ()
         self._lake_job = BackgroundJob(_SAVE)
         self._kafka_job = BackgroundJob("publish rollback signals")
@@ -238,7 +245,8 @@ class SignalPublisher:
             for signal in signals
         ]
         try:
-            accepted, problem = deliver(self._settings.librdkafka(), records, _ACK_TIMEOUT_S)
+            by_standby = self._standby.deliver(records) if self._standby else None
+            accepted, problem = by_standby or deliver(self._settings.librdkafka(), records, _ACK_TIMEOUT_S)
         except Exception as error:  # noqa: BLE001 - signals never stop the pipeline
             accepted = []
             problem = str(error)

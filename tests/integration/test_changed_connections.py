@@ -12,12 +12,16 @@ import pytest
 from contracts.durations import MINUTE, SECOND
 from contracts.errors import KafkaUnavailable
 from operations.memory import gc_disabled
+from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka import credential_watch
 from pipeline.runtime.kafka.credential_watch import CredentialWatch
+from pipeline.runtime.kafka.producer import OutgoingRecord
+from pipeline.runtime.kafka.standby_producer import StandbyProducer
 from pipeline.runtime.kafka.topic_reader import KafkaReader, TopicTail
 from pipeline.runtime.kafka.topics import await_brokers
 from tests.support import commands
 from tests.support.commands import environment, running
+from tests.support.deployment.deployment import exposure, guardrail
 from tests.support.flag_services.apis import webhook
 from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
 from tests.support.kafka.movable_broker import MovableBroker
@@ -137,6 +141,40 @@ def test_a_responder_follows_traffic_and_signals_while_only_new_logins_are_refus
             broker.move()
             assert responder.wait(120) == 3
     assert "Kafka refuses the login" in log.read_text().splitlines()[-1]
+
+
+@pytest.mark.nightly
+def test_a_worker_publishes_a_signal_while_only_new_logins_are_refused(apache, deploy, monkeypatch):
+    guarded = deploy(apache.bootstrap, flag=GUARDED_FLAG)
+    guarded.publish([exposure("a", 12)])
+    with closing(MovableBroker(apache)) as broker, with_login(guarded, broker, monkeypatch).worker() as worker:
+        worker.until(lambda: guarded.passed() == 1, "the first record")
+        broker.refuses_logins = True
+        worker.wait_for("new connections to Kafka fail")
+
+        guarded.publish([guardrail("a", 12.1)])
+        worker.until(guarded.signals, "a signal")
+        assert "cannot send rollback signals" not in worker.output()
+
+
+@pytest.mark.nightly
+def test_a_standby_producer_knows_when_it_has_lost_a_broker(apache, on_apache, monkeypatch):
+    monkeypatch.setattr("pipeline.runtime.kafka.standby_producer._STATISTICS_INTERVAL_MS", 100)
+    standby = StandbyProducer(Clock().mono, lambda: True)
+    with (
+        closing(MovableBroker(apache)) as broker,
+        standby.connected(with_login(on_apache, broker, monkeypatch).settings),
+    ):
+        record = OutgoingRecord(on_apache.settings.signals_topic, -1, b"route", b"{}", (), Clock().now() // 1_000)
+        assert standby.deliver([record]) == ([record], "")
+        until(lambda: standby.failing_since is None, 30)
+
+        broker.refuses_logins = True
+        broker.move()
+        until(lambda: standby.failing_since, 30)
+
+        broker.refuses_logins = False
+        until(lambda: standby.failing_since is None, 60)
 
 
 def client_threads():

@@ -43,6 +43,7 @@ class CredentialWatch:
         self._was_outdated = False
         self.problem = ""
         """Why the last new connection has failed, with the fix; empty if it has worked."""
+        self.is_login_refused = False
 
     @contextmanager
     def watching(
@@ -91,6 +92,7 @@ class CredentialWatch:
         if error and not self.problem:
             log.warning("new connections to Kafka fail: %s", error)
         self.problem = str(error or "")
+        self.is_login_refused = isinstance(error, LoginRefused)
         if error:
             return error if isinstance(error, LoginRefused) else None
 

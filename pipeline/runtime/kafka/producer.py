@@ -114,6 +114,10 @@ class OutgoingRecord:
         )
 
 
+DeliveryResult = tuple[list[OutgoingRecord], str]
+"""The accepted records, and the last error, which is empty if all were accepted."""
+
+
 @dataclass(slots=True)
 class _Delivery:
     """A record that no broker has acknowledged yet."""
@@ -352,13 +356,23 @@ class RetryingProducer:
 
 def deliver(
     configuration: Mapping[str, str | int], records: Iterable[OutgoingRecord], timeout_s: float
-) -> tuple[list[OutgoingRecord], str]:
-    """Send records once. Return the accepted records, and the last error, which is empty if all were accepted."""
-    options = {
+) -> DeliveryResult:
+    """Send records once, with a new producer."""
+    producer = Producer({**configuration, **single_attempt_options(timeout_s)}, logger=CLIENT_LOG)
+    return deliver_with(producer, records, timeout_s)
+
+
+def single_attempt_options(timeout_s: float) -> dict[str, str | int | bool]:
+    """Return the settings of a producer that gives up on a record after a timeout."""
+    return {
+        **RELIABLE_PRODUCER_OPTIONS,
         "message.timeout.ms": round(timeout_s * 1_000),
         "topic.metadata.refresh.interval.ms": 1_000,  # finds the new leader if a broker hangs
     }
-    producer = Producer({**configuration, **RELIABLE_PRODUCER_OPTIONS, **options}, logger=CLIENT_LOG)
+
+
+def deliver_with(producer: Producer, records: Iterable[OutgoingRecord], timeout_s: float) -> DeliveryResult:
+    """Like `deliver`, with a producer that has the `single_attempt_options`."""
     accepted = []
     problems = [""]
 
