@@ -1,5 +1,6 @@
 /** The methods with which a service reports on the request that it is answering. No method throws. */
 
+import { randomUUID } from "node:crypto";
 import { ROUTE_FIELDS, type Route } from "./assignments.ts";
 import type { Guardrail, Metrics, OutcomeOptions } from "./events.ts";
 import type { Evidence } from "./evidence.ts";
@@ -39,14 +40,17 @@ export class Run {
 
   /** Records an outcome of the run's request, now or later; see `Evidence.outcome`. */
   outcome(event: string, metrics?: Metrics, options?: OutcomeOptions): void {
+    const isCorrection = Number.isFinite(options?.version); // it stays invalid without an ID
+    const eventId = options?.eventId ?? (isCorrection ? undefined : randomUUID()); // the copies for all flags share it
     for (const [unit, ids] of this.#ids.byRequest())
-      this.#evidence.outcome(unit, event, metrics, { ...options, ...ids });
+      this.#evidence.outcome(unit, event, metrics, { ...options, ...ids, eventId });
   }
 
   /** Records the result of a check of the run's request, now or later; see `Evidence.guardrail`. */
   guardrail(name: string, value: number | boolean, options: Guardrail): void {
+    const eventId = options?.eventId ?? randomUUID();
     for (const [unit, ids] of this.#ids.byRequest())
-      this.#evidence.guardrail(unit, name, value, { ...options, ...ids });
+      this.#evidence.guardrail(unit, name, value, { ...options, ...ids, eventId });
   }
 
   get #request(): Request {

@@ -96,3 +96,15 @@ test("the options of an outcome may be inherited, as the getters of a class are"
   evidence.outcome(assignment, "thumbs", {}, Object.create({ at, traceId: "t" }));
   assert.deepEqual([feedback()[0]?.timestamp, feedback()[0]?.traceId], [at.toISOString(), "t"]);
 });
+
+test("the copies of feedback share their ID, even if they name different requests", () => {
+  const { evidence, feedback, fail } = recording();
+  fail(otherFlag);
+  const run = evidence.run([assignment, otherFlag], (run) => run, { traceId: "t" });
+  run.outcome("thumbs", {});
+  run.guardrail("pii", true, { severity: "warning" });
+  run.outcome("thumbs", {}, { version: 2, at: new Date() });
+
+  const eventIds = feedback().map((event) => event.eventId);
+  assert.deepEqual(eventIds, [eventIds[0], eventIds[0], eventIds[2], eventIds[2]]);
+});
