@@ -180,10 +180,11 @@ class Run:
         version: float | None = None,
     ) -> None:
         """Record an outcome of the run's request, now or later; see `Evidence.outcome`."""
-        if event_id is None and version is None:  # a version without an ID stays invalid
+        requests = self._assignments_by_request()
+        if len(requests) > 1 and event_id is None and version is None:  # a version without an ID stays invalid
             event_id = self._new_id()
         record = partial(self._evidence.outcome, at=at, event_id=event_id, version=version)
-        self._record_feedback(lambda assignments: record(assignments, event, metrics))
+        self._record_feedback(requests, lambda assignments: record(assignments, event, metrics))
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
@@ -198,12 +199,13 @@ class Run:
         event_id: str | None = None,
     ) -> None:
         """Record the result of a check of the run's request; see `Evidence.guardrail`."""
-        if event_id is None:
+        requests = self._assignments_by_request()
+        if len(requests) > 1 and event_id is None:
             event_id = self._new_id()
         record = partial(
             self._evidence.guardrail, severity=severity, confirmed=confirmed, event=event, at=at, event_id=event_id
         )
-        self._record_feedback(lambda assignments: record(assignments, name, value))
+        self._record_feedback(requests, lambda assignments: record(assignments, name, value))
 
     def __enter__(self) -> "Run":
         """Start the run."""
@@ -257,9 +259,11 @@ class Run:
                 return
             self._start_call()
 
-    def _record_feedback(self, record: Callable[[AssignmentList], None]) -> None:
+    def _record_feedback(
+        self, requests: Mapping[str | None, AssignmentList], record: Callable[[AssignmentList], None]
+    ) -> None:
         """Call `record` with the assignments of each of the run's requests, while `IDS_OF_RUN` names that request."""
-        for request_id, assignments in self._assignments_by_request().items():
+        for request_id, assignments in requests.items():
             token = IDS_OF_RUN.set((self._call.trace_id, request_id))
             try:
                 record(assignments)

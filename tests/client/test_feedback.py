@@ -157,3 +157,12 @@ def test_a_subclass_need_not_know_the_options_for_ids(published):
     evidence.outcome(ASSIGNMENT, "visit", {})
     assert [outcome["event"] for outcome in published.outcomes] == ["our_thumbs", "our_visit"]
     assert ids(published.outcomes) == [("r", "t"), (None, None)]
+
+
+def test_a_subclass_may_give_a_run_s_outcomes_its_own_event_ids(published):
+    class OncePerUnit(Evidence):
+        def outcome(self, assignment, event, metrics, *, at=None, event_id=None, version=None):
+            super().outcome(assignment, event, metrics, at=at, event_id=event_id or event, version=version)
+
+    OncePerUnit(published).run([ASSIGNMENT, OTHER_FLAG]).outcome("thumbs", {})
+    assert [outcome["eventId"] for outcome in published.outcomes] == ["thumbs", "thumbs"]
