@@ -287,3 +287,16 @@ def test_another_kind_of_event_in_the_outcomes_topic_is_missing_whatever_its_nam
         if variation == "candidate":
             play.publish(day, unit, play.event(day, unit, variation, **fields))
     assert play.read().next_step == next_step
+
+
+@pytest.mark.parametrize(
+    ("fields", "next_step"),
+    [({"event": "exposed", "assignmentUnit": "user", **ROUTE}, "pause"), ({"variation": "Candidate"}, "expand")],
+    ids=["exposure", "outcome"],
+)
+def test_an_exposure_in_the_outcomes_topic_could_have_been_the_entry(tmp_path, fields, next_step):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.better_users():
+        if day > 0.5 and variation == "candidate":
+            play.publish(day - 0.3, unit, play.event(day - 0.3, unit, variation) | fields)
+    assert play.read().next_step == next_step

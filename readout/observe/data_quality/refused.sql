@@ -22,10 +22,10 @@ letters AS MATERIALIZED (
             ELSE 'time ' || epoch_us(event_time) || coalesce(' ' || source.sent_id(event_id), '')
         END AS key
     FROM (
+        -- Only an exposure or a guardrail event in the outcomes topic is rejected for a field that outcomes lack.
+        SELECT *, coalesce(reason = 'schema_violation' AND field NOT IN $outcome_fields::TEXT[], false) AS is_other_kind
         FROM ({refused}) LEFT JOIN source.logs USING (generation, topic, partition)
-        WHERE kind IS DISTINCT FROM 'outcome' OR event IS NULL OR event IN $read_outcomes::TEXT[]
-            -- Only an exposure or a guardrail event in the outcomes topic is rejected for a field that outcomes lack.
-            OR (reason = 'schema_violation' AND field NOT IN $outcome_fields::TEXT[])
+        WHERE kind IS DISTINCT FROM 'outcome' OR is_other_kind OR event IS NULL OR event IN $read_outcomes::TEXT[]
         UNION ALL BY NAME
         -- These are valid, but have no exposure, or came late in a format that cannot count late records.
         SELECT generation, topic, partition, "offset", reason, 'close' AS stage, flag_key, variation, unit_id, event_time
@@ -117,7 +117,7 @@ missing AS (
     FROM placed
     WHERE CASE
         WHEN names_metric AND NOT fits_metric THEN false
-        WHEN is_early AND kind = 'outcome' THEN false -- but an exposure could have been its unit's entry
+        WHEN is_early AND kind = 'outcome' AND NOT is_other_kind THEN false -- but an exposure could have been its unit's entry
         WHEN EXISTS (FROM spans WHERE time >= since AND time < until) THEN true
         -- A metric window may outlast the spans, and an undated record may be published after them, as by a judge.
         ELSE if(is_undated, kind <> 'exposure' AND NOT is_early AND time < followed_until, fits_metric)
