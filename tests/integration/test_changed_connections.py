@@ -24,7 +24,7 @@ from tests.support.commands import environment, running
 from tests.support.deployment.deployment import exposure, guardrail
 from tests.support.flag_services.apis import webhook
 from tests.support.kafka.certificates import KEY_PASSWORD, make_certificates
-from tests.support.kafka.movable_broker import MovableBroker
+from tests.support.kafka.movable_broker import PRODUCE, MovableBroker
 from tests.support.kafka.security import secure_settings
 from tests.support.pipeline.lab import FLAG
 from tests.support.relay.deployment import CALLS, call
@@ -34,10 +34,10 @@ PATIENCE_S = 8
 GUARDED_FLAG = FLAG + "  rollbackWhen:\n    toxic: {guardrails: [toxicity]}\n"
 
 
-def with_login(deployment, broker, monkeypatch):
+def with_login(deployment, broker, monkeypatch, patience_s=PATIENCE_S):
     """Return a deployment whose processes log in at the proxy, and check their credentials every second."""
     quick_checks = f"import {credential_watch.__name__} as watch; watch.CHECK_INTERVAL_S = 1"
-    quick_checks += f"; watch.MAX_FETCH_SILENCE = {PATIENCE_S * SECOND}"
+    quick_checks += f"; watch.MAX_FETCH_SILENCE = {patience_s * SECOND}"
     monkeypatch.setattr(commands, "EVIDENCE", (sys.executable, "-c", f"{quick_checks}; {commands.EVIDENCE[-1]}"))
     login = {"kafka_sasl_mechanism": "PLAIN", "kafka_sasl_username": "ada", "kafka_sasl_password": "old"}
     return deployment.with_settings(
@@ -155,6 +155,23 @@ def test_a_worker_publishes_a_signal_while_only_new_logins_are_refused(apache, d
         guarded.publish([guardrail("a", 12.1)])
         worker.until(guarded.signals, "a signal")
         assert "cannot send rollback signals" not in worker.output()
+
+
+@pytest.mark.nightly
+def test_a_worker_that_has_no_connection_for_a_signal_exits_at_once(apache, deploy, monkeypatch):
+    guarded = deploy(apache.bootstrap, flag=GUARDED_FLAG)
+    guarded.publish([exposure("a", 12)])
+    log = guarded.home / "worker.log"
+    with closing(MovableBroker(apache)) as broker:
+        settings = with_login(guarded, broker, monkeypatch, patience_s=600).settings
+        with running(environment(settings), "worker", log=log) as worker:
+            until(lambda: guarded.passed() == 1, 120)
+            broker.refuses_logins = True
+            broker.dropped_requests = {PRODUCE}  # as if the broker had closed the idle connection
+
+            guarded.publish([guardrail("a", 12.1)])
+            assert worker.wait(50) == 3
+    assert "evidence: Kafka refuses the login" in log.read_text()
 
 
 @pytest.mark.nightly

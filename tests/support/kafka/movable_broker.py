@@ -6,8 +6,8 @@ import threading
 from contextlib import suppress
 from functools import partial
 
-FETCH = 1
-"""The API key of a fetch."""
+PRODUCE, FETCH = 0, 1
+"""The API keys of two requests."""
 _SASL_HANDSHAKE, _SASL_AUTHENTICATE, _LOGIN_FAILED = 17, 36, 58
 
 
