@@ -141,8 +141,12 @@ def test_before_a_unit_has_entered_only_a_possible_entry_counts(tmp_path):
 
 @pytest.mark.parametrize(
     ("first_variations", "next_step"),
-    [({"control": "off", "candidate": "off"}, "expand"), ({"candidate": "Candidate"}, "pause")],
-    ids=["off", "misspelt"],
+    [
+        ({"control": "off", "candidate": "off"}, "expand"),
+        ({"candidate": "Candidate"}, "pause"),
+        ({"control": "off", "candidate": "Candidate"}, "pause"),
+    ],
+    ids=["off", "misspelt", "both"],
 )
 def test_an_unknown_variation_before_the_entry_holds_if_the_variations_differ(tmp_path, first_variations, next_step):
     play = DamagePlay(tmp_path)

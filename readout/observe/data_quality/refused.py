@@ -49,7 +49,7 @@ class LetterCount(NamedTuple):
     variation: str | None
     reason: str
     fault: str | None
-    """The reason, flag and wrong field, which `--like` compares; None if the records are surely of the test's flag."""
+    """The reason, flag, wrong field and any unknown variation; None if the records are surely of the test's flag."""
     why: str | None
     """The text of the waiver; None unless the letters are waived."""
     stray_entry: Instant | None

@@ -112,7 +112,7 @@ missing AS (
     -- Before its unit's entry, an unknown variation may be `off`, or a misspelling in the true entry, so the record is stray.
     SELECT if(names_variation, variation, coalesce(met, variation)) AS variation, reason, unit_id, why, position,
         if(names_flag, is_early AND NOT names_variation, NOT names_metric) AS is_stray,
-        if(is_stray OR NOT names_flag, concat_ws(' ', reason, flag_key, field), NULL) AS fault,
+        if(is_stray OR NOT names_flag, concat_ws(' ', reason, flag_key, field, if(names_flag, placed.variation, NULL)), NULL) AS fault,
         if(is_stray, first_call // $minute * $minute, NULL) AS stray_entry
     FROM placed
     WHERE CASE
