@@ -5,7 +5,7 @@ Faust spends about 100 µs on each message. With whole fetches as messages, a co
 upgrade moves one:
 
 - `faust.transport.drivers.aiokafka.Consumer`: `_new_consumer_thread`, `getmany`, `_wait_next_records`, `perform_seek`,
-  `seek_to_committed`, `commit`, `_thread`
+  `seek_to_committed`, `commit`, `verify_event_path`, `_thread`
 - `faust.transport.drivers.aiokafka.AIOKafkaConsumerThread`: `_create_worker_consumer`, `_fetch_records`,
   `_ensure_consumer`, `call_thread`
 - `faust.transport.drivers.aiokafka.Transport.Consumer`
@@ -277,6 +277,9 @@ class WholeFetchConsumer(driver.Consumer):  # type: ignore[misc]
     async def commit(self, topics: Any = None, start_new_transaction: bool = True) -> bool:  # noqa: ANN401, ARG002, FBT001, FBT002
         """Do nothing: the worker calls `commit_for_tools` after each checkpoint."""
         return False
+
+    def verify_event_path(self, now: float, tp: TP) -> None:
+        """Do nothing: the worker watches its own fetches, and Faust would log false errors in a rebalance."""
 
     async def getmany(self, timeout: float) -> AsyncIterator[tuple[TP, ConsumerMessage]]:  # noqa: ASYNC109
         """Yield the fetches of the next response as messages, until a rebalance begins."""

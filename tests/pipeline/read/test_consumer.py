@@ -32,6 +32,7 @@ THERE: Final = TP("exposures", 1)
         pytest.param(driver.Consumer.perform_seek, "self", id="perform_seek"),
         pytest.param(driver.Consumer.seek_to_committed, "self", id="seek_to_committed"),
         pytest.param(driver.Consumer.commit, "self topics start_new_transaction", id="commit"),
+        pytest.param(driver.Consumer.verify_event_path, "self now tp", id="verify_event_path"),
         pytest.param(
             driver.AIOKafkaConsumerThread._create_worker_consumer, "self transport", id="_create_worker_consumer"
         ),
@@ -66,6 +67,16 @@ def test_taking_partitions_over_has_no_deadline() -> None:
     """After the time that one request may take, Faust would end its recovery, and read nothing any more."""
     assert "perform_seek(), timeout=self.app.conf.broker_request_timeout" in inspect.getsource(Recovery._resume_streams)
     assert make_app(Settings(), no_offsets, ignore, print).conf.broker_request_timeout >= 86_400
+
+
+def test_faust_does_not_check_the_fetches() -> None:
+    """Five minutes after the start, it would log an error for each partition that was just assigned."""
+    assert "self.verify_event_path(" in inspect.getsource(faust_consumer.Consumer.verify_all_partitions_active)
+    checked = []
+    own = SimpleNamespace(_thread=SimpleNamespace(verify_event_path=lambda _now, tp: checked.append(tp)))
+    driver.Consumer.verify_event_path(own, 301, HERE)
+    consumer.WholeFetchConsumer.verify_event_path(own, 301, THERE)
+    assert checked == [HERE]
 
 
 def test_faust_drops_messages_of_another_generation_and_earlier_offsets() -> None:
