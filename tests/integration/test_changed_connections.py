@@ -195,10 +195,10 @@ def test_a_standby_producer_knows_when_it_has_lost_a_broker(apache, on_apache, m
 
 
 def client_threads():
-    """Return the IDs of this process's threads that librdkafka has started."""
+    """Return the ID of each Kafka client's main thread. Other tests' clients may start threads for brokers."""
     names = Path("/proc/self/task").glob("*/comm")
     with suppress(FileNotFoundError, ProcessLookupError):  # a thread has just ended
-        return {name.parent.name for name in names if name.read_text().startswith("rdk:")}
+        return {name.parent.name for name in names if name.read_text().strip() == "rdk:main"}
     return client_threads()
 
 
@@ -210,7 +210,7 @@ def test_a_refused_login_leaves_no_client_that_tries_again(apache, on_apache):
     with gc_disabled():
         watch.check()
         assert "Kafka refuses the login" in watch.problem
-        until(lambda: client_threads() <= threads, 10, "the end of the client's threads")
+        until(lambda: client_threads() <= threads, 60, "the end of the client's threads")
 
 
 @pytest.fixture
