@@ -247,7 +247,7 @@ class Settings(BaseModel):
                 "tokens need EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER; set it, or remove the token settings"
             )
         protocol = f"{PREFIX}KAFKA_SECURITY_PROTOCOL={self.kafka_security_protocol}"
-        authenticated = self.kafka_security_protocol.startswith("SASL_")
+        authenticated = self.uses_sasl
         for name in ("kafka_sasl_mechanism", "kafka_sasl_username", "kafka_sasl_password"):
             if getattr(self, name) is None and authenticated and (not uses_tokens or self.kafka_token_url):
                 raise ValueError(f"{protocol} needs {PREFIX}{name.upper()}; set it")
@@ -290,6 +290,11 @@ class Settings(BaseModel):
     def encrypted(self) -> bool:
         """Whether connections to the brokers are TLS."""
         return self.kafka_security_protocol in {"SSL", "SASL_SSL"}
+
+    @property
+    def uses_sasl(self) -> bool:
+        """Whether Kafka's clients log in."""
+        return self.kafka_security_protocol.startswith("SASL_")
 
     def tokens(self) -> TokenCache:
         """Return the tokens for OAUTHBEARER, which all clients of this process share."""

@@ -33,7 +33,7 @@ class StandbyProducer:
     @contextmanager
     def connected(self, settings: Settings) -> Iterator[None]:
         """Stay connected while the block runs, if the cluster requires logins."""
-        if not settings.kafka_security_protocol.startswith("SASL_"):
+        if not settings.uses_sasl:
             yield
             return
 
