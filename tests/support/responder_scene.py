@@ -1,5 +1,7 @@
 """A responder on a simulated clock, for a flag without a release plan."""
 
+from pathlib import Path
+
 from contracts.durations import MINUTE
 from pipeline.runtime.settings import Settings
 from responder.flag_services import flag_service
@@ -13,6 +15,7 @@ from tests.support.pipeline.lab import FLAG, exposure
 from tests.support.pipeline.records import a_record
 from tests.support.rehearsal import Inbox
 from tests.support.signals.example import DAY, SIGNAL
+from tests.support.waiting import until
 
 NO_HEALTHIER = {"evidence": SIGNAL.evidence.model_copy(update={"numbers": {"target_is_healthier": 0}})}
 
@@ -45,6 +48,15 @@ class Scene:
             clock=lambda: self.now,
         )
         self.process = ResponderProcess(self.settings, policy, world)
+
+    def record_deliveries(self):
+        """Let the responder note in the lake that it has sent its notifications. An earlier restart is a crash."""
+
+        def are_recorded():
+            self.process.rollbacks.step(lambda: self.now)
+            return all(claim.with_suffix("").exists() for claim in Path(self.settings.lake).rglob("*.claim-*"))
+
+        until(are_recorded, what="the records of the notifications")
 
     def publish(self, topic, value, **fields):
         log = self.topics.logs[topic][0]

@@ -44,6 +44,7 @@ def test_each_need_pages_once_and_is_resolved_by_another_responder_days_after_it
     burst(scene, **NO_HEALTHIER)
     burst(scene, **NO_HEALTHIER)
     expect(pager, "urgent", "urgent")
+    scene.record_deliveries()
 
     scene.now += 2 * 24 * 3600 * 1_000_000
     scene.start(pager.channel)
@@ -56,11 +57,28 @@ def test_harm_after_a_quiet_rollback_wakes_a_person(scene, pager):
     scene.signal(id="helps")
     scene.after(2)
     expect(pager, "quiet")
+    scene.record_deliveries()
 
     scene.start(pager.channel)
     scene.after(0.2, "candidate")
     scene.signal(id="again", **NO_HEALTHIER)
     scene.skip(1)
+    expect(pager, "quiet", "urgent")
+
+
+def test_harm_wakes_a_person_after_a_crash_that_left_a_quiet_rollback_unrecorded(scene, pager, monkeypatch):
+    send = Notifier.send
+    with monkeypatch.context() as crash:
+        crash.setattr(Notifier, "send", lambda self, notification, _on_finished: send(self, notification))
+        scene.start(pager.channel)
+        scene.signal(id="helps")
+        scene.after(2)
+    expect(pager, "quiet")
+
+    scene.start(pager.channel)
+    scene.after(0.2, "candidate")
+    scene.signal(id="again", **NO_HEALTHIER)
+    assert scene.after(2, "candidate") == ["still_exposed"]
     expect(pager, "quiet", "urgent")
 
 
