@@ -22,7 +22,7 @@ from contracts.flags import Contract, ContractBook, variations_serving
 from contracts.records import Headers, Record, TruncatedValue
 from contracts.times import MAX_TIME, MIN_TIME, epoch_time, parse_time, record_time
 from contracts.wire.columns import KINDS, Kind
-from contracts.wire.forms import OddField, as_number, read_event, standardize
+from contracts.wire.forms import OddField, as_number, read_event, standard_only_fields, standardize
 from contracts.wire.limits import MAX_NAME_LENGTH, MAX_UNIT_ID_LENGTH
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import is_guessed_id
@@ -65,6 +65,9 @@ class RecordValidator:
             problems = problems_of(invalid)
             if problems[0]["type"] == "json_invalid":
                 return refuse(record, "not_json", "decode", problems)
+            # Fields of another kind of event come first: the wrong topic is the cause, and readouts know it by them.
+            own_paths = [[name] for name in standard_only_fields(kind)]
+            problems.sort(key=lambda fault: fault["loc"][:1] in own_paths)
             return refuse(record, "schema_violation", "validate", problems)
 
     def _validate_or_raise(self, kind: Kind, record: Record, now_us: Instant) -> ValidRecord | RecordRefusal:

@@ -281,11 +281,12 @@ def test_an_imported_event_is_cleared_by_its_id(tmp_path):
     ],
     ids=["exposure", "guardrail", "unread outcome"],
 )
-def test_another_kind_of_event_in_the_outcomes_topic_is_missing_whatever_its_name(tmp_path, fields, next_step):
+@pytest.mark.parametrize("fault", [{}, FAULTS["no zone"]], ids=["", "no zone"])
+def test_another_kind_of_event_in_the_outcomes_topic_is_missing_whatever_its_name(tmp_path, fields, fault, next_step):
     play = DamagePlay(tmp_path)
     for day, unit, variation in play.better_users():
         if variation == "candidate":
-            play.publish(day, unit, play.event(day, unit, variation, **fields))
+            play.publish(day, unit, play.event(day, unit, variation, **fields | fault))
     assert play.read().next_step == next_step
 
 
