@@ -108,7 +108,8 @@ class DailyExport:
         self._cached_at = self._clock()
 
     def _write_due_hours(self, start_timer: StartTimer, progress: Progress) -> bool:
-        existing = {spec: self._destination.tables[spec.name].files() for spec in PARTS}
+        tables = self._destination.tables
+        existing = {spec: tables[spec.name].files() for spec in PARTS if spec.name in tables}
         erasure = read_erasure(self._storage)  # before the snapshot, so that it claims no more
         snapshot = take_snapshot(self._storage)
         self._destination.claim(read_lake_id(self._storage))  # a lake that has just vanished must not seem empty

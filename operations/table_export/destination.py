@@ -1,5 +1,6 @@
 """The folder or bucket prefix of the tables. A marker file says which lake and format they belong to."""
 
+import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -16,12 +17,14 @@ from operations.results.export import ExportDestination
 from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.parquet_table import ParquetTable
 from operations.table_export.place import list_files, top_names
-from operations.table_export.specs import TABLES, TableSpec
+from operations.table_export.specs import OPTIONAL_TABLES, TABLES, TableSpec
 from operations.table_export.table import Table, write_file
 from sinks.exports import TableFormat
 from sinks.extras import install_hint
 from sinks.storage import LocalStorage, is_bucket
 from sinks.storage.temporary import process_directory
+
+log = logging.getLogger(__name__)
 
 MARKER: Final = "_evidence.json"
 ERASURE_FILE: Final = "_evidence_erasure.json"
@@ -86,7 +89,13 @@ class TableDestination:
         return not self._top_names()
 
     def check_tables(self) -> None:
-        """Raise SettingsError if a table's folder has `Table.conflicts`."""
+        """Skip each optional table whose folder is taken. Raise SettingsError for any other `Table.conflicts`."""
+        for name in (spec.name for spec in OPTIONAL_TABLES):
+            if name in self.tables and self.tables[name].is_taken():
+                del self.tables[name]
+                folder = f"{self.place.as_given}/{name}"
+                log.warning("skipped the table %s: no export has written %s; move it, and start again", name, folder)
+
         for folder, table in self.tables.items():
             if names := table.conflicts():
                 problem = f"has a file that no export has written, {folder}/{names[0]}"

@@ -19,7 +19,7 @@ from contracts.durations import HOUR
 from contracts.times import to_datetime, to_microseconds
 from operations.table_export.destination import TableDestination, scratch_directory
 from operations.table_export.erasure import without_forgotten
-from operations.table_export.hour_plan import PARTS, Damage, HourPlan
+from operations.table_export.hour_plan import Damage, HourPlan
 from operations.table_export.hour_rows import divide_by_hour, read_events, read_stored
 from operations.table_export.request_rows import RequestReader, UnreadableHour
 from operations.table_export.specs import EVENTS, REQUESTS, TableSpec
@@ -40,7 +40,10 @@ class HourWriter:
     destination: TableDestination
     plan: HourPlan
     existing: Mapping[TableSpec, Mapping[str, TableFile]]
-    """The files of each table, from before the plan's snapshot. So another export's newer files are not removed."""
+    """The files of each table, in the order of `PARTS`.
+
+    They were listed before the plan's snapshot, so another export's newer files are not removed.
+    """
     _event_digests: dict[int, str] = field(default_factory=dict)
     _written_events: set[int] = field(default_factory=set)
     _unwritten_events: set[int] = field(default_factory=set)
@@ -60,8 +63,7 @@ class HourWriter:
 
     def _write_tables(self, has_time: Callable[[], bool], progress: Progress) -> bool:
         is_complete = True
-        for spec in PARTS:
-            existing = self.existing[spec]
+        for spec, existing in self.existing.items():
             keys = existing.keys() - {spec.empty_key}
             hours = {hour: key for key in keys if (hour := _hour_of(key)) is not None}
             planned = self.plan.digests(spec, hours)

@@ -120,4 +120,7 @@ RESULTS: Final = TableSpec(
     | _texts("headline explanation"),
 )
 
-TABLES: Final = (EVENTS, UNITS, UNIT_METRICS, RESULTS, REQUESTS, FACTS, PROBLEMS)
+OPTIONAL_TABLES: Final = (REQUESTS, FACTS, PROBLEMS)
+"""The export skips such a table if a user's folder has its name. Version 0.13.0 left these names free."""
+
+TABLES: Final = (EVENTS, UNITS, UNIT_METRICS, RESULTS, *OPTIONAL_TABLES)

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import shutil
 import signal
 import threading
 import urllib.request
@@ -100,6 +101,38 @@ def test_files_beside_the_tables_are_left_alone_but_a_file_among_their_rows_is_r
     (out / "units/mine.parquet").touch()
     assert "has a file that no export has written, units/mine.parquet" in export(play, "--to", out).stderr
     assert all((out / name).exists() for name in ("notebook.ipynb", "units/_SUCCESS", "units/mine.parquet"))
+
+
+@pytest.mark.parametrize("table_format", ["parquet", "delta"])
+@pytest.mark.parametrize("name", ["requests", "facts", "record_problems"])
+def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play, tmp_path, name, table_format, caplog):
+    options = "--to", tmp_path / "out", "--format", table_format, "--json"
+    export(play, *options)
+    folder = tmp_path / "out" / name
+    shutil.rmtree(folder)
+    folder.mkdir()
+    (folder / "mine.parquet").touch()
+    play.call(3.1, "di_11", "control")
+    play.work()
+    forget(play, "ada_77")
+
+    done = export(play, *options)
+    rows = json.loads(done.stdout)["rows"]
+    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 6, 6, False)
+    assert f"skipped the table {name}" in caplog.text
+    assert [*folder.iterdir()] == [folder / "mine.parquet"]
+
+    shutil.rmtree(folder)
+    assert json.loads(export(play, *options).stdout)["rows"].keys() == {name, *rows}
+
+
+def test_a_file_among_the_rows_of_a_new_table_is_refused(play, tmp_path):
+    """If the export skipped that table, its own files would keep forgotten IDs."""
+    export(play, "--to", tmp_path / "out")
+    (tmp_path / "out/requests/mine.parquet").touch()
+    done = export(play, "--to", tmp_path / "out")
+    assert done.returncode == 2
+    assert "has a file that no export has written, requests/mine.parquet" in done.stderr
 
 
 @pytest.mark.nightly
