@@ -108,9 +108,6 @@ class DeltaFiles:
             return [*filter(_ROWS_FILE.fullmatch, names)]
         return [] if log.metadata().configuration.get(_RETENTION) == _PROPERTIES[_RETENTION] else names
 
-    def is_taken(self) -> bool:
-        return bool(self.conflicts())
-
     def read(self, key: str) -> bytes | None:
         with suppress(FileNotFoundError, KeyError):
             return self._storage.read(self._path(self._listed[key].name))

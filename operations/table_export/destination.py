@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -36,6 +36,8 @@ _ABANDONED_S: Final = 600
 class _Marker(msgspec.Struct, frozen=True):
     lake_id: str
     format: str
+    tables: tuple[str, ...] = ()
+    """The tables that an export has claimed. Version 0.13.0 lists none."""
 
 
 class TableDestination:
@@ -68,7 +70,7 @@ class TableDestination:
 
     def claim(self, lake_id: str) -> None:
         """Mark an empty place. Raises SettingsError if it has anything but this lake's tables in this format."""
-        own = _Marker(lake_id, self.format)
+        own = _Marker(lake_id, self.format, (*self.tables,))
         found = self._read_marker()
         if found is None:
             others = [name for name in self._top_names() if name not in self._own_names]
@@ -86,16 +88,11 @@ class TableDestination:
         self._own_names.update(self.tables, [CACHE_FOLDER, ERASURE_FILE])
 
     def is_empty(self) -> bool:
-        return not self._top_names()
+        return not any(self._top_names())
 
     def check_tables(self) -> None:
-        """Skip each optional table whose folder is taken. Raise SettingsError for any other `Table.conflicts`."""
-        for name in (spec.name for spec in OPTIONAL_TABLES):
-            if name in self.tables and self.tables[name].is_taken():
-                del self.tables[name]
-                folder = f"{self.place.as_given}/{name}"
-                log.warning("skipped the table %s: no export has written %s; move it, and start again", name, folder)
-
+        """Claim the optional tables, after `claim`. Raise SettingsError if a table's folder has `Table.conflicts`."""
+        self._claim_optional_tables()
         for folder, table in self.tables.items():
             if names := table.conflicts():
                 problem = f"has a file that no export has written, {folder}/{names[0]}"
@@ -136,6 +133,21 @@ class TableDestination:
         for name in self.tables:
             _remove_older(directory.glob(f"{name}/dt=*"), abandoned_at)
 
+    def _claim_optional_tables(self) -> None:
+        """Add each optional table to the marker if its name is free. Otherwise skip the table."""
+        used_names = top_names(self.place.place)  # before the marker, which another export writes before its tables
+        marker = self._read_marker()
+        if marker is None:  # the place has just been emptied, so the next `claim` takes all tables
+            return
+
+        for name in (spec.name for spec in OPTIONAL_TABLES):
+            if name in used_names and name not in marker.tables and self.tables.pop(name, None):
+                path = f"{self.place.as_given}/{name}"
+                log.warning("skipped the table %s: no export has written %s; move it, and start again", name, path)
+        if self.tables.keys() - marker.tables:
+            claimed = msgspec.structs.replace(marker, tables=(*self.tables,))
+            self.storage.replace(MARKER, msgspec.json.encode(claimed))
+
     def _read_marker(self) -> _Marker | None:
         try:
             return msgspec.json.decode(self.storage.read(MARKER), type=_Marker)
@@ -144,11 +156,11 @@ class TableDestination:
         except msgspec.DecodeError:
             raise self._error(f"has a damaged {MARKER}", "delete the folder, and export again") from None
 
-    def _top_names(self) -> list[str]:
-        """Return the files and folders at the top of the place, except those of the system and empty tables."""
+    def _top_names(self) -> Iterator[str]:
+        """Yield the files and folders at the top of the place, except those of the system and empty tables."""
         place = self.place.place
         names = (name for name in top_names(place) if not name.startswith(".") and name != "lost+found")
-        return [name for name in names if name not in self.tables or list_files(place, name)]
+        return (name for name in names if name not in self.tables or list_files(place, name))
 
     def _error(self, problem: str, fix: str) -> SettingsError:
         return SettingsError(f"--to {self.place.as_given} {problem}; {fix}")

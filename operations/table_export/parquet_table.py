@@ -49,9 +49,6 @@ class ParquetTable:
         """See `Table.conflicts`. Readers would take the rows of any other file for the table's."""
         return self.foreign()
 
-    def is_taken(self) -> bool:
-        return bool(self.conflicts()) and not self.files()
-
     def read(self, key: str) -> bytes | None:
         with suppress(FileNotFoundError):
             return self._storage.read(self._name(key))

@@ -48,9 +48,6 @@ class Table(Protocol):
     def conflicts(self) -> list[str]:
         """Return the files that keep an export from starting. It changes nothing, since the folder may be a user's."""
 
-    def is_taken(self) -> bool:
-        """Return whether the folder has `conflicts`, and no file of an export."""
-
     def read(self, key: str) -> bytes | None:
         """Return the content of a file that `files` has listed, or `update` has written; None if it is gone."""
 

@@ -2,7 +2,6 @@
 
 import json
 import shlex
-import shutil
 import signal
 import threading
 import urllib.request
@@ -104,26 +103,29 @@ def test_files_beside_the_tables_are_left_alone_but_a_file_among_their_rows_is_r
 
 
 @pytest.mark.parametrize("table_format", ["parquet", "delta"])
-@pytest.mark.parametrize("name", ["requests", "facts", "record_problems"])
-def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play, tmp_path, name, table_format, caplog):
-    options = "--to", tmp_path / "out", "--format", table_format, "--json"
-    export(play, *options)
-    folder = tmp_path / "out" / name
-    shutil.rmtree(folder)
-    folder.mkdir()
-    (folder / "mine.parquet").touch()
-    play.call(3.1, "di_11", "control")
-    play.work()
+@pytest.mark.parametrize(
+    "path",
+    ["requests/mine.parquet", "facts/year=2026/mine.parquet", "record_problems/dt=2026-06-07/00.parquet", "facts"],
+)
+def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play, tmp_path, path, table_format, caplog):
+    out, name = tmp_path / "out", path.partition("/")[0]
+    (out / path).parent.mkdir(parents=True)
+    (out / path).write_text("mine")
+    (out / "_evidence.json").write_text(json.dumps({"lake_id": "lake", "format": table_format}))  # as 0.13.0 writes it
+    before = [*out.glob(f"{name}/**/*")]
+    options = "--to", out, "--format", table_format, "--json"
+    assert export(play, *options).returncode == 0
     forget(play, "ada_77")
 
     done = export(play, *options)
     rows = json.loads(done.stdout)["rows"]
-    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 6, 6, False)
+    assert (done.returncode, len(rows), rows["events_once"], name in rows) == (0, 6, 4, False)
     assert f"skipped the table {name}" in caplog.text
-    assert [*folder.iterdir()] == [folder / "mine.parquet"]
+    assert ([*out.glob(f"{name}/**/*")], (out / path).read_text()) == (before, "mine")
 
-    shutil.rmtree(folder)
-    assert json.loads(export(play, *options).stdout)["rows"].keys() == {name, *rows}
+    (out / name).rename(out / "mine")
+    for _ in range(2):
+        assert json.loads(export(play, *options).stdout)["rows"].keys() == {name, *rows}
 
 
 def test_a_file_among_the_rows_of_a_new_table_is_refused(play, tmp_path):

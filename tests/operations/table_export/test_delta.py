@@ -8,7 +8,7 @@ import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable, write_deltalake
 
-from contracts.errors import StorageUnavailable
+from contracts.errors import SettingsError, StorageUnavailable
 from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.specs import TABLES
 from tests.support.commands import run_here
@@ -120,7 +120,7 @@ def test_files_that_another_writer_has_merged_are_replaced_without_doubling_or_l
 
 
 @pytest.mark.parametrize("has_log", [False, True])
-def test_an_analyst_s_table_with_the_name_of_a_new_table_stays_as_it_is(exported, has_log, caplog):
+def test_an_analyst_s_table_with_the_name_of_a_new_table_is_refused_and_stays_as_it_is(exported, has_log):
     folder = exported.folder / "requests"
     shutil.rmtree(folder)
     write_deltalake(folder, pa.table({"unit_id": ["ada"]}))
@@ -128,8 +128,8 @@ def test_an_analyst_s_table_with_the_name_of_a_new_table_stays_as_it_is(exported
         shutil.rmtree(folder / "_delta_log")
     before = sorted(folder.rglob("*"))
 
-    exported.anew().run()
-    assert "skipped the table requests" in caplog.text
+    with pytest.raises(SettingsError, match="no export has written, requests/"):
+        exported.anew().run()
     assert sorted(folder.rglob("*")) == before
 
 
