@@ -1,8 +1,8 @@
-"""The folder or bucket prefix of the tables. A marker file says which lake and format they belong to."""
+"""The folder or bucket prefix of the tables. A marker file names the tables, their lake and their format."""
 
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,7 +16,7 @@ from contracts.errors import SettingsError
 from operations.results.export import ExportDestination
 from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.parquet_table import ParquetTable
-from operations.table_export.place import list_files, top_names
+from operations.table_export.place import has_files, top_names
 from operations.table_export.specs import OPTIONAL_TABLES, TABLES, TableSpec
 from operations.table_export.table import Table, write_file
 from sinks.exports import TableFormat
@@ -36,7 +36,7 @@ _ABANDONED_S: Final = 600
 class _Marker(msgspec.Struct, frozen=True):
     lake_id: str
     format: str
-    tables: tuple[str, ...] = ()
+    tables: list[str] = []
     """The tables that an export has claimed. Version 0.13.0 lists none."""
 
 
@@ -58,7 +58,9 @@ class TableDestination:
         self.storage = place.storage if is_bucket(place.place) else LocalStorage(directory, drafts=directory)
         self._own_names = {MARKER}
         self._began_s = time.time()
-        self.tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
+        self._skipped: set[str] | None = None
+        """The optional tables whose names a user has taken; None before the first claim."""
+        self._tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
         if table_format == "delta":
             try:
                 from operations.table_export.delta_table import DeltaFiles  # noqa: PLC0415 - an extra
@@ -66,33 +68,38 @@ class TableDestination:
                 raise SettingsError(f"support for Delta is not installed; {install_hint('delta')}") from missing
             if unquote(place.place) != place.place:
                 raise self._error("has an escape such as %20 in its path, which Delta misreads", "name another folder")
-            self.tables = {spec.name: DeltaFiles(self.storage, spec, place.place, clock, new_id) for spec in TABLES}
+            self._tables = {spec.name: DeltaFiles(self.storage, spec, place.place, clock, new_id) for spec in TABLES}
+
+    @property
+    def tables(self) -> dict[str, Table]:
+        """The tables that this export writes, by name."""
+        return {name: table for name, table in self._tables.items() if name not in (self._skipped or ())}
 
     def claim(self, lake_id: str) -> None:
-        """Mark an empty place. Raises SettingsError if it has anything but this lake's tables in this format."""
-        own = _Marker(lake_id, self.format, (*self.tables,))
+        """Mark the place and the tables. Raises SettingsError unless it is empty or for this lake and format."""
         found = self._read_marker()
         if found is None:
             others = [name for name in self._top_names() if name not in self._own_names]
             found = self._read_marker()  # another export may have begun meanwhile
             if found is None and others:
                 raise self._error(f"has other files, such as {others[0]}", "name an empty folder")
-        if found is None:
-            self.storage.replace(MARKER, msgspec.json.encode(own))
-        elif found.lake_id != lake_id:
+
+        marker = found or _Marker(lake_id, self.format)
+        if marker.lake_id != lake_id:
             raise self._error("has the tables of another lake", "name another folder, or delete this one")
-        elif found.format != self.format:
-            fix = f"add --format {found.format}, or name another folder"
-            raise self._error(f"has tables in the format {found.format}", fix)
+        if marker.format != self.format:
+            fix = f"add --format {marker.format}, or name another folder"
+            raise self._error(f"has tables in the format {marker.format}", fix)
+
+        self._claim_tables(marker)
         # If the place is emptied during a round, these come back before the marker.
         self._own_names.update(self.tables, [CACHE_FOLDER, ERASURE_FILE])
 
     def is_empty(self) -> bool:
-        return not any(self._top_names())
+        return self._read_marker() is None and not self._top_names()
 
     def check_tables(self) -> None:
-        """Claim the optional tables, after `claim`. Raise SettingsError if a table's folder has `Table.conflicts`."""
-        self._claim_optional_tables()
+        """Raise SettingsError if a table's folder has `Table.conflicts`."""
         for folder, table in self.tables.items():
             if names := table.conflicts():
                 problem = f"has a file that no export has written, {folder}/{names[0]}"
@@ -133,19 +140,18 @@ class TableDestination:
         for name in self.tables:
             _remove_older(directory.glob(f"{name}/dt=*"), abandoned_at)
 
-    def _claim_optional_tables(self) -> None:
-        """Add each optional table to the marker if its name is free. Otherwise skip the table."""
-        used_names = top_names(self.place.place)  # before the marker, which another export writes before its tables
-        marker = self._read_marker()
-        if marker is None:  # the place has just been emptied, so the next `claim` takes all tables
-            return
-
-        for name in (spec.name for spec in OPTIONAL_TABLES):
-            if name in used_names and name not in marker.tables and self.tables.pop(name, None):
+    def _claim_tables(self, marker: _Marker) -> None:
+        """List the tables in the marker. The first call skips each optional table that has files but is not listed."""
+        if self._skipped is None:
+            unlisted = [spec.name for spec in OPTIONAL_TABLES if spec.name not in marker.tables]
+            self._skipped = {name for name in unlisted if has_files(self.place.place, name)}
+            for name in sorted(self._skipped):
                 path = f"{self.place.as_given}/{name}"
                 log.warning("skipped the table %s: no export has written %s; move it, and start again", name, path)
-        if self.tables.keys() - marker.tables:
-            claimed = msgspec.structs.replace(marker, tables=(*self.tables,))
+        self._skipped.difference_update(marker.tables)  # another export may have claimed them since
+
+        if unclaimed := self.tables.keys() - marker.tables:
+            claimed = msgspec.structs.replace(marker, tables=[*marker.tables, *sorted(unclaimed)])
             self.storage.replace(MARKER, msgspec.json.encode(claimed))
 
     def _read_marker(self) -> _Marker | None:
@@ -156,11 +162,11 @@ class TableDestination:
         except msgspec.DecodeError:
             raise self._error(f"has a damaged {MARKER}", "delete the folder, and export again") from None
 
-    def _top_names(self) -> Iterator[str]:
-        """Yield the files and folders at the top of the place, except those of the system and empty tables."""
+    def _top_names(self) -> list[str]:
+        """Return the files and folders at the top of the place, except those of the system and empty tables."""
         place = self.place.place
         names = (name for name in top_names(place) if not name.startswith(".") and name != "lost+found")
-        return (name for name in names if name not in self.tables or list_files(place, name))
+        return [name for name in names if name not in self.tables or has_files(place, name)]
 
     def _error(self, problem: str, fix: str) -> SettingsError:
         return SettingsError(f"--to {self.place.as_given} {problem}; {fix}")

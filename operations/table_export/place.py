@@ -25,6 +25,13 @@ def list_files(place: str, folder: str) -> dict[str, ListedFile]:
     return dict(_list_bucket(place, folder) if is_bucket(place) else _list_directory(f"{place}/{folder}", ""))
 
 
+def has_files(place: str, name: str) -> bool:
+    """Return whether `list_files` finds anything below a name, or a local file has that name."""
+    if is_bucket(place):
+        return any(_list_bucket(place, name))
+    return os.path.isfile(f"{place}/{name}") or any(_list_directory(f"{place}/{name}", ""))  # noqa: PTH113 - raises nothing
+
+
 def top_names(place: str) -> list[str]:
     """Return the sorted names of the files and folders directly in a directory or a prefix, which need not exist."""
     if is_bucket(place):

@@ -128,6 +128,29 @@ def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play
         assert json.loads(export(play, *options).stdout)["rows"].keys() == {name, *rows}
 
 
+def test_a_running_export_claims_its_tables_in_a_marker_that_an_older_version_has_written(play, tmp_path):
+    running = Exported(play, tmp_path / "out")
+    running.run()
+    (running.folder / "_evidence.json").write_text('{"lake_id": "lake", "format": "parquet"}')
+    running.export.update_events()
+
+    assert json.loads(export(play, "--to", running.folder, "--json").stdout)["rows"]["requests"] == 3
+
+
+def test_a_running_export_takes_over_a_skipped_table_that_another_export_has_claimed(play, tmp_path):
+    running = Exported(play, tmp_path / "out")
+    (running.folder / "requests").mkdir(parents=True)
+    (running.folder / "requests/mine.csv").touch()
+    (running.folder / "_evidence.json").write_text('{"lake_id": "lake", "format": "parquet"}')
+    running.run()
+    (running.folder / "requests/mine.csv").unlink()
+    export(play, "--to", running.folder)
+
+    forget(play, "ada_77")
+    running.run()
+    assert running.ask("SELECT unit_id FROM requests ORDER BY ALL") == [("bob_88",), ("cy_99",)]
+
+
 def test_a_file_among_the_rows_of_a_new_table_is_refused(play, tmp_path):
     """If the export skipped that table, its own files would keep forgotten IDs."""
     export(play, "--to", tmp_path / "out")

@@ -11,8 +11,9 @@ from deltalake import DeltaTable, write_deltalake
 from contracts.errors import SettingsError, StorageUnavailable
 from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.specs import TABLES
+from sinks.storage import open_storage
 from tests.support.commands import run_here
-from tests.support.exported_tables import Exported
+from tests.support.exported_tables import Exported, forget
 from tests.support.lake.object_stores import put_folder
 from tests.support.readout.releases import Play
 
@@ -102,6 +103,16 @@ def test_the_empty_objects_of_folders_stop_no_export(exported, s3, bucket_lake, 
         options = ["--to", bucket_lake, "--format", table_format, "--json"]
         done = run_here({"EVIDENCE_LAKE": str(exported.play.root)}, "export", "tables", *options)
         assert json.loads(done.stdout or "{}").get("rows") == exported.result.rows, done.stderr
+
+
+def test_a_user_s_objects_beside_the_tables_stop_no_export(exported, s3, bucket_lake):
+    open_storage(bucket_lake).replace("_evidence.json", b'{"lake_id": "lake", "format": "parquet"}')
+    open_storage(bucket_lake).replace("facts/mine.csv", b"mine")
+    put_folder(s3, f"{bucket_lake}//reports/")  # no listing accepts this name
+    forget(exported.play, "nobody")
+
+    done = run_here({"EVIDENCE_LAKE": str(exported.play.root)}, "export", "tables", "--to", bucket_lake, "--json")
+    assert json.loads(done.stdout or "{}").get("rows", {}).keys() == {*exported.result.rows} - {"facts"}, done.stderr
 
 
 @pytest.mark.parametrize("has_cache", [False, True])
