@@ -22,14 +22,13 @@ class ListedFile(NamedTuple):
 
 def list_files(place: str, folder: str) -> dict[str, ListedFile]:
     """Return the files below a folder of the place, by their names within that folder. Hidden files are left out."""
-    return dict(_list_bucket(place, folder) if is_bucket(place) else _list_directory(f"{place}/{folder}", ""))
+    return dict(_list(place, folder))
 
 
 def has_files(place: str, name: str) -> bool:
     """Return whether `list_files` finds anything below a name, or a local file has that name."""
-    if is_bucket(place):
-        return any(_list_bucket(place, name))
-    return os.path.isfile(f"{place}/{name}") or any(_list_directory(f"{place}/{name}", ""))  # noqa: PTH113 - raises nothing
+    is_local_file = not is_bucket(place) and os.path.isfile(f"{place}/{name}")  # noqa: PTH113 - raises nothing
+    return is_local_file or any(_list(place, name))
 
 
 def top_names(place: str) -> list[str]:
@@ -61,6 +60,10 @@ def read_tail(place: str, name: str, count: int) -> bytes:
     with Path(place, name).open("rb") as file:
         file.seek(max(os.fstat(file.fileno()).st_size - count, 0))
         return file.read()
+
+
+def _list(place: str, folder: str) -> Iterator[tuple[str, ListedFile]]:
+    return _list_bucket(place, folder) if is_bucket(place) else _list_directory(f"{place}/{folder}", "")
 
 
 def _list_bucket(place: str, folder: str) -> Iterator[tuple[str, ListedFile]]:

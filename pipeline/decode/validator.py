@@ -66,8 +66,8 @@ class RecordValidator:
             if problems[0]["type"] == "json_invalid":
                 return refuse(record, "not_json", "decode", problems)
             # Fields of another kind of event come first: the wrong topic is the cause, and readouts know it by them.
-            own_paths = [[name] for name in standard_only_fields(kind)]
-            problems.sort(key=lambda fault: fault["loc"][:1] in own_paths)
+            own_fields = standard_only_fields(kind)
+            problems.sort(key=lambda fault: bool(fault["loc"]) and fault["loc"][0] in own_fields)
             return refuse(record, "schema_violation", "validate", problems)
 
     def _validate_or_raise(self, kind: Kind, record: Record, now_us: Instant) -> ValidRecord | RecordRefusal:

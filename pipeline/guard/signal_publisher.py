@@ -21,7 +21,7 @@ from contracts.flags import Contract, ContractBook
 from pipeline.runtime.background_job import BackgroundJob
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.kafka.producer import OutgoingRecord, deliver
-from pipeline.runtime.kafka.standby_producer import StandbyProducer
+from pipeline.runtime.kafka.standby_producer import SIGNAL_TIMEOUT_S, StandbyProducer
 from pipeline.runtime.settings import Settings
 from signals.failures import Failures
 from signals.rules.severe_issue import severe_issues
@@ -35,7 +35,6 @@ LAKE_TIMEOUT: Final[Duration] = 3_000_000
 
 _CHECK_INTERVAL: Final = 20_000_000  # µs between checks of other workers' signals
 _RETRY_INTERVAL: Final = 5_000_000
-_ACK_TIMEOUT_S: Final = 10.0
 _ANY_PARTITION: Final = -1
 
 _SAVE: Final = "save rollback signals"
@@ -246,7 +245,7 @@ class SignalPublisher:
         ]
         try:
             by_standby = self._standby.deliver(records) if self._standby else None
-            accepted, problem = by_standby or deliver(self._settings.librdkafka(), records, _ACK_TIMEOUT_S)
+            accepted, problem = by_standby or deliver(self._settings.librdkafka(), records, SIGNAL_TIMEOUT_S)
         except Exception as error:  # noqa: BLE001 - signals never stop the pipeline
             accepted = []
             problem = str(error)

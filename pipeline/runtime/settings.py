@@ -247,11 +247,10 @@ class Settings(BaseModel):
                 "tokens need EVIDENCE_KAFKA_SASL_MECHANISM=OAUTHBEARER; set it, or remove the token settings"
             )
         protocol = f"{PREFIX}KAFKA_SECURITY_PROTOCOL={self.kafka_security_protocol}"
-        authenticated = self.uses_sasl
         for name in ("kafka_sasl_mechanism", "kafka_sasl_username", "kafka_sasl_password"):
-            if getattr(self, name) is None and authenticated and (not uses_tokens or self.kafka_token_url):
+            if getattr(self, name) is None and self.uses_sasl and (not uses_tokens or self.kafka_token_url):
                 raise ValueError(f"{protocol} needs {PREFIX}{name.upper()}; set it")
-            if getattr(self, name) is not None and not authenticated:
+            if getattr(self, name) is not None and not self.uses_sasl:
                 raise ValueError(f"{protocol} does not use {PREFIX}{name.upper()}; set SASL_SSL or remove it")
         for name in ("kafka_ssl_ca", "kafka_ssl_cert", "kafka_ssl_key", "kafka_ssl_key_password"):
             if getattr(self, name) is not None and not self.encrypted:

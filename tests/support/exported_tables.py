@@ -1,6 +1,7 @@
 """A release whose tables are exported, and readers of these tables."""
 
 import itertools
+import json
 import pickle
 from contextlib import suppress
 
@@ -107,6 +108,11 @@ def connect_to_tables(folder, table_format="parquet", names=()):
         else:
             connection.sql(f"FROM '{folder}/{name}/**/*.parquet'").create_view(name)
     return connection
+
+
+def old_marker(table_format="parquet"):
+    """Return the `_evidence.json` of version 0.13.0, which lists no tables."""
+    return json.dumps({"lake_id": "lake", "format": table_format}).encode()
 
 
 def forget(play, *units, **options):

@@ -12,8 +12,10 @@ from contracts.durations import Instant
 from pipeline.runtime.kafka.producer import DeliveryResult, OutgoingRecord, deliver_with, single_attempt_options
 from pipeline.runtime.settings import Settings
 
+SIGNAL_TIMEOUT_S: Final = 10.0
+"""How long one attempt to publish signals may take, with the standby producer or a new producer."""
+
 _STATISTICS_INTERVAL_MS: Final = 5_000
-_TIMEOUT_S: Final = 10.0
 
 
 class StandbyProducer:
@@ -45,21 +47,21 @@ class StandbyProducer:
             "error_cb": lambda _error: None,  # the other clients report the same errors
             "log_level": 0,
         }
-        self._producer = Producer({**settings.librdkafka(), **single_attempt_options(_TIMEOUT_S), **options})
+        self._producer = Producer({**settings.librdkafka(), **single_attempt_options(SIGNAL_TIMEOUT_S), **options})
         thread = threading.Thread(target=self._serve_callbacks, name="standby producer", daemon=True)
         thread.start()
         try:
             yield
         finally:
             self._producer = None
-            thread.join(_TIMEOUT_S)
+            thread.join(SIGNAL_TIMEOUT_S)
 
     def deliver(self, records: Iterable[OutgoingRecord]) -> DeliveryResult | None:
         """Send records once while new logins are refused. Otherwise return None, since a new producer is better."""
         producer = self._producer
         if producer is None or not self._is_login_refused():
             return None
-        return deliver_with(producer, records, _TIMEOUT_S)
+        return deliver_with(producer, records, SIGNAL_TIMEOUT_S)
 
     def _serve_callbacks(self) -> None:
         """Poll until `connected` ends. That also renews the token of OAUTHBEARER."""

@@ -24,7 +24,7 @@ from sinks.exports import MAX_DELAY, TablesExport, read_exports, record_export
 from sinks.maintenance.delta_log import STORAGE_OPTIONS
 from sinks.storage import open_storage
 from tests.support.commands import run_here, running
-from tests.support.exported_tables import Exported, forget
+from tests.support.exported_tables import Exported, forget, old_marker
 from tests.support.readout.releases import Play
 from tests.support.waiting import until
 
@@ -111,7 +111,7 @@ def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play
     out, name = tmp_path / "out", path.partition("/")[0]
     (out / path).parent.mkdir(parents=True)
     (out / path).write_text("mine")
-    (out / "_evidence.json").write_text(json.dumps({"lake_id": "lake", "format": table_format}))  # as 0.13.0 writes it
+    (out / "_evidence.json").write_bytes(old_marker(table_format))
     before = [*out.glob(f"{name}/**/*")]
     options = "--to", out, "--format", table_format, "--json"
     assert export(play, *options).returncode == 0
@@ -129,26 +129,26 @@ def test_a_user_s_folder_with_the_name_of_a_new_table_stops_only_that_table(play
 
 
 def test_a_running_export_claims_its_tables_in_a_marker_that_an_older_version_has_written(play, tmp_path):
-    running = Exported(play, tmp_path / "out")
-    running.run()
-    (running.folder / "_evidence.json").write_text('{"lake_id": "lake", "format": "parquet"}')
-    running.export.update_events()
+    service = Exported(play, tmp_path / "out")
+    service.run()
+    (service.folder / "_evidence.json").write_bytes(old_marker())
+    service.export.update_events()
 
-    assert json.loads(export(play, "--to", running.folder, "--json").stdout)["rows"]["requests"] == 3
+    assert json.loads(export(play, "--to", service.folder, "--json").stdout)["rows"]["requests"] == 3
 
 
 def test_a_running_export_takes_over_a_skipped_table_that_another_export_has_claimed(play, tmp_path):
-    running = Exported(play, tmp_path / "out")
-    (running.folder / "requests").mkdir(parents=True)
-    (running.folder / "requests/mine.csv").touch()
-    (running.folder / "_evidence.json").write_text('{"lake_id": "lake", "format": "parquet"}')
-    running.run()
-    (running.folder / "requests/mine.csv").unlink()
-    export(play, "--to", running.folder)
+    service = Exported(play, tmp_path / "out")
+    (service.folder / "requests").mkdir(parents=True)
+    (service.folder / "requests/mine.csv").touch()
+    (service.folder / "_evidence.json").write_bytes(old_marker())
+    service.run()
+    (service.folder / "requests/mine.csv").unlink()
+    export(play, "--to", service.folder)
 
     forget(play, "ada_77")
-    running.run()
-    assert running.ask("SELECT unit_id FROM requests ORDER BY ALL") == [("bob_88",), ("cy_99",)]
+    service.run()
+    assert service.ask("SELECT unit_id FROM requests ORDER BY ALL") == [("bob_88",), ("cy_99",)]
 
 
 def test_a_file_among_the_rows_of_a_new_table_is_refused(play, tmp_path):

@@ -13,7 +13,7 @@ from operations.table_export.cache_file import CACHE_FOLDER
 from operations.table_export.specs import TABLES
 from sinks.storage import open_storage
 from tests.support.commands import run_here
-from tests.support.exported_tables import Exported, forget
+from tests.support.exported_tables import Exported, forget, old_marker
 from tests.support.lake.object_stores import put_folder
 from tests.support.readout.releases import Play
 
@@ -106,7 +106,7 @@ def test_the_empty_objects_of_folders_stop_no_export(exported, s3, bucket_lake, 
 
 
 def test_a_user_s_objects_beside_the_tables_stop_no_export(exported, s3, bucket_lake):
-    open_storage(bucket_lake).replace("_evidence.json", b'{"lake_id": "lake", "format": "parquet"}')
+    open_storage(bucket_lake).replace("_evidence.json", old_marker())
     open_storage(bucket_lake).replace("facts/mine.csv", b"mine")
     put_folder(s3, f"{bucket_lake}//reports/")  # no listing accepts this name
     forget(exported.play, "nobody")
