@@ -8,10 +8,9 @@ export and a deleted file need no recovery of their own.
 |---|---|
 | `export`, `process`, `metrics` | one export; the process that repeats it; that process's metrics |
 | `specs` | the tables and their columns |
-| `daily`, `hour_plan`, `hourly`, `hour_rows` | the tables with a file per hour: rounds, digests, files and rows |
-| `lake_index`, `shards`, `links`, `file_summaries`, `record_hashes` | what is known of the lake without reading it |
-| `request_rules`, `request_rows`, `file_rows` | the rows of `requests`, `facts` and `record_problems` |
-| `comparisons`, `experiments`, `comparison_files`, `results_file` | `units`, `unit_metrics` and `results` |
+| `index/` | what is known of the lake without reading it |
+| `hours/`, `rows/` | the tables with a file per hour: which files are due, and their rows |
+| `comparisons/` | `units`, `unit_metrics` and `results` |
 | `erasure` | the promise of `evidence forget` |
-| `destination`, `table`, `parquet_table`, `delta_table`, `cache_file` | the folder, and its two formats |
+| `destination/` | the folder, and its two formats |
 """

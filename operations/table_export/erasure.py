@@ -9,8 +9,8 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import MINUTE, Duration, Instant
-from operations.table_export.comparisons import ComparisonsExport
-from operations.table_export.destination import ERASURE_FILE, TableDestination
+from operations.table_export.comparisons.tables import ComparisonsExport
+from operations.table_export.destination.folder import ERASURE_FILE, TableDestination
 from operations.table_export.lake_state import read_erasure
 from sinks.committing.lineage import read_lake_id
 from sinks.formats.arrays import DictionaryColumn, map_entries

@@ -14,11 +14,11 @@ from contracts.errors import StorageUnavailable
 from contracts.times import to_datetime
 from operations.readouts.isolation.child import call_for_reply
 from operations.results.export import ExportDestination
-from operations.table_export.comparison_files import ComparisonFiles, ComparisonTask
-from operations.table_export.comparisons import ComparisonLane, ComparisonsExport
-from operations.table_export.daily import DailyExport
-from operations.table_export.destination import TableDestination
+from operations.table_export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
+from operations.table_export.comparisons.tables import ComparisonLane, ComparisonsExport
+from operations.table_export.destination.folder import TableDestination
 from operations.table_export.erasure import Erasure
+from operations.table_export.hours.rounds import DailyExport
 from operations.table_export.lake_state import LakeState, read_erasure
 from pipeline.runtime.clock import Clock
 from pipeline.runtime.settings import Settings

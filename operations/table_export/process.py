@@ -15,8 +15,8 @@ from contracts.durations import MINUTE, SECOND, Duration, Instant
 from contracts.errors import LakeError, StorageUnavailable
 from operations.readouts.freshness import last_deletion
 from operations.readouts.isolation.processes import ReadoutProcesses
-from operations.table_export.comparison_files import ComparisonFiles, ComparisonTask
-from operations.table_export.comparisons import ComparisonLane
+from operations.table_export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
+from operations.table_export.comparisons.tables import ComparisonLane
 from operations.table_export.export import TableExport
 from operations.table_export.lake_state import LakeState, read_erasure
 from pipeline.runtime.allocator import releasing_memory

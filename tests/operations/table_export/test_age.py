@@ -7,10 +7,10 @@ import pytest
 from contracts.durations import DAY, HOUR
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.positions import PositionSet
-from operations.table_export import shards
-from operations.table_export.cache_file import CACHE_FOLDER
-from operations.table_export.file_summaries import FileReader
-from operations.table_export.lake_index import SWEEP_PAUSE_FACTOR
+from operations.table_export.destination.cache_file import CACHE_FOLDER
+from operations.table_export.index import shards
+from operations.table_export.index.file_summaries import FileReader
+from operations.table_export.index.lake_index import SWEEP_PAUSE_FACTOR
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
 from sinks.maintenance.generations import GenerationChange, NextGeneration

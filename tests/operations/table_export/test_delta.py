@@ -9,7 +9,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from contracts.errors import SettingsError, StorageUnavailable
-from operations.table_export.cache_file import CACHE_FOLDER
+from operations.table_export.destination.cache_file import CACHE_FOLDER
 from operations.table_export.specs import TABLES
 from sinks.storage import open_storage
 from tests.support.commands import run_here

@@ -6,8 +6,8 @@ import shutil
 import pytest
 from deltalake import DeltaTable
 
-from operations.table_export.comparisons import ComparisonLane
-from operations.table_export.delta_table import DeltaFiles
+from operations.table_export.comparisons.tables import ComparisonLane
+from operations.table_export.destination.delta_table import DeltaFiles
 from operations.table_export.erasure import ERASURE_DEADLINE
 from tests.support.exported_tables import Exported, forget
 from tests.support.readout.releases import Play

@@ -6,7 +6,7 @@ import pytest
 
 from contracts.wire.markers import DELETED_MARKER, VERSION_MARKER
 from contracts.wire.positions import PositionSet
-from operations.table_export.links import MAX_REQUEST_HOURS
+from operations.table_export.index.links import MAX_REQUEST_HOURS
 from sinks.replay_ledger import ReplayLedger
 from sinks.waivers import Waiver, write_waiver
 from tests.support.exported_tables import REQUEST_ROWS, Exported, requests_of_kernel

@@ -13,9 +13,9 @@ from contracts.durations import Duration
 from contracts.times import to_microseconds
 from operations.readouts.compute import choose_engine
 from operations.results.tables import metrics_table
-from operations.table_export.experiments import Experiment
+from operations.table_export.comparisons.experiments import Experiment
+from operations.table_export.destination.table import write_file
 from operations.table_export.specs import UNIT_METRICS, UNITS, TableSpec
-from operations.table_export.table import write_file
 from pipeline.runtime.settings import Settings
 from readout.decide.assessment import state_of
 from readout.decide.explain.explanation import headline, summary

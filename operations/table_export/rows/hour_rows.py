@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from contracts.durations import HOUR
-from operations.table_export.file_rows import FileRows, hours_of_rows
+from operations.table_export.rows.file_rows import FileRows, hours_of_rows
 from operations.table_export.specs import EVENTS, TableSpec
 from sinks.committing.manifest import merge_ranges
 from sinks.formats.arrays import is_run_start

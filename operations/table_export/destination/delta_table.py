@@ -16,9 +16,9 @@ from deltalake.transaction import AddAction, RemoveAction
 
 from contracts.durations import Instant
 from contracts.errors import StorageUnavailable
-from operations.table_export.place import ListedFile, list_files
+from operations.table_export.destination.place import ListedFile, list_files
+from operations.table_export.destination.table import FILE_KEY, TableFile, describe_file
 from operations.table_export.specs import TableSpec
-from operations.table_export.table import FILE_KEY, TableFile, describe_file
 from sinks.maintenance.delta_log import create_log, find_log
 from sinks.storage import Storage, parallel_map, summarize_store_error
 

@@ -14,7 +14,7 @@ from msgspec import structs
 from contracts.durations import HOUR, Instant
 from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
-from operations.table_export.file_summaries import (
+from operations.table_export.index.file_summaries import (
     FileReader,
     FileSummary,
     LakeFile,
@@ -26,8 +26,8 @@ from operations.table_export.file_summaries import (
     sum_events,
     with_only,
 )
-from operations.table_export.links import LINK, Links, find_links
-from operations.table_export.record_hashes import HOURS_PER_DAY, HashStore, Records
+from operations.table_export.index.links import LINK, Links, find_links
+from operations.table_export.index.record_hashes import HOURS_PER_DAY, HashStore, Records
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans
 from sinks.snapshot import missing_error

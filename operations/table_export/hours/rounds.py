@@ -7,11 +7,11 @@ from typing import Final
 
 from contracts.durations import HOUR, SECOND, Instant
 from contracts.errors import DamagedFile
-from operations.table_export.cache_file import CacheFile
-from operations.table_export.destination import TableDestination
-from operations.table_export.hour_plan import PARTS, Damage, HourPlan
-from operations.table_export.hourly import HourWriter, key_of
-from operations.table_export.lake_index import IndexState, LakeIndex, StartTimer
+from operations.table_export.destination.cache_file import CacheFile
+from operations.table_export.destination.folder import TableDestination
+from operations.table_export.hours.hour_plan import PARTS, Damage, HourPlan
+from operations.table_export.hours.hour_writer import HourWriter, key_of
+from operations.table_export.index.lake_index import IndexState, LakeIndex, StartTimer
 from operations.table_export.lake_state import read_erasure
 from sinks.committing.lineage import read_lake_id
 from sinks.snapshot import take_snapshot

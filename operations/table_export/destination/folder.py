@@ -14,11 +14,11 @@ import msgspec
 from contracts.durations import Instant
 from contracts.errors import SettingsError
 from operations.results.export import ExportDestination
-from operations.table_export.cache_file import CACHE_FOLDER
-from operations.table_export.parquet_table import ParquetTable
-from operations.table_export.place import has_files, top_names
+from operations.table_export.destination.cache_file import CACHE_FOLDER
+from operations.table_export.destination.parquet_table import ParquetTable
+from operations.table_export.destination.place import has_files, top_names
+from operations.table_export.destination.table import Table, write_file
 from operations.table_export.specs import OPTIONAL_TABLES, TABLES, TableSpec
-from operations.table_export.table import Table, write_file
 from sinks.exports import TableFormat
 from sinks.extras import install_hint
 from sinks.storage import LocalStorage, is_bucket
@@ -63,7 +63,7 @@ class TableDestination:
         self._tables: dict[str, Table] = {spec.name: ParquetTable(self.storage, spec, place.place) for spec in TABLES}
         if table_format == "delta":
             try:
-                from operations.table_export.delta_table import DeltaFiles  # noqa: PLC0415 - an extra
+                from operations.table_export.destination.delta_table import DeltaFiles  # noqa: PLC0415 - an extra
             except ModuleNotFoundError as missing:
                 raise SettingsError(f"support for Delta is not installed; {install_hint('delta')}") from missing
             if unquote(place.place) != place.place:

@@ -12,10 +12,10 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from contracts.wire.columns import TIMESTAMP
+from operations.table_export.comparisons.experiments import ExportedExperiment
+from operations.table_export.destination.table import Table, open_file
 from operations.table_export.digests import digest_of
-from operations.table_export.experiments import ExportedExperiment
 from operations.table_export.specs import RESULTS
-from operations.table_export.table import Table, open_file
 
 KEY: Final = "results"
 REMOVED: Final = "removed"

@@ -17,13 +17,13 @@ import pyarrow.parquet as pq
 
 from contracts.durations import HOUR
 from contracts.times import to_datetime, to_microseconds
-from operations.table_export.destination import TableDestination, scratch_directory
+from operations.table_export.destination.folder import TableDestination, scratch_directory
+from operations.table_export.destination.table import TableFile, describe_file, write_file
 from operations.table_export.erasure import without_forgotten
-from operations.table_export.hour_plan import Damage, HourPlan
-from operations.table_export.hour_rows import divide_by_hour, read_events, read_stored
-from operations.table_export.request_rows import RequestReader, UnreadableHour
+from operations.table_export.hours.hour_plan import Damage, HourPlan
+from operations.table_export.rows.hour_rows import divide_by_hour, read_events, read_stored
+from operations.table_export.rows.request_rows import RequestReader, UnreadableHour
 from operations.table_export.specs import EVENTS, REQUESTS, TableSpec
-from operations.table_export.table import TableFile, describe_file, write_file
 from sinks.storage import open_storage
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart

@@ -14,7 +14,14 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from operations.table_export.record_hashes import CANNOT_LINK, HOURS_PER_DAY, Hashes, RecordMark, Records, SubjectKind
+from operations.table_export.index.record_hashes import (
+    CANNOT_LINK,
+    HOURS_PER_DAY,
+    Hashes,
+    RecordMark,
+    Records,
+    SubjectKind,
+)
 from sinks.formats.arrays import Booleans, Integers, is_run_start
 
 LINK: Final = np.dtype(

@@ -13,12 +13,12 @@ from contracts.errors import EvidenceError, StorageUnavailable
 from contracts.times import to_datetime
 from operations.readouts.freshness import MAX_QUICK_COST
 from operations.readouts.inputs import ReadoutInputsReader
-from operations.table_export import results_file
-from operations.table_export.comparison_files import ComparisonFiles, ComparisonTask
-from operations.table_export.destination import TableDestination, scratch_directory
-from operations.table_export.experiments import Experiment, ExportedExperiment
+from operations.table_export.comparisons import results_file
+from operations.table_export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
+from operations.table_export.comparisons.experiments import Experiment, ExportedExperiment
+from operations.table_export.comparisons.results_file import ResultsFile
+from operations.table_export.destination.folder import TableDestination, scratch_directory
 from operations.table_export.lake_state import LakeState
-from operations.table_export.results_file import ResultsFile
 from operations.table_export.specs import RESULTS, UNIT_METRICS, UNITS
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import stored_contracts

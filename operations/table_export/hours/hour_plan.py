@@ -23,12 +23,19 @@ import pyarrow.compute as pc
 
 from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
-from operations.table_export.file_summaries import LakeFile, Part, add_up, decode_traits, possible_hours, with_only
-from operations.table_export.lake_index import IndexedShard
-from operations.table_export.links import LINK, Links, linked_hours
-from operations.table_export.record_hashes import HOURS_PER_DAY, Hashes, SubjectKind
-from operations.table_export.request_rules import RequestRules, read_rules
-from operations.table_export.shards import NEAR_DAYS
+from operations.table_export.index.file_summaries import (
+    LakeFile,
+    Part,
+    add_up,
+    decode_traits,
+    possible_hours,
+    with_only,
+)
+from operations.table_export.index.lake_index import IndexedShard
+from operations.table_export.index.links import LINK, Links, linked_hours
+from operations.table_export.index.record_hashes import HOURS_PER_DAY, Hashes, SubjectKind
+from operations.table_export.index.shards import NEAR_DAYS
+from operations.table_export.rows.request_rules import RequestRules, read_rules
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS, REQUESTS, TableSpec
 from sinks.committing.manifest import SegmentRef
 from sinks.formats.arrays import Booleans, Integers

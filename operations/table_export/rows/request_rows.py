@@ -14,8 +14,8 @@ from contracts.errors import EvidenceError
 from contracts.flags import ROUTE_COLUMNS
 from contracts.times import format_time
 from contracts.wire.columns import TIMESTAMP
-from operations.table_export.record_hashes import Hashes, SubjectKind
-from operations.table_export.request_rules import CallRecords, Reports, RequestRules, Trait, hash_owners
+from operations.table_export.index.record_hashes import Hashes, SubjectKind
+from operations.table_export.rows.request_rules import CallRecords, Reports, RequestRules, Trait, hash_owners
 from operations.table_export.specs import REQUESTS
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, to_microseconds
 from unit_metrics.kernel.arrays import Floats, hash_rows

@@ -30,7 +30,7 @@ import pyarrow as pa
 from contracts.durations import DAY, HOUR
 from contracts.wire.markers import VERSION_MARKER
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
-from operations.table_export.request_rules import CallRecords, hash_units
+from operations.table_export.rows.request_rules import CallRecords, hash_units
 from operations.table_export.specs import EVENTS
 from sinks.formats.arrays import Booleans, Integers, as_entry_lists, to_microseconds
 from sinks.sql_text import literal, quote_identifier

@@ -8,10 +8,10 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from operations.table_export.cache_file import CacheFile
-from operations.table_export.place import ListedFile, list_files, read_tail
+from operations.table_export.destination.cache_file import CacheFile
+from operations.table_export.destination.place import ListedFile, list_files, read_tail
+from operations.table_export.destination.table import FILE_KEY, TableFile, describe_file
 from operations.table_export.specs import TableSpec
-from operations.table_export.table import FILE_KEY, TableFile, describe_file
 from sinks.storage import Storage, parallel_map
 
 _EXTENSION: Final = ".parquet"

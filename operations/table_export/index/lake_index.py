@@ -17,10 +17,10 @@ import numpy as np
 from contracts.durations import DAY, Duration, Instant
 from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
-from operations.table_export.file_summaries import FileReader, LakeFile, Part, Sums, add_up, join_sums
-from operations.table_export.links import Links
-from operations.table_export.record_hashes import Hasher, HashStore
-from operations.table_export.shards import NEAR_DAYS, DaySums, Shard, ShardUpdate, sum_days
+from operations.table_export.index.file_summaries import FileReader, LakeFile, Part, Sums, add_up, join_sums
+from operations.table_export.index.links import Links
+from operations.table_export.index.record_hashes import Hasher, HashStore
+from operations.table_export.index.shards import NEAR_DAYS, DaySums, Shard, ShardUpdate, sum_days
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import writer_partition

@@ -13,9 +13,9 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.durations import DAY, HOUR
-from operations.table_export.file_rows import FileRows, hours_of_rows
-from operations.table_export.record_hashes import Hasher, RecordMark, Records, with_event_columns
-from operations.table_export.request_rules import CallRecords, Trait
+from operations.table_export.index.record_hashes import Hasher, RecordMark, Records, with_event_columns
+from operations.table_export.rows.file_rows import FileRows, hours_of_rows
+from operations.table_export.rows.request_rules import CallRecords, Trait
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans, Integers, is_run_start

@@ -1,0 +1,1 @@
+"""The tables `units`, `unit_metrics` and `results`. Start with `tables.py`."""

@@ -1,0 +1,1 @@
+"""The folder or bucket prefix of the tables, and its two formats. Start with `folder.py`."""

@@ -1,0 +1,1 @@
+"""The rows of the tables that have a file per hour."""
