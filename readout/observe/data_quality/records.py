@@ -11,7 +11,7 @@ from contracts.text.formatting import count_of
 from contracts.times import to_datetime
 from readout.format import day, join_names, label, moment, plain, shortlist
 from readout.observe.data_quality.late_lake import find_time_before_lake
-from readout.observe.data_quality.refused import ANY_FAULT, LetterCount, MissingLetters
+from readout.observe.data_quality.refused.counts import ANY_FAULT, LetterCount, MissingLetters
 from readout.observed import RecordLosses, StrayRecords, StrayUnits
 from sinks.time_selection import TimeSelection
 from unit_metrics.cohorts.cohort import Cohort

@@ -1,4 +1,4 @@
-"""Counts the dead letters of a flag whose events have not arrived since. `refused.sql` has the rules."""
+"""Counts the dead letters of a flag whose events have not arrived since. The SQL files have the rules."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -6,6 +6,7 @@ from functools import cached_property, partial
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
+import duckdb
 import pyarrow as pa
 
 from contracts.durations import MINUTE, Instant
@@ -28,7 +29,7 @@ from unit_metrics.lake.connection import table_query
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 
-_COUNTS: Final = (files(__package__) / "refused.sql").read_text(encoding="utf-8")
+_STEPS: Final = ("unresolved", "entries", "uncopied", "in_test", "counts")
 
 _ANY_LETTER: Final = """
     SELECT EXISTS ({refused}) OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
@@ -111,7 +112,7 @@ class MissingLetters:
         return pa.concat_tables(tables)
 
     def _describe_metrics(self) -> list[dict[str, object]]:
-        """Return the rows of `metrics` in `refused.sql`."""
+        """Return the rows of `metrics` in `entries.sql`."""
         return [
             {
                 "kind": metric.reads,
@@ -125,6 +126,15 @@ class MissingLetters:
             for metric in self.population.history.contract.plain_metrics
             if not metric.table
         ]
+
+
+def run_step(
+    connection: duckdb.DuckDBPyConnection, step: str, parameters: Mapping[str, object], **fragments: str
+) -> None:
+    """Run the statements of an SQL file, each with the parameters that it names. `fragments` fill its braces."""
+    script = (files(__package__) / f"{step}.sql").read_text(encoding="utf-8").format(**fragments)
+    for statement in connection.extract_statements(script):
+        connection.execute(statement, {name: parameters[name] for name in statement.named_parameters})
 
 
 def _read_outcomes(contract: Contract) -> list[str]:
@@ -154,9 +164,16 @@ def _count_missing(
     settled: pa.Table,
     records: LakeRecords,
 ) -> list[tuple[Any, ...]]:
-    query = _COUNTS.format(refused=_refused_query(records, other_flags), is_excluded=is_excluded_sql(contract))
-    records.connection.register("settled", settled)
-    return [*records.connection.execute(query, parameters).fetchall()]
+    connection = records.connection
+    connection.register("settled", settled)
+    fragments = {"refused": _refused_query(records, other_flags), "is_excluded": is_excluded_sql(contract)}
+    connection.begin()
+    try:
+        for step in _STEPS:
+            run_step(connection, step, parameters, **fragments)
+        return [*connection.fetchall()]
+    finally:
+        connection.rollback()  # drops the steps' tables
 
 
 def _has_dead_letters(flag_key: str, other_flags: Sequence[str], records: LakeRecords) -> bool:

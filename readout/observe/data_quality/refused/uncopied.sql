@@ -1,0 +1,38 @@
+-- A row is a rejected record of the flag or of a unit of the test, without a valid copy.
+CREATE TEMP TABLE uncopied AS
+WITH rejected AS MATERIALIZED (
+    -- A row is a rejected record of the flag or of such a unit. Without an ID, `nth` tells apart the rows of one import.
+    SELECT *, min("offset") OVER (PARTITION BY unit_id, kind, key) AS first_rejection,
+        row_number() OVER (PARTITION BY unit_id, kind, key, record_time ORDER BY "offset") AS nth
+    FROM unresolved
+    WHERE stage <> 'close' AND (names_flag OR unit_id IN (SELECT unit FROM entries))
+),
+arrived AS (
+    -- A row counts the different valid events of a unit that have a key, a name and a version.
+    SELECT unit_id, kind, key, event, version, count(DISTINCT copy) AS events, max("offset") AS last_offset
+    FROM (
+        SELECT unit_id, kind, event, event_id, event_time, "offset", copy, source.value_of("values", 'evidence.version') AS version
+        FROM source.records
+        WHERE flag_key = $flag_key AND unit_id IN (SELECT unit_id FROM rejected WHERE key IS NOT NULL)
+        UNION ALL
+        SELECT unit_id, kind, event, event_id, event_time, "offset", hash(event_id, event, "values"), "values"['evidence.version']
+        FROM unit_events
+        WHERE unit_id IN (SELECT unit_id FROM rejected WHERE key IS NOT NULL)
+    )
+    CROSS JOIN unnest([
+        'id ' || event_id, 'import ', 'import ' || source.sent_id(event_id),
+        'time ' || epoch_us(event_time), 'time ' || epoch_us(event_time) || ' ' || source.sent_id(event_id)
+    ]) AS keys(key)
+    SEMI JOIN rejected USING (unit_id, kind, key)
+    GROUP BY ALL
+),
+copied AS (
+    -- A row is a rejected record with a valid copy. An original is no copy of its correction. A time that several events
+    -- share identifies none of them. An import stores its skipped rows last, so a later offset is of a later import.
+    SELECT position
+    FROM rejected JOIN arrived USING (unit_id, kind, key)
+    WHERE coalesce(arrived.event = rejected.event, true) AND (kind <> 'outcome' OR event_version IS NULL OR version >= event_version)
+    GROUP BY position, key, first_rejection
+    HAVING key ^@ 'id ' OR (key ^@ 'time ' AND sum(events) = 1) OR ($is_import AND max(last_offset) > first_rejection)
+)
+FROM rejected ANTI JOIN copied USING (position);
