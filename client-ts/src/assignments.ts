@@ -4,6 +4,9 @@ import { checkOptions, warnOnce } from "./warnings.ts";
 
 export const ROUTE_FIELDS = ["modelRoute", "promptVersion", "retrievalProfile"];
 
+/** An ID is published as text. A number must be an integer that JavaScript holds exactly. */
+export type Id = string | number | bigint;
+
 export interface Route {
   modelRoute?: string;
   promptVersion?: string;
@@ -13,7 +16,7 @@ export interface Route {
 /** Plain data: store it as JSON with the conversation, to publish outcomes hours later. */
 export interface Assignment {
   flagKey: string;
-  unitId: string;
+  unitId: Id;
   variation: string;
   /** The kind of unit, such as conversation, user or account. */
   assignmentUnit: string;

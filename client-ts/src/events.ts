@@ -1,7 +1,7 @@
 /** Builds and validates the three kinds of event. Errors name the field, never its value. */
 
 import { randomUUID } from "node:crypto";
-import type { Assignment, Route } from "./assignments.ts";
+import type { Assignment, Id, Route } from "./assignments.ts";
 import type { Kind, Message } from "./publisher.ts";
 
 export type Metrics = Record<string, number | boolean | null | undefined>;
@@ -9,15 +9,15 @@ export type Metrics = Record<string, number | boolean | null | undefined>;
 /** Names the request that an event belongs to, or is about. */
 export interface RequestNames {
   /** For an outcome or guardrail: the `userRequestId` of the request's run. */
-  userRequestId?: string;
-  traceId?: string;
+  userRequestId?: Id;
+  traceId?: Id;
 }
 
 export interface EventOptions extends RequestNames {
   /** The event time. Default: now. */
   at?: Date;
   /** With an ID, an event that is recorded twice counts once. */
-  eventId?: string;
+  eventId?: Id;
 }
 
 export interface OutcomeOptions extends EventOptions {
@@ -40,55 +40,76 @@ export interface Exposure extends Route {
 
 const FIELDS = /^(event|eventId|flagKey|experimentKey|unitId|variation|timestamp|attributes|segments)$/;
 
-export function exposure(assignment: Assignment, ran: Exposure, options: EventOptions): Message {
-  return encode("exposure", assignment, "ai_model_route_exposure", options, {
+/** Is told of each invalid optional field. The event is published without that field. */
+export type Report = (problem: string) => void;
+
+export function exposure(assignment: Assignment, ran: Exposure, options: EventOptions, report: Report): Message {
+  const fields = {
     assignmentUnit: text(assignment.assignmentUnit, "assignmentUnit"),
     modelRoute: text(ran.modelRoute ?? "none", "modelRoute"),
-    promptVersion: text(ran.promptVersion ?? "none", "promptVersion"),
-    retrievalProfile: text(ran.retrievalProfile ?? "none", "retrievalProfile"),
+    promptVersion: optionalText(ran.promptVersion, "promptVersion", report) ?? "none",
+    retrievalProfile: optionalText(ran.retrievalProfile, "retrievalProfile", report) ?? "none",
     fallbackUsed: ran.fallbackUsed,
     failed: ran.ending === "failed" || undefined,
     cancelled: ran.ending === "cancelled" || undefined,
     settings: unlessEmpty(ran.settings),
-    reason: assignment.reason ? text(assignment.reason, "reason", 1024) : undefined,
-  });
+    reason: optionalText(assignment.reason, "reason", report, 1024),
+  };
+  return encode("exposure", assignment, "ai_model_route_exposure", options, fields, report);
 }
 
-/** Returns the fields that name an event's trace and request. Throws for an invalid ID. */
-export function requestNames({ traceId, userRequestId }: RequestNames): RequestNames {
+/** Returns the text of an optional ID or name; undefined if it is absent or invalid. */
+export function optionalText(value: unknown, field: string, report: Report, maxLength?: number): string | undefined {
+  if ((value ?? "") === "") return undefined;
+  return optional(report, () => text(idText(value), field, maxLength));
+}
+
+/** Returns the options that all events have, without the invalid ones. */
+function validOptions(options: EventOptions, report: Report): EventOptions {
+  const { at, eventId, traceId, userRequestId } = options ?? {};
   return {
-    traceId: traceId ? text(traceId, "traceId") : undefined,
-    userRequestId: userRequestId ? text(userRequestId, "userRequestId") : undefined,
+    at: at ? optional(report, () => time(at)) : undefined,
+    eventId: optionalText(eventId, "eventId", report),
+    traceId: optionalText(traceId, "traceId", report),
+    userRequestId: optionalText(userRequestId, "userRequestId", report),
   };
 }
 
 /** Builds an outcome. Only numbers and booleans are kept, so that no text leaves the service. */
 export function outcome(
-  unit: Assignment | string,
+  unit: Assignment | Id,
   event: string,
   metrics: Metrics,
   options: OutcomeOptions,
-  defaultId: string,
+  newId: string,
+  report: Report,
 ): Message {
-  const values = Object.entries(metrics).filter(([, value]) => isValue(value));
-  for (const [name] of values) {
-    if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
-  }
-  const fields = { ...Object.fromEntries(values), ...versionField(options) };
-  const { at, eventId, traceId, userRequestId } = options;
-  return encode("outcome", unit, event, { at, eventId: eventId ?? defaultId, traceId, userRequestId }, fields);
+  const values = Object.entries(metrics ?? {}).filter(([name, value]) => optional(report, () => isMetric(name, value)));
+  const valid = validOptions(options, report);
+  const fields = { ...Object.fromEntries(values), ...versionField(options?.version, valid, report) };
+  return encode("outcome", unit, event, { ...valid, eventId: valid.eventId ?? newId }, fields, report);
 }
 
-function versionField({ version, eventId, at }: OutcomeOptions): object {
+/** Returns false for a metric without a value. Throws for an invalid metric. */
+function isMetric(name: string, value: unknown): boolean {
+  if (value === undefined || value === null) return false;
+  if (!isValue(value)) throw new TypeError(`${name} should be a number or a boolean`);
+  if (FIELDS.test(text(name, "the name of a metric"))) throw new TypeError(`a metric cannot be named ${name}`);
+  return true;
+}
+
+/** Throws without the ID and the time, since the correction would count beside the outcome that it corrects. */
+function versionField(version: number | undefined, { eventId, at }: EventOptions, report: Report): object {
   if (version === undefined || version === null) return {};
   if (!eventId || !at) throw new TypeError("version requires the eventId and the time (at) of the corrected outcome");
-  if (!Number.isFinite(version) || version < 0) throw new TypeError("version should be a number from 0 up");
-  return { "evidence.version": version };
+  if (Number.isFinite(version) && version >= 0) return { "evidence.version": version };
+  report("version should be a number from 0 up");
+  return {};
 }
 
 /** Names the route that has answered a request without an assignment. */
-export function heartbeat(flagKey: string, route: Record<string, string>): Message {
-  return encode("outcome", `flag:${flagKey}`, "ai_heartbeat", {}, { attributes: unlessEmpty(route) });
+export function heartbeat(flagKey: string, route: Record<string, string>, report: Report): Message {
+  return encode("outcome", `flag:${flagKey}`, "ai_heartbeat", {}, { attributes: unlessEmpty(route) }, report);
 }
 
 /** Returns the known parts of a route, as the attributes of a heartbeat. */
@@ -102,44 +123,92 @@ export function routeAttributes({
   return Object.fromEntries(Object.entries(parts).flatMap(([name, value]) => (value ? [[name, String(value)]] : [])));
 }
 
-export function guardrail(unit: Assignment | string, name: string, value: unknown, options: Guardrail): Message {
+export function guardrail(
+  unit: Assignment | Id,
+  name: string,
+  value: unknown,
+  options: Guardrail,
+  newId: string,
+  report: Report,
+): Message {
   const { severity, confirmed } = options;
   if (!isValue(value)) throw new TypeError("value should be a boolean or a finite number");
   if (!/^(info|warning|severe)$/.test(severity)) throw new TypeError("severity should be info, warning or severe");
-  if (typeof (confirmed ?? false) !== "boolean") throw new TypeError("confirmed should be a boolean");
-  const fields = { guardrail: text(name, "guardrail"), value, severity, confirmed };
-  return encode("guardrail", unit, "ai_guardrail", options, fields);
+  const isConfirmedValid = typeof (confirmed ?? false) === "boolean";
+  if (!isConfirmedValid) report("confirmed should be a boolean");
+
+  const fields = {
+    guardrail: text(name, "guardrail"),
+    value,
+    severity,
+    confirmed: isConfirmedValid ? confirmed : undefined,
+  };
+  const valid = validOptions(options, report);
+  return encode("guardrail", unit, "ai_guardrail", { ...valid, eventId: valid.eventId ?? newId }, fields, report);
 }
 
-export function isValue(value: unknown): boolean {
+function isValue(value: unknown): boolean {
   return typeof value === "boolean" || Number.isFinite(value);
 }
 
-function encode(kind: Kind, unit: Assignment | string, event: string, options: EventOptions, fields: object): Message {
-  const key = text(typeof unit === "string" ? unit : unit.unitId, "unitId", 1024);
+/** Returns the message of an event whose options are valid. */
+function encode(
+  kind: Kind,
+  unit: Assignment | Id,
+  event: string,
+  options: EventOptions,
+  fields: object,
+  report: Report,
+): Message {
+  const isAssignment = typeof unit === "object";
+  const key = text(idText(isAssignment ? unit.unitId : unit), "unitId", 1024);
   const body = {
     event: text(event, "event"),
-    eventId: text(options.eventId ?? randomUUID(), "eventId"),
+    eventId: options.eventId ?? randomUUID(),
     unitId: key,
-    ...(typeof unit === "string" ? {} : flagFields(unit)),
-    ...requestNames(options),
+    ...(isAssignment ? flagFields(unit, report) : {}),
+    traceId: options.traceId,
+    userRequestId: options.userRequestId,
     ...fields,
     timestamp: (options.at ?? new Date()).toISOString(),
   };
   return { kind, key, value: JSON.stringify(body) };
 }
 
-function flagFields({ flagKey, experimentKey, variation, attributes, segments }: Assignment): object {
+function flagFields({ flagKey, experimentKey, variation, attributes, segments }: Assignment, report: Report): object {
+  const texts: Record<string, string> = {};
   for (const [name, value] of Object.entries(attributes ?? {})) {
-    if (typeof value !== "string") throw new TypeError(`the attribute ${name} should be a string`);
+    const attribute = idText(value);
+    if (typeof attribute === "string") texts[name] = attribute;
+    else if (value !== undefined && value !== null) report(`the attribute ${name} should be a string`);
   }
   return {
     flagKey: text(flagKey, "flagKey"),
-    experimentKey: experimentKey ? text(experimentKey, "experimentKey") : undefined,
+    experimentKey: optionalText(experimentKey, "experimentKey", report),
     variation: text(variation, "variation"),
-    attributes: unlessEmpty(attributes),
+    attributes: unlessEmpty(texts),
+    // Not optional: without its segments, an excluded unit would count.
     segments: unlessEmpty(segments?.map((name) => text(name, "the name of a segment"))),
   };
+}
+
+function optional<T>(report: Report, validate: () => T): T | undefined {
+  try {
+    return validate();
+  } catch (error) {
+    report(String(error));
+    return undefined;
+  }
+}
+
+/** Returns an integer in decimal. Any other value stays as it is. */
+function idText(value: unknown): unknown {
+  return typeof value === "bigint" || Number.isSafeInteger(value) ? String(value) : value;
+}
+
+function time(at: Date): Date {
+  if (Number.isFinite(at.getTime?.())) return at;
+  throw new TypeError("at should be a valid Date");
 }
 
 function text(value: unknown, field: string, maxLength = 256): string {

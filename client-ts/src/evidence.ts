@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { AiSdk, type Middleware } from "./ai-sdk.ts";
-import { type Assignment, type Assignments, asList, promisedRoute } from "./assignments.ts";
+import { type Assignment, type Assignments, asList, type Id, promisedRoute } from "./assignments.ts";
 import * as events from "./events.ts";
 import { unfinished } from "./exit.ts";
 import { HeartbeatSchedule } from "./heartbeats.ts";
@@ -34,9 +34,9 @@ export interface EvidenceOptions {
 }
 
 export interface RunOptions {
-  traceId?: string;
+  traceId?: Id;
   /** Runs with the same ID are steps or retries of one request, so use a new UUID for each request. */
-  userRequestId?: string;
+  userRequestId?: Id;
   /** Whether an empty answer is normal, as in code completion. By default, a request without output has failed. */
   allowEmpty?: boolean;
 }
@@ -44,7 +44,7 @@ export interface RunOptions {
 type Maybe<T> = T | null | undefined;
 
 /** Assignments, or a unit ID where the flag is not known. Without either, nothing is recorded. */
-type Unit = Assignments | string;
+type Unit = Assignments | Id;
 
 /** Records exposures, outcomes and guardrails. Create one instance per service. */
 export class Evidence {
@@ -56,6 +56,7 @@ export class Evidence {
   readonly #open = new Set<Request>();
   readonly #heartbeats = new HeartbeatSchedule();
   readonly #requestIds = new RequestIds();
+  readonly #reportOdd: events.Report = (problem) => this.#publisher.skip("odd_value", problem);
   #aiSdk?: AiSdk;
 
   constructor(publisher: Publisher, options: EvidenceOptions = {}) {
@@ -79,7 +80,7 @@ export class Evidence {
       unfinished.requests.delete(request);
       this.#record(assignment, request, ids);
     });
-    const ids = new RunIds(this.#requestIds, request, assignment, options ?? {});
+    const ids = new RunIds(this.#requestIds, request, assignment, options ?? {}, this.#reportOdd);
     this.#open.add(request);
     unfinished.requests.add(request);
     this.#keepRunning(request);
@@ -124,20 +125,17 @@ export class Evidence {
   /** Records numbers and booleans by the field names that the flag file's metrics read, at any time after the run. */
   outcome(unit: Unit, event: string, metrics: events.Metrics = {}, options: events.OutcomeOptions = {}): void {
     checkOptions("evidence.outcome()", options, [...EVENT_OPTIONS, "version"]);
-    this.#publish<Assignment | string>(unit, (known, newId) => {
-      for (const [name, value] of Object.entries(metrics)) {
-        if (!events.isValue(value ?? 0)) this.#publisher.skip("odd_value", `${name} should be a number or a boolean`);
-      }
-      return [events.outcome(known, event, metrics, this.#withValidIds(options), newId)];
-    });
+    this.#publish<Assignment | Id>(unit, (known, newId) => [
+      events.outcome(known, event, metrics, options, newId, this.#reportOdd),
+    ]);
     this.#keepRunning();
   }
 
   /** Records the result of a check for something that must not happen. */
   guardrail(unit: Unit, name: string, value: number | boolean, options: events.Guardrail): void {
     checkOptions("evidence.guardrail()", options, ["severity", "confirmed", ...EVENT_OPTIONS]);
-    this.#publish<Assignment | string>(unit, (known, newId) => [
-      events.guardrail(known, name, value, { ...this.#withValidIds(options), eventId: options.eventId ?? newId }),
+    this.#publish<Assignment | Id>(unit, (known, newId) => [
+      events.guardrail(known, name, value, options, newId, this.#reportOdd),
     ]);
     this.#keepRunning();
   }
@@ -188,17 +186,6 @@ export class Evidence {
     if (!isSent) this.#publisher.warnOfUnsent();
   }
 
-  /** Returns the options of an outcome or guardrail. If an ID of its request is invalid, it names no request. */
-  #withValidIds<T extends events.RequestNames>(options: T): T {
-    try {
-      events.requestNames({ ...options });
-      return options;
-    } catch (error) {
-      this.#publisher.skip("odd_value", String(error));
-      return { ...options, traceId: undefined, userRequestId: undefined };
-    }
-  }
-
   #record(assignment: Assignments, request: Request, ids: RunIds): void {
     if (!request.hasRun) {
       this.#publisher.skip("not_executed", "use evidence.middleware(), run.answered() or run.executed() in the run");
@@ -208,8 +195,20 @@ export class Evidence {
       this.#heartbeats.noteExposure(known.flagKey, Date.now());
       const { eventId } = ids;
       return [
-        events.exposure(known, request.exposure(), { ...ids.end(known), eventId, at: request.beganAt }),
-        events.outcome(known, "ai_model_call", request.measure(this.#pricing), {}, `${eventId}.call`),
+        events.exposure(
+          known,
+          request.exposure(),
+          { ...ids.end(known), eventId, at: request.beganAt },
+          this.#reportOdd,
+        ),
+        events.outcome(
+          known,
+          "ai_model_call",
+          request.measure(this.#pricing),
+          {},
+          `${eventId}.call`,
+          ignoreUnknownValue,
+        ),
       ];
     });
     const isUnassigned = !asList(assignment).every(Boolean);
@@ -219,7 +218,7 @@ export class Evidence {
   #dueHeartbeats(request: Request): Message[] {
     const route = events.routeAttributes(request.exposure());
     const flagKeys = this.#heartbeats.takeDue(JSON.stringify(route), Date.now());
-    return flagKeys.map((flagKey) => events.heartbeat(flagKey, route));
+    return flagKeys.map((flagKey) => events.heartbeat(flagKey, route, this.#reportOdd));
   }
 
   #skipOutsideRun(): void {
@@ -232,7 +231,8 @@ export class Evidence {
     const newId = randomUUID();
     for (const unit of asList<Maybe<U>>(units)) {
       try {
-        if (unit) for (const message of build(unit, newId)) this.#publisher.publish(message);
+        if (unit || unit === 0 || unit === 0n)
+          for (const message of build(unit, newId)) this.#publisher.publish(message);
         else this.#publisher.skip("no_assignment");
       } catch (error) {
         this.#publisher.drop("invalid", String(error));
@@ -240,6 +240,9 @@ export class Evidence {
     }
   }
 }
+
+/** A measurement that is unknown is NaN. That is no fault of the service. */
+const ignoreUnknownValue: events.Report = () => {};
 
 /** Returns whether the condition came true in time. The pauses grow, because in an outage many requests wait. */
 async function until(condition: () => boolean, timeoutMs: number): Promise<boolean> {

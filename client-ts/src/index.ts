@@ -1,4 +1,4 @@
-export { type Assignment, assignmentOf, type FlagOptions, type Route } from "./assignments.ts";
+export { type Assignment, assignmentOf, type FlagOptions, type Id, type Route } from "./assignments.ts";
 export type { Guardrail, Metrics } from "./events.ts";
 export { Evidence, type EvidenceOptions, type RunOptions } from "./evidence.ts";
 export { type KafkaOptions, kafkaPublisher, type Producer } from "./kafka.ts";

@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { unfinished } from "./exit.ts";
-import { type Kind, type Message, Publisher } from "./publisher.ts";
+import { type DropReason, type Kind, type Message, Publisher } from "./publisher.ts";
 import { checkOptions } from "./warnings.ts";
 
 /** A producer of kafkajs, or of a compatible client. It must use Java's partitioner, which is their default. */
@@ -16,7 +16,7 @@ export interface KafkaOptions {
   /** Limits of the queue; further events are dropped. Defaults: 100,000 and 64 MiB. */
   maxMessages?: number;
   maxBytes?: number;
-  /** How long an event is retried. Default: five minutes. */
+  /** How long an event is retried. Default: for as long as the brokers are away. */
   timeoutMs?: number;
 }
 
@@ -29,6 +29,12 @@ const BATCH_BYTES = 900_000; // below Kafka's default limit of 1 MiB
 const RECORD_OVERHEAD_BYTES = 20;
 const LINGER_MS = 5;
 const RETRY_MS = 1_000;
+/** How long the brokers may refuse a topic's events before these are dropped. A permission may be about to arrive. */
+const REFUSAL_MS = 300_000;
+/** Kafka's error codes for a batch that is too large. */
+const TOO_LARGE = [10, 18];
+/** Kafka's error codes for an unknown or invalid topic, a missing permission, an invalid time or record. */
+const REFUSED = [3, 17, 29, 32, 87];
 
 export function kafkaPublisher(producer: Producer, options: KafkaOptions = {}): Publisher {
   checkOptions("kafkaPublisher()", options, ["topics", "maxMessages", "maxBytes", "timeoutMs"]);
@@ -51,7 +57,7 @@ class KafkaPublisher extends Publisher {
   }
 
   publish(message: Message): void {
-    const { topics, maxMessages = 100_000, maxBytes = 64 << 20, timeoutMs = 300_000 } = this.#options;
+    const { topics, maxMessages = 100_000, maxBytes = 64 << 20, timeoutMs = Number.POSITIVE_INFINITY } = this.#options;
     const bytes = Buffer.byteLength(message.key) + Buffer.byteLength(message.value) + RECORD_OVERHEAD_BYTES;
     if (bytes > BATCH_BYTES) {
       this.drop("too_large", `an event has ${bytes} bytes; send fewer attributes or metrics`);
@@ -72,18 +78,29 @@ class KafkaPublisher extends Publisher {
     await sleep(LINGER_MS);
     this.#firstConnection ??= this.#connect();
     await this.#firstConnection;
+    let maxBatchLength = Number.POSITIVE_INFINITY;
+    let refusedAt: number | undefined;
     while (queue.length) {
-      const messages = firstBatch(queue);
+      const messages = firstBatch(queue, maxBatchLength);
       try {
         await this.#producer.send({ topic, messages });
         this.counts.acknowledged += this.#remove(queue, messages.length).length;
+        refusedAt = undefined;
+        maxBatchLength *= 2;
       } catch (error) {
+        if (hasCode(error, TOO_LARGE)) {
+          if (messages.length === 1) this.#dropFirst(queue, 1, "too_large", error);
+          maxBatchLength = Math.ceil(messages.length / 2);
+          continue;
+        }
+        refusedAt = hasCode(error, REFUSED) ? (refusedAt ?? performance.now()) : undefined;
         this.warn(`cannot publish to ${topic}; retrying`, String(error));
         await sleep(RETRY_MS, undefined, { ref: false });
         await this.#connect();
+
         const now = performance.now();
-        const expired = queue.filter((message) => message.expiresAt <= now).length;
-        for (const _ of this.#remove(queue, expired)) this.drop("timed_out", String(error));
+        if (now - (refusedAt ?? now) >= REFUSAL_MS) this.#dropFirst(queue, messages.length, "delivery_failed", error);
+        this.#dropFirst(queue, queue.filter((message) => message.expiresAt <= now).length, "timed_out", error);
       }
     }
     unfinished.queues.delete(queue);
@@ -98,6 +115,10 @@ class KafkaPublisher extends Publisher {
     }
   }
 
+  #dropFirst(queue: Queued[], count: number, reason: DropReason, error: unknown): void {
+    for (const _ of this.#remove(queue, count)) this.drop(reason, String(error));
+  }
+
   #remove(queue: Queued[], count: number): Queued[] {
     const removed = queue.splice(0, count);
     this.counts.queued -= removed.length;
@@ -106,12 +127,18 @@ class KafkaPublisher extends Publisher {
   }
 }
 
-function firstBatch(queue: Queued[]): { key: string; value: string }[] {
+/** Returns whether a broker has answered with one of the codes. kafkajs wraps the error of its last retry. */
+function hasCode(error: unknown, codes: number[]): boolean {
+  const { code, cause } = Object(error);
+  return codes.includes(code) || (cause !== undefined && hasCode(cause, codes));
+}
+
+function firstBatch(queue: Queued[], maxLength: number): { key: string; value: string }[] {
   const batch = [];
   let total = 0;
   for (const { key, value, bytes } of queue) {
     total += bytes;
-    if (total > BATCH_BYTES) break;
+    if (total > BATCH_BYTES || batch.length >= maxLength) break;
     batch.push({ key, value });
   }
   return batch;

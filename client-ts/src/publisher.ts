@@ -1,7 +1,7 @@
 /** The publisher interface, with its counts of delivered, dropped and skipped events. */
 
 export type Kind = "exposure" | "outcome" | "guardrail";
-export type DropReason = "invalid" | "too_large" | "queue_full" | "timed_out";
+export type DropReason = "invalid" | "too_large" | "queue_full" | "delivery_failed" | "timed_out";
 export type SkipReason = "no_assignment" | "not_executed" | "odd_value" | "outside_run";
 
 /** A record for Kafka: the unit ID, and the event as JSON. */

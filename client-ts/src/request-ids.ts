@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { type Assignment, type Assignments, asList } from "./assignments.ts";
-import type { RequestNames } from "./events.ts";
+import { optionalText, type Report, type RequestNames } from "./events.ts";
 import type { Request } from "./request.ts";
 
 const MAX_BACKOFF_MS = 60_000;
@@ -25,57 +25,67 @@ interface Trace {
   answeredAt: number;
 }
 
+/** The names of a request, as they are published. */
+type Names = { traceId?: string; userRequestId?: string };
+
 /** The IDs of one run. Feedback may need them before the run ends. */
 export class RunIds {
   readonly eventId = randomUUID();
   readonly #traces: RequestIds;
   readonly #request: Request;
   readonly #assignments: Assignments;
-  readonly #given: RequestNames;
+  readonly #options: RequestNames;
+  readonly #report: Report;
   /** By trace and assignment. They differ only if the run is a retry under some of its flags. */
   readonly #requestIds = new Map<string, string>();
 
-  /** `given` is read anew each time, because a handler may set the IDs once it knows them. */
-  constructor(traces: RequestIds, request: Request, assignments: Assignments, given: RequestNames) {
+  /** `options` is read anew each time, because a handler may set the IDs once it knows them. */
+  constructor(traces: RequestIds, request: Request, assignments: Assignments, options: RequestNames, report: Report) {
     this.#traces = traces;
     this.#request = request;
     this.#assignments = assignments;
-    this.#given = given;
+    this.#options = options;
+    this.#report = report;
+  }
+
+  /** The valid IDs in the run's options. */
+  get #given(): Names {
+    return {
+      traceId: optionalText(this.#options.traceId, "traceId", this.#report),
+      userRequestId: optionalText(this.#options.userRequestId, "userRequestId", this.#report),
+    };
   }
 
   /** Returns the assignments with the IDs of their exposures. Nearly always, all have the same IDs. */
-  byRequest(): [Assignments, RequestNames][] {
-    const each = asList(this.#assignments).flatMap((one): [Assignment, RequestNames][] =>
-      one ? [[one, this.#of(one)]] : [],
-    );
-    const { traceId, userRequestId } = this.#given;
-    const first = each[0]?.[1] ?? { traceId, userRequestId };
+  byRequest(): [Assignments, Names][] {
+    const each = asList(this.#assignments).flatMap((one): [Assignment, Names][] => (one ? [[one, this.#of(one)]] : []));
+    const first = each[0]?.[1] ?? this.#given;
     return each.every(([, ids]) => ids.userRequestId === first.userRequestId) ? [[this.#assignments, first]] : each;
   }
 
   /** Returns the IDs of the run's events under one flag. The first call decides them. */
-  #of(assignment: Assignment): RequestNames {
+  #of(assignment: Assignment): Names {
     const { traceId, userRequestId } = this.#given;
     if (userRequestId || !traceId) return { traceId, userRequestId: userRequestId || this.eventId };
 
-    const key = this.#key(assignment);
+    const key = keyOf(traceId, assignment);
     const requestId = this.#requestIds.get(key) ?? this.#traces.assign(this.eventId, key, this.#request);
     this.#requestIds.set(key, requestId);
     return { traceId, userRequestId: requestId };
   }
 
   /** Returns the IDs of an exposure of the run, which has just ended. */
-  end(assignment: Assignment): RequestNames {
+  end(assignment: Assignment): Names {
     const names = this.#of(assignment);
-    const key = this.#key(assignment);
+    const key = keyOf(names.traceId, assignment);
     const requestId = this.#requestIds.get(key);
     if (requestId) this.#traces.noteEnd(requestId, key, this.#request);
     return names;
   }
+}
 
-  #key({ flagKey, unitId, variation }: Assignment): string {
-    return [this.#given.traceId, flagKey, unitId, variation].map(String).join("\0");
-  }
+function keyOf(traceId: string | undefined, { flagKey, unitId, variation }: Assignment): string {
+  return [traceId, flagKey, unitId, variation].map(String).join("\0");
 }
 
 /**

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { assignmentOf, Evidence, kafkaPublisher, MemoryPublisher, type Producer, type Run } from "../src/index.ts";
 
@@ -39,6 +39,70 @@ test("events of a failing topic expire without delaying other topics; batches fi
   assert.partialDeepStrictEqual(evidence.counts(), { acknowledged: 2, dropped: { too_large: 1, timed_out: 1 } });
 });
 
+/** Returns a client whose every attempt to send takes ten minutes, and fails with the next error. */
+function failingWith(t: TestContext, errors: object[]) {
+  const now = performance.now.bind(performance);
+  let skippedMs = 0;
+  t.mock.method(performance, "now", () => now() + skippedMs);
+  const send = async () => {
+    skippedMs += 600_000;
+    if (errors.length) throw errors.shift();
+  };
+  return new Evidence(kafkaPublisher({ send }));
+}
+
+test("an event outlasts an outage, and a refusal while the brokers come back", async (t) => {
+  const evidence = failingWith(t, [{ code: "ECONNREFUSED" }, { code: 3 }]);
+  evidence.outcome("u", "done");
+  assert.equal(await evidence.flush(3_600_000), 0);
+  assert.deepEqual([evidence.counts().acknowledged, evidence.counts().dropped], [1, {}]);
+});
+
+test("an event that the brokers keep refusing is dropped", async (t) => {
+  const evidence = failingWith(t, [{ code: 29 }, { cause: { code: 3 } }]);
+  evidence.outcome("u", "done");
+  assert.equal(await evidence.flush(3_600_000), 0);
+  assert.deepEqual(evidence.counts().dropped, { delivery_failed: 1 });
+});
+
+test("a batch that is too large for its topic loses only the event that is too large", async () => {
+  const producer: Producer = {
+    async send({ messages }) {
+      if (JSON.stringify(messages).length > 1_000) throw { code: 10 };
+    },
+  };
+  const evidence = new Evidence(kafkaPublisher(producer));
+  for (let n = 0; n < 50; n++) evidence.outcome(n === 7 ? "u".repeat(1_000) : "u", "done");
+  assert.equal(await evidence.flush(60_000), 0);
+  assert.deepEqual([evidence.counts().acknowledged, evidence.counts().dropped], [49, { too_large: 1 }]);
+});
+
+test("every ID may be an integer", () => {
+  for (const id of [0, 42, 1795292668348461057n]) {
+    const { evidence, published } = recording();
+    const ids = { traceId: id, userRequestId: id };
+    evidence.run({ ...assignment, unitId: id }, (run) => run.executed(promised), ids);
+    evidence.guardrail(id, "pii", true, { severity: "info", eventId: id, ...ids });
+    const sent = { unitId: `${id}`, traceId: `${id}`, userRequestId: `${id}` };
+    assert.partialDeepStrictEqual(
+      [published.exposures, published.guardrails],
+      [[sent], [{ ...sent, eventId: `${id}` }]],
+    );
+  }
+});
+
+test("an invalid optional argument costs only its field", () => {
+  const { evidence, published } = recording();
+  const odd = {} as never;
+  const unit = { ...assignment, reason: odd, experimentKey: odd, attributes: { plan: "pro", cart: odd } };
+  evidence.run(unit, (run) => run.executed(promised), { traceId: "t", userRequestId: odd });
+  evidence.guardrail(unit, "pii", true, { severity: "info", confirmed: odd, at: odd, eventId: odd, traceId: "t" });
+  for (const event of [published.exposures[0], published.guardrails[0]])
+    assert.deepEqual([event?.traceId, event?.attributes], ["t", { plan: "pro" }]);
+  assert.equal(published.exposures[0]?.userRequestId, published.exposures[0]?.eventId);
+  assert.deepEqual(evidence.counts().dropped, {});
+});
+
 test("flush gives up on a producer that hangs", async () => {
   const evidence = new Evidence(kafkaPublisher({ send: () => new Promise(() => {}) }));
   evidence.outcome("u", "done");
@@ -48,7 +112,7 @@ test("flush gives up on a producer that hangs", async () => {
 test("a correction has a version, and needs the ID and time of its outcome", () => {
   const { evidence, published } = recording();
   const correction = { eventId: "ticket-7", at: new Date(), version: 2 };
-  for (const fault of [{}, { eventId: undefined }, { at: undefined }, { version: -1 }]) {
+  for (const fault of [{}, { eventId: undefined }, { at: undefined }, { at: new Date(Number.NaN) }]) {
     evidence.outcome("u", "judged", { solved: false }, { ...correction, ...fault });
   }
   assert.partialDeepStrictEqual(published.outcomes, [{ "evidence.version": 2, solved: false }]);
@@ -67,9 +131,9 @@ test("wrong arguments are counted, and never thrown or published", () => {
   );
   assert.doesNotMatch(JSON.stringify(published.outcomes), /secret|cost/);
   assert.partialDeepStrictEqual(evidence.counts(), {
-    acknowledged: 1,
-    dropped: { invalid: 4 },
-    skipped: { odd_value: 2 },
+    acknowledged: 3,
+    dropped: { invalid: 2 },
+    skipped: { odd_value: 3 },
   });
 });
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar, cast
 
+from evidence_client.ids import Id, id_text
 from evidence_client.recent import ExpiringCache
 
 _Unit = TypeVar("_Unit")
@@ -44,7 +45,8 @@ class Assignment:
     """
 
     flag_key: str | None
-    unit_id: str
+    unit_id: Id
+    """A UUID or an integer is kept as its text."""
     variation: str
     assignment_unit: str
     """The kind of unit, such as conversation, user or account."""
@@ -56,6 +58,10 @@ class Assignment:
     """Why the flag chose this variation."""
     promised: Route = Route()
     """The route that the variation should run; what really ran is reported by the run."""
+
+    def __post_init__(self) -> None:
+        """Convert the unit's ID to text."""
+        object.__setattr__(self, "unit_id", id_text(self.unit_id))
 
     def to_json(self) -> str:
         """Return the assignment as one line of JSON. Raises TypeError if JSON cannot represent a field."""
@@ -146,20 +152,20 @@ class Assignments:
         # The boolean is False if a later evaluation has assigned nothing.
         self._last: ExpiringCache[tuple[str, str], tuple[Assignment, bool]] = ExpiringCache(most, ttl_s)
 
-    def of(self, flag: str, unit_id: str) -> Assignment | None:
+    def of(self, flag: str, unit_id: Id) -> Assignment | None:
         """Return the unit's assignment from the flag's last evaluation; None if that evaluation assigned nothing."""
-        assignment, is_valid = self._last.get((flag, unit_id)) or (None, False)
+        assignment, is_valid = self._last.get((flag, id_text(unit_id))) or (None, False)
         return assignment if is_valid else None
 
-    def all_of(self, unit_id: str) -> list[Assignment]:
+    def all_of(self, unit_id: Id) -> list[Assignment]:
         """Return the unit's last assignment for each flag, even if a later evaluation assigned nothing."""
-        entries = [self._last.get((flag, unit_id)) for flag in self.flags]
+        entries = [self._last.get((flag, id_text(unit_id))) for flag in self.flags]
         return [entry[0] for entry in entries if entry is not None]
 
     def remember(  # noqa: PLR0913  # the result of an evaluation
         self,
         flag: str,
-        unit_id: str,
+        unit_id: Id,
         variation: str,
         value: object,
         context: Mapping[str, object],
@@ -181,11 +187,11 @@ class Assignments:
             reason=reason,
             promised=Route.promised_by(value),
         )
-        self._last.put((flag, unit_id), (assignment, True))
+        self._last.put((flag, id_text(unit_id)), (assignment, True))
         return assignment
 
-    def decided_nothing(self, flag: str, unit_id: str) -> None:
+    def decided_nothing(self, flag: str, unit_id: Id) -> None:
         """Record that the flag's last evaluation assigned nothing to the unit, so that `of` returns None."""
-        entry = self._last.get((flag, unit_id))
+        entry = self._last.get((flag, id_text(unit_id)))
         if entry is not None:
-            self._last.put((flag, unit_id), (entry[0], False))
+            self._last.put((flag, id_text(unit_id)), (entry[0], False))

@@ -6,12 +6,13 @@ lengths count characters, and times need a zone. `InvalidEvent` names the field 
 
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any, Final, Literal, SupportsFloat
 
 from evidence_client.assignments import Assignment, Route
+from evidence_client.ids import id_text
 
 Kind = Literal["exposure", "outcome", "guardrail"]
 Body = dict[str, Any]
@@ -44,6 +45,22 @@ class TooLarge(InvalidEvent):
 
 
 @dataclass(frozen=True)
+class OptionalField:
+    """A block that validates one optional field. If the field is invalid, the event is published without it."""
+
+    report: Callable[[str], None]
+
+    def __enter__(self) -> None:
+        """Do nothing."""
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        """Report and suppress an `InvalidEvent`."""
+        if isinstance(error, InvalidEvent):
+            self.report(str(error))
+        return isinstance(error, InvalidEvent)
+
+
+@dataclass(frozen=True)
 class Message:
     """One record for Kafka: the key is the unit ID in UTF-8, the value a valid event in JSON."""
 
@@ -58,7 +75,14 @@ class Message:
 
 
 def exposure(  # noqa: PLR0913  # the fields of an exposure
-    assignment: Assignment, event: object, route: Route, *, fallback_used: bool, failed: bool, cancelled: bool = False
+    assignment: Assignment,
+    event: object,
+    route: Route,
+    optional: OptionalField,
+    *,
+    fallback_used: bool,
+    failed: bool,
+    cancelled: bool,
 ) -> Body:
     """Return the body of an exposure; `route` is what really ran. Raises InvalidEvent.
 
@@ -66,95 +90,114 @@ def exposure(  # noqa: PLR0913  # the fields of an exposure
     """
     if isinstance(assignment, str):
         raise InvalidEvent("the assignment of a run should be an Assignment, not a unit ID")
-    body = _common_fields(assignment, event)
+    body = _common_fields(assignment, event, optional)
     body["assignmentUnit"] = _validate_text(assignment.assignment_unit, "assignmentUnit")
-    body["modelRoute"] = _validate_text(
-        _or_not_used(route.model_route) if failed or cancelled else route.model_route, "modelRoute"
-    )
-    body["promptVersion"] = _validate_text(_or_not_used(route.prompt_version), "promptVersion")
-    body["retrievalProfile"] = _validate_text(_or_not_used(route.retrieval_profile), "retrievalProfile")
+    is_model_unknown = route.model_route is None and (failed or cancelled)
+    body["modelRoute"] = NOT_USED if is_model_unknown else _validate_text(route.model_route, "modelRoute")
+    for field, part in (("promptVersion", route.prompt_version), ("retrievalProfile", route.retrieval_profile)):
+        body[field] = NOT_USED
+        if part is not None:
+            with optional:
+                body[field] = _validate_text(id_text(part), field)
     body["fallbackUsed"] = fallback_used
     if failed:
         body["failed"] = True
     if cancelled:
         body["cancelled"] = True
     if assignment.reason is not None:
-        body["reason"] = _validate_text(assignment.reason, "reason", MAX_REASON_LENGTH, min_length=0)
+        with optional:
+            body["reason"] = _validate_text(assignment.reason, "reason", MAX_REASON_LENGTH, min_length=0)
     return body
 
 
-def request_ids(trace_id: object, user_request_id: object) -> Body:
-    """Return the fields that name the trace and the request of an event, unless None. Raises InvalidEvent."""
+def optional_id(value: object, field: str, optional: OptionalField) -> str | None:
+    """Return the text of an ID; None if it is None, empty or invalid."""
+    is_absent = value is None or (isinstance(value, str) and not value)
+    if not is_absent:
+        with optional:
+            return _validate_text(id_text(value), field)
+    return None
+
+
+def optional_time(at: object, now: float, optional: OptionalField) -> str | None:
+    """Return `at` as RFC 3339 in UTC; None if it is None or invalid."""
+    if at is not None:
+        with optional:
+            return time_of(at, now)
+    return None
+
+
+def request_ids(trace_id: str | None, user_request_id: str | None) -> Body:
+    """Return the fields that name the trace and the request of an event, unless None."""
     ids = {"traceId": trace_id, "userRequestId": user_request_id}
-    return {field: _validate_text(value, field) for field, value in ids.items() if value is not None}
+    return {field: value for field, value in ids.items() if value is not None}
 
 
-def settings(values: object) -> tuple[dict[str, str], list[str]]:
-    """Return the valid settings as texts, and a problem for each invalid setting. Values of None are omitted."""
-    if not isinstance(values, Mapping):
-        return {}, [f"settings should map names to strings, numbers and booleans, not be a {_type_name(values)}"]
+def settings(values: object, optional: OptionalField) -> dict[str, str]:
+    """Return the valid settings as texts. Values of None are omitted."""
     texts = {}
-    problems = []
-    for name, value in values.items():
-        if value is None:
-            continue
-        try:
+    for name, value in _entries(values, "settings should map names to strings, numbers and booleans", optional):
+        with optional:
             texts[_validate_text(name, "the name of a setting")] = _format_setting(value, f"the setting {name!r}")
-        except InvalidEvent as problem:
-            problems.append(str(problem))
-    return texts, problems
+    return texts
 
 
-def outcome(assignment: Assignment | str, event: object, values: Body) -> Body:
+def outcome(assignment: Assignment | str, event: object, values: Body, optional: OptionalField) -> Body:
     """Return the body of an outcome with validated metric values. Raises InvalidEvent."""
-    return _common_fields(assignment, event) | values
+    return _common_fields(assignment, event, optional) | values
 
 
-def version_field(version: object, event_id: object, at: object) -> Body:
-    """Return the field by which an outcome replaces its earlier versions, unless None. Raises InvalidEvent."""
+def version_field(version: object, event_id: str | None, timestamp: str | None, optional: OptionalField) -> Body:
+    """Return the field by which an outcome replaces its earlier versions, unless None or invalid.
+
+    Raises InvalidEvent without the ID and the time, since the correction would count beside the outcome it corrects.
+    """
     if version is None:
         return {}
-    if event_id is None or at is None:
+    if event_id is None or timestamp is None:
         raise InvalidEvent("version requires the event_id and the time (at) of the outcome that it corrects")
-    number = _validate_number(version, "version")
-    if isinstance(number, bool) or number < 0:
-        raise InvalidEvent("version should be a number from 0 up")
-    return {"evidence.version": number}
+    with optional:
+        number = _validate_number(version, "version")
+        if isinstance(number, bool) or number < 0:
+            raise InvalidEvent("version should be a number from 0 up")
+        return {"evidence.version": number}
+    return {}
 
 
-def validate_metrics(metrics: object) -> tuple[Body, list[str]]:
-    """Return the valid metrics, and a problem for each invalid metric. Values of None are omitted."""
-    if not isinstance(metrics, Mapping):
-        raise InvalidEvent(f"metrics should map names to booleans and numbers, not be a {_type_name(metrics)}")
+def validate_metrics(metrics: object, optional: OptionalField) -> Body:
+    """Return the valid metrics. Values of None are omitted."""
     values = {}
-    problems = []
-    for key, value in metrics.items():
-        name = _validate_text(key, "the name of a metric")
-        if name in FIELDS:
-            raise InvalidEvent(f"a metric cannot have the name {name}, which every event has")
-        if value is None:
-            continue
-        try:
+    for key, value in _entries(metrics, "metrics should map names to booleans and numbers", optional):
+        with optional:
+            name = _validate_text(key, "the name of a metric")
+            if name in FIELDS:
+                raise InvalidEvent(f"a metric cannot have the name {name}, which every event has")
             values[name] = _validate_number(value, f"the metric {name!r}")
-        except InvalidEvent as problem:
-            problems.append(str(problem))
-    return values, problems
+    return values
 
 
 def guardrail(  # noqa: PLR0913  # the fields of a guardrail
-    assignment: Assignment | str, event: object, name: object, value: object, *, severity: object, confirmed: object
+    assignment: Assignment | str,
+    event: object,
+    name: object,
+    value: object,
+    *,
+    severity: object,
+    confirmed: object,
+    optional: OptionalField,
 ) -> Body:
     """Return the body of a guardrail event: the result of a check. Raises InvalidEvent."""
-    body = _common_fields(assignment, event)
+    body = _common_fields(assignment, event, optional)
     body["guardrail"] = _validate_text(name, "guardrail")
     body["value"] = _validate_number(value, "value")
     body["severity"] = _validate_text(severity, "severity")
     if body["severity"] not in SEVERITIES:
         raise InvalidEvent(f"severity should be one of {', '.join(SEVERITIES)}")
     if confirmed is not None:
-        if not isinstance(confirmed, bool):
-            raise InvalidEvent(f"confirmed should be a bool, not {_type_name(confirmed)}")
-        body["confirmed"] = confirmed
+        with optional:
+            if not isinstance(confirmed, bool):
+                raise InvalidEvent(f"confirmed should be a bool, not {_type_name(confirmed)}")
+            body["confirmed"] = confirmed
     return body
 
 
@@ -190,7 +233,7 @@ def time_of(at: object, now: float) -> str:
     return (EPOCH + since).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-def _common_fields(assignment: Assignment | str, event: object) -> Body:
+def _common_fields(assignment: Assignment | str, event: object, optional: OptionalField) -> Body:
     """Return the fields that all three kinds of event have. For a bare unit ID, only `event` and `unitId`."""
     body: Body = {"event": _validate_text(event, "event")}
     if isinstance(assignment, str):
@@ -200,29 +243,37 @@ def _common_fields(assignment: Assignment | str, event: object) -> Body:
     if assignment.flag_key is not None:
         body["flagKey"] = _validate_text(assignment.flag_key, "flagKey")
     if assignment.experiment_key is not None:
-        body["experimentKey"] = _validate_text(assignment.experiment_key, "experimentKey")
+        with optional:
+            body["experimentKey"] = _validate_text(assignment.experiment_key, "experimentKey")
     if len(body) == 1:
         raise InvalidEvent("an assignment should have a flag_key or an experiment_key")
     body["unitId"] = _validate_text(assignment.unit_id, "unitId", MAX_UNIT_ID_LENGTH)
     body["variation"] = _validate_text(assignment.variation, "variation")
-    if attributes := assignment.attributes:
-        if not isinstance(attributes, Mapping):
-            raise InvalidEvent(f"attributes should map names to strings, not be a {_type_name(attributes)}")
-        body["attributes"] = {
-            _validate_text(name, "the name of an attribute"): _validate_text(
-                value, f"the attribute {name!r}", MAX_VALUE_BYTES, min_length=0
-            )
-            for name, value in attributes.items()
-        }
-    if segments := assignment.segments:
+    if attributes := _validate_attributes(assignment.attributes, optional):
+        body["attributes"] = attributes
+    if segments := assignment.segments:  # not optional: without its segments, an excluded unit would count
         if isinstance(segments, str) or not isinstance(segments, Sequence):
             raise InvalidEvent(f"segments should be a list of names, not a {_type_name(segments)}")
         body["segments"] = [_validate_text(name, "the name of a segment") for name in segments]
     return body
 
 
-def _or_not_used(value: str | None) -> str:
-    return NOT_USED if value is None else value
+def _validate_attributes(attributes: object, optional: OptionalField) -> dict[str, str]:
+    texts = {}
+    for key, value in _entries(attributes, "attributes should map names to strings", optional):
+        with optional:
+            name = _validate_text(key, "the name of an attribute")
+            texts[name] = _validate_text(id_text(value), f"the attribute {name!r}", MAX_VALUE_BYTES, min_length=0)
+    return texts
+
+
+def _entries(mapping: object, requirement: str, optional: OptionalField) -> list[tuple[object, object]]:
+    """Return the entries of an optional mapping, except those whose value is None."""
+    if isinstance(mapping, Mapping):
+        return [(name, value) for name, value in mapping.items() if value is not None]
+    if mapping is not None:
+        optional.report(f"{requirement}, not be a {_type_name(mapping)}")
+    return []
 
 
 def _validate_text(value: object, field: str, max_length: int = MAX_NAME_LENGTH, *, min_length: int = 1) -> str:

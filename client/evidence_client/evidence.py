@@ -3,10 +3,9 @@
 No method blocks or raises in the request path, whatever its arguments are.
 """
 
-import hashlib
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
 from types import MappingProxyType
@@ -17,10 +16,10 @@ from evidence_client.assignments import Assignment, AssignmentList, Route, as_li
 from evidence_client.calls import CallState
 from evidence_client.events import InvalidEvent, Kind, Metrics, TooLarge
 from evidence_client.guard import never_raises
+from evidence_client.ids import Id, id_text
 from evidence_client.loops import watch_loops
 from evidence_client.prices import Prices, load_list_prices
 from evidence_client.publisher import Counts, Publisher, SkipReason
-from evidence_client.recent import ExpiringCache
 from evidence_client.request_ids import IDS_OF_RUN, RequestIds, assignment_key
 from evidence_client.run import Run
 
@@ -38,6 +37,8 @@ class Evidence:
 
     If a call cannot record an event, it does not raise: the loss is counted by reason and logged, and the publisher's
     callback is called. An assignment of None (no flag decided anything) is counted as `no_assignment`.
+
+    An ID may be a string, a UUID or an integer. An invalid optional argument is left out, and counted as `odd_value`.
     """
 
     def __init__(  # noqa: PLR0913  # all arguments except the publisher are optional
@@ -47,23 +48,17 @@ class Evidence:
         exposure_event: str = EXPOSURE,
         call_event: str = CALL,
         prices: Prices | None = None,
-        repeat_s: float = 60.0,
-        repeat_entries: int = 10_000,
         clock: Callable[[], float] = time.time,
-        new_id: Callable[[], str] = lambda: uuid.uuid4().hex,
+        new_id: Callable[[], str] = lambda: str(uuid.uuid4()),
     ) -> None:
         """Record events with the publisher.
 
         Measured runs publish the outcome `call_event`. `prices` overrides list prices and costs in responses.
-
-        An exposure that differs from a recent exposure only in time, ID and trace is not published again within
-        `repeat_s` seconds, even if the first was queued and then lost; 0 publishes all. The last `repeat_entries`
-        exposures are remembered. Keep `repeat_s` far below the fact windows, or the first exposure of a new window
-        may count as a repetition. `clock` returns seconds since the epoch.
+        `clock` returns seconds since the epoch.
         """
         self._publisher = publisher
         self._exposure_event = exposure_event
-        self._recent_exposures: ExpiringCache[bytes, str] = ExpiringCache(repeat_entries, repeat_s)
+        self._optional = events.OptionalField(partial(self.skip, "odd_value"))
         self._request_ids = RequestIds(_MAX_TRACES)
         self._heartbeats = heartbeats.HeartbeatSchedule()
         self._new_id = new_id
@@ -77,10 +72,10 @@ class Evidence:
         self,
         assignment: Assignment | AssignmentList | None = None,
         *,
-        trace_id: str | None = None,
+        trace_id: Id | None = None,
         hedged: bool = False,
         allow_empty: bool = False,
-        user_request_id: str | None = None,
+        user_request_id: Id | None = None,
     ) -> Run:
         """Return a run for one request: `with evidence.run(assignment) as run:`, or `async with`.
 
@@ -101,15 +96,15 @@ class Evidence:
     @never_raises
     def outcome(  # noqa: PLR0913  # the fields of an outcome
         self,
-        assignment: Assignment | AssignmentList | str | None,
+        assignment: Assignment | AssignmentList | Id | None,
         event: str,
         metrics: Metrics = NO_METRICS,
         *,
         at: datetime | None = None,
-        event_id: str | None = None,
+        event_id: Id | None = None,
         version: float | None = None,
-        user_request_id: str | None = None,
-        trace_id: str | None = None,
+        user_request_id: Id | None = None,
+        trace_id: Id | None = None,
     ) -> None:
         """Record an outcome. The keys of `metrics` are the field names that the flag file's metrics read.
 
@@ -126,17 +121,17 @@ class Evidence:
         units = self._known_units(assignment)
         if not units:
             return
-        values, problems = events.validate_metrics(metrics)
-        values |= events.version_field(version, event_id, at)
-        values = self._feedback_ids(trace_id, user_request_id) | values
-        self._publish("outcome", units, lambda unit: events.outcome(unit, event, values), event_id, at)
-        for problem in problems:
-            self.skip("odd_value", problem)
+        identity, timestamp = self._id_and_time(event_id, at)
+        values = self._feedback_ids(trace_id, user_request_id)
+        values |= events.validate_metrics(metrics, self._optional)
+        values |= events.version_field(version, identity, timestamp, self._optional)
+        build = partial(events.outcome, event=event, values=values, optional=self._optional)
+        self._publish("outcome", units, build, identity, timestamp)
 
     @never_raises
     def guardrail(  # noqa: PLR0913  # the fields of a guardrail
         self,
-        assignment: Assignment | AssignmentList | str | None,
+        assignment: Assignment | AssignmentList | Id | None,
         name: str,
         value: SupportsFloat,
         *,
@@ -144,20 +139,27 @@ class Evidence:
         confirmed: bool | None = None,
         event: str = GUARDRAIL,
         at: datetime | None = None,
-        event_id: str | None = None,
-        user_request_id: str | None = None,
-        trace_id: str | None = None,
+        event_id: Id | None = None,
+        user_request_id: Id | None = None,
+        trace_id: Id | None = None,
     ) -> None:
         """Record the result of a check for something that must not happen; `severity` is info, warning or severe.
 
         `confirmed` is whether a person or a second system has confirmed it. Other arguments are as in `outcome`.
         """
         if units := self._known_units(assignment):
+            event = events.optional_id(event, "event", self._optional) or GUARDRAIL
             build = partial(
-                events.guardrail, event=event, name=name, value=value, severity=severity, confirmed=confirmed
+                events.guardrail,
+                event=event,
+                name=name,
+                value=value,
+                severity=severity,
+                confirmed=confirmed,
+                optional=self._optional,
             )
             ids = self._feedback_ids(trace_id, user_request_id)
-            self._publish("guardrail", units, lambda unit: build(unit) | ids, event_id, at)
+            self._publish("guardrail", units, lambda unit: build(unit) | ids, *self._id_and_time(event_id, at))
 
     def counts(self) -> Counts:
         """Return how many events were acknowledged, queued, dropped and skipped so far."""
@@ -178,103 +180,76 @@ class Evidence:
 
         The measurements' event ID contains the exposure's ID, because timestamps cannot pair a unit's concurrent calls.
         """
-        event_id = call.ids.event_id
         exposed = []
         for assignment in assignments:
+            if assignment is None:
+                self._record_unassigned(route, call)
+                continue
             try:
-                self.expose(
-                    assignment,
-                    route,
-                    call.began_at,
-                    fallback_used=call.fell_back,
-                    failed=call.failed,
-                    cancelled=call.cancelled,
-                    trace_id=call.trace_id,
-                    may_repeat=call.is_measured or call.ids.is_read,
-                    event_id=event_id,
-                    settings=call.settings(route),
-                    user_request_id=call.user_request_id,
-                    hedged=hedged,
-                    request_ids=call.ids.request_ids,
-                )
+                self._expose(assignment, route, call, hedged=hedged)
             except InvalidEvent as error:  # the other flags still get their events
                 self.fail(error)
                 continue
-            if assignment is not None:
-                exposed.append(assignment)
+            exposed.append(assignment)
 
         if call.is_measured and exposed:
             bill = call.bill(self._prices)
             metrics = call.measure(bill)
             if hedged and call.failed:  # otherwise this failure would count, even if another hedge has answered
                 metrics["hedged"] = True
-            self.outcome(exposed, self._call_event, metrics, event_id=f"{event_id}.call")
+            self.outcome(exposed, self._call_event, metrics, event_id=f"{call.ids.event_id}.call")
             if bill.gaps:
                 self.skip("odd_value", f"a request has no cost: {bill.gaps[0]}")
 
-    def expose(  # noqa: PLR0913  # the fields of an exposure
-        self,
-        assignment: Assignment | None,
-        route: Route,
-        began_at: float,
-        *,
-        fallback_used: bool,
-        failed: bool = False,
-        trace_id: str | None = None,
-        cancelled: bool = False,
-        may_repeat: bool = False,
-        event_id: str | None = None,
-        settings: Mapping[str, str] | None = None,
-        user_request_id: str | None = None,
-        hedged: bool = False,
-        request_ids: dict[str, str] | None = None,
-    ) -> None:
-        """Record the exposure of a run, unless it repeats a recent exposure. Raises InvalidEvent.
-
-        `request_ids` is as in `RunIds`. After a repetition, it has the ID of the exposure that stands for the run.
-        """
-        if assignment is None:
-            self._skip_unassigned()
-            if not (failed or cancelled):
-                attributes = heartbeats.route_attributes(route, settings)
-                for unit_id in self._heartbeats.take_due(repr(attributes), began_at):
-                    heartbeat = partial(events.outcome, event=heartbeats.EVENT, values={"attributes": attributes})
-                    self._publish("outcome", [unit_id], heartbeat, None, None)
+    def _record_unassigned(self, route: Route, call: CallState) -> None:
+        """Count a run without an assignment, and publish the heartbeats that are due."""
+        self._skip_unassigned()
+        if call.failed or call.cancelled:
             return
+
+        attributes = heartbeats.route_attributes(route, call.settings(route))
+        values = {"attributes": attributes}
+        heartbeat = partial(events.outcome, event=heartbeats.EVENT, values=values, optional=self._optional)
+        for unit_id in self._heartbeats.take_due(repr(attributes), call.began_at):
+            self._publish("outcome", [unit_id], heartbeat, None, None)
+
+    def _expose(self, assignment: Assignment, route: Route, call: CallState, *, hedged: bool) -> None:
+        """Publish the exposure of a run under one flag. Raises InvalidEvent."""
         body = events.exposure(
-            assignment, self._exposure_event, route, fallback_used=fallback_used, failed=failed, cancelled=cancelled
+            assignment,
+            self._exposure_event,
+            route,
+            self._optional,
+            fallback_used=call.fell_back,
+            failed=call.failed,
+            cancelled=call.cancelled,
         )
-        self._heartbeats.note_exposure(str(assignment.flag_key or assignment.experiment_key), began_at)
-        if settings:
+        self._heartbeats.note_exposure(str(assignment.flag_key or assignment.experiment_key), call.began_at)
+        if settings := call.settings(route):
             body["settings"] = dict(settings)
-        key = hashlib.blake2b(repr(body).encode(), digest_size=16).digest()
-        event_id = event_id or self._new_id()
-        body |= events.request_ids(trace_id, user_request_id)
-        is_answered = not (failed or cancelled)
 
-        request_ids = {} if request_ids is None else request_ids
-        request_id = user_request_id or self._request_id(assignment, event_id, trace_id, began_at, request_ids)
-        if trace_id is not None and user_request_id is None:
-            trace = (trace_id, assignment_key(assignment))
-            self._request_ids.note_end(request_id, trace, self.now(), is_answered=is_answered)
-        if not hedged:  # hedged calls end in any order, so only their trace shows that they belong together
-            body["userRequestId"] = request_id
-        message = events.encode("exposure", body, event_id, events.time_of(None, began_at))
+        request_id = call.user_request_id
+        if request_id is None:
+            request_id = self._request_id(
+                assignment, call.ids.event_id, call.trace_id, call.began_at, call.ids.request_ids
+            )
+            if call.trace_id is not None:
+                trace = (call.trace_id, assignment_key(assignment))
+                self._request_ids.note_end(
+                    request_id, trace, self.now(), is_answered=not (call.failed or call.cancelled)
+                )
+        # Hedged calls end in any order, so only their trace or a given ID shows that they belong together.
+        body |= events.request_ids(call.trace_id, call.user_request_id if hedged else request_id)
 
-        # Publish every attempt: if a retry were skipped as a repetition, the request would count as failed.
-        may_repeat |= request_id != event_id or (trace_id is not None and not is_answered)
-        if not may_repeat and not self._recent_exposures.put_new(key, request_id):
-            request_ids[assignment_key(assignment)] = self._recent_exposures.get(key) or request_id
-            self.skip("repeated", "")
-        elif not self._publisher.publish(message):
-            self._recent_exposures.forget(key)
+        timestamp = events.time_of(None, call.began_at)
+        self._publisher.publish(events.encode("exposure", body, call.ids.event_id, timestamp))
 
     def _request_id(
         self, assignment: Assignment, run_id: str, trace_id: str | None, began_at: float, known: dict[str, str]
     ) -> str:
         """Return the request ID of a run that was given none. The first call decides it, and adds it to `known`."""
         key = assignment_key(assignment)
-        if key not in known and isinstance(trace_id, str):
+        if key not in known and trace_id is not None:
             known.setdefault(key, self._request_ids.assign(run_id, (trace_id, key), began_at))
         return known.setdefault(key, run_id)
 
@@ -283,7 +258,7 @@ class Evidence:
     ) -> str:
         """Like `_request_id`, but decide nothing. Feedback must not change which runs count as retries."""
         key = assignment_key(assignment)
-        if key not in known and isinstance(trace_id, str):
+        if key not in known and trace_id is not None:
             return self._request_ids.predict(run_id, (trace_id, key), began_at)
         return known.get(key, run_id)
 
@@ -305,17 +280,21 @@ class Evidence:
     def _skip_unassigned(self) -> None:
         self.skip("no_assignment", "no flag assigned a variation, or its assignment was not kept")
 
-    def _feedback_ids(self, trace_id: str | None, user_request_id: str | None) -> events.Body:
-        """Return the fields by which an outcome or guardrail names its request; none if an ID is invalid."""
-        trace_of_run, request_of_run = IDS_OF_RUN.get()
-        try:
-            return events.request_ids(trace_id or trace_of_run or None, user_request_id or request_of_run)
-        except InvalidEvent as problem:
-            self.skip("odd_value", str(problem))
-            return {}
+    def _id_and_time(self, event_id: Id | None, at: datetime | None) -> tuple[str | None, str | None]:
+        """Return the ID and the timestamp that the caller gave an event; each is None unless it is valid."""
+        identity = events.optional_id(event_id, "eventId", self._optional)
+        return identity, events.optional_time(at, self.now(), self._optional)
 
-    def _known_units(self, assignment: Assignment | AssignmentList | str | None) -> list[Assignment | str]:
-        units: list[Assignment | str] = [unit for unit in as_list(assignment) if unit is not None]
+    def _feedback_ids(self, trace_id: Id | None, user_request_id: Id | None) -> events.Body:
+        """Return the fields by which an outcome or guardrail names its request."""
+        trace_of_run, request_of_run = IDS_OF_RUN.get()
+        return events.request_ids(
+            events.optional_id(trace_id, "traceId", self._optional) or trace_of_run,
+            events.optional_id(user_request_id, "userRequestId", self._optional) or request_of_run,
+        )
+
+    def _known_units(self, assignment: Assignment | AssignmentList | Id | None) -> list[Assignment | str]:
+        units: list[Assignment | str] = [id_text(unit) for unit in as_list(assignment) if unit is not None]
         if not units:
             self._skip_unassigned()
         return units
@@ -326,11 +305,11 @@ class Evidence:
         units: Sequence[Assignment | str],
         build: Callable[[Assignment | str], events.Body],
         event_id: str | None,
-        at: datetime | None,
+        timestamp: str | None,
     ) -> None:
         """Publish a copy of an event for each assignment or unit ID, all with the same ID and time."""
         identity = self._new_id() if event_id is None else event_id
-        timestamp = events.time_of(at, self.now())
+        timestamp = timestamp or events.time_of(None, self.now())
         for unit in units:
             try:
                 self._publisher.publish(events.encode(kind, build(unit), identity, timestamp))

@@ -43,7 +43,7 @@ DEFAULTS: Final[Mapping[str, Any]] = {
     "allow.auto.create.topics": False,  # brokers would create a misspelt topic, with one partition
     "compression.type": "lz4",
     "linger.ms": 20,
-    "message.timeout.ms": 120_000,
+    "message.timeout.ms": 0,  # events wait for as long as an outage lasts; the size of the queue is the only limit
 }
 FIXED: Final[Mapping[str, Any]] = {
     "enable.idempotence": True,
@@ -84,10 +84,9 @@ PURGE_S: Final = 0.5  # the timeout for the delivery reports of purged events, w
 
 REASONS: Final[Mapping[int, DropReason]] = {
     KafkaError._MSG_TIMED_OUT: "timed_out",  # noqa: SLF001  # librdkafka's names for its own errors
-    KafkaError._PURGE_QUEUE: "unsent",  # noqa: SLF001
-    KafkaError._PURGE_INFLIGHT: "unsent",  # noqa: SLF001
     KafkaError.MSG_SIZE_TOO_LARGE: "too_large",
 }
+PURGED: Final = (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT)  # noqa: SLF001
 
 
 @dataclass
@@ -299,6 +298,7 @@ class SenderLoop:
         self._producer: Producer | None = None
         self._pid = os.getpid()
         self._in_flight = 0  # the number of produced events that have no delivery report yet
+        self._purged: list[Message] = []  # events that the producer has given back unsent
 
     def run(self) -> None:
         """Send queued events until a `Purge` ends the sender."""
@@ -319,7 +319,8 @@ class SenderLoop:
         for _ in range(min(BATCH, len(self._queue))):
             entry = self._queue.popleft()
             if isinstance(entry, Purge):
-                self._purge()
+                for message in self._take_back():
+                    self._ledger.fail(message.size, "unsent", "no broker had acknowledged it at shutdown")
                 self._ledger.report(at_once=True)
                 entry.is_done = True
                 return not entry.ends_sender
@@ -362,9 +363,9 @@ class SenderLoop:
             self._hand_over(self._replace_producer(refusal.args[0]), message)
 
     def _replace_producer(self, error: KafkaError) -> Producer:
-        """Replace a producer that will never send again, and return the new producer."""
+        """Replace a producer that will never send again, and return the new producer, which gets the unsent events."""
         log.error("the producer has failed and is replaced: %s", error.str())
-        self._purge()
+        self._queue.extendleft(reversed(self._take_back()))
         self._producer = call_blocking(self._make_producer)
         return self._producer
 
@@ -376,20 +377,26 @@ class SenderLoop:
 
     def _on_delivery(self, error: KafkaError | None, record: Record) -> None:
         self._in_flight -= 1
-        size = len(record.key() or b"") + len(record.value() or b"")
+        key, value = record.key() or b"", record.value() or b""
+        size = len(key) + len(value)
         if error is None:
             self._ledger.acknowledge(size)
+        elif error.code() in PURGED:
+            kind = next(kind for kind in TOPICS if self._topics[kind] == record.topic())
+            self._purged.append(Message(kind, key, value))
         else:
             reason = REASONS.get(error.code(), "delivery_failed")
             self._ledger.fail(size, reason, f"{record.topic()}: {error.str()}")
 
-    def _purge(self) -> None:
-        """Drop the events in the producer's queue, and wait for their delivery reports."""
+    def _take_back(self) -> list[Message]:
+        """Empty the producer's queue, and return the events that no broker has acknowledged."""
         if self._producer is not None:
             self._producer.purge()
             with suppress(KafkaException):  # `poll` raises a fatal error again, even if `produce` has raised it
                 self._producer.poll(0)
             self._producer.flush(PURGE_S)
+        purged, self._purged = self._purged, []
+        return purged
 
 
 class _RateLimitFilter(logging.Filter):

@@ -21,7 +21,7 @@ DropReason = Literal[
     "invalid",  # breaks the evidence contract, or the call was wrong; the log line names the field
     "too_large",  # larger than brokers accept
     "queue_full",  # the queue filled up, because the brokers are down or slower than the service
-    "timed_out",  # no broker acknowledged it in time (message.timeout.ms); it may still have been written
+    "timed_out",  # the service has set message.timeout.ms, and that time has passed; it may still have been written
     "delivery_failed",  # a broker refused it, or there is no such topic
     "unsent",  # not acknowledged when the publisher was closed; it may still have been written
     "closed",  # recorded after close()
@@ -29,13 +29,12 @@ DropReason = Literal[
 ]
 
 SkipReason = Literal[
-    "repeated",  # the same exposure was recorded a moment ago
     "no_assignment",  # no flag assigned a variation
     "not_executed",  # the run reported neither a response nor a route
     "outside_run",  # a response or route was reported outside of the run's block
     "overlapping",  # two `with` blocks used one run at the same time, so their routes cannot be told apart
     "hedged",  # a hedged call was cancelled before any answer
-    "odd_value",  # a value was left out of an outcome, which was still published
+    "odd_value",  # a value was left out of an event, which was still published
 ]
 
 # These skips are normal, for example if a flag assigns only one unit in ten, so they are logged at INFO.
@@ -127,8 +126,8 @@ class DeliveryLedger:
         """
         with self._lock:
             self._skipped[reason] += 1
-            # Repeated exposures and hedged calls are normal and frequent, so they are not logged.
-            return reason not in ("repeated", "hedged") and self._note(reason, why)
+            # Hedged calls are normal and frequent, so they are not logged.
+            return reason != "hedged" and self._note(reason, why)
 
     def counts(self) -> Counts:
         """Return all counts at this instant."""

@@ -47,19 +47,6 @@ class ExpiringCache(Generic[K, V]):
             while len(self._entries) > self._max_size:
                 self._entries.popitem(last=False)
 
-    def put_new(self, key: K, value: V) -> bool:
-        """Atomically store the value unless the key already has a value. Return whether it was stored."""
-        with self._lock:
-            if self.get(key) is not None:
-                return False
-            self.put(key, value)
-            return True
-
-    def forget(self, key: K) -> None:
-        """Remove the key."""
-        with self._lock:
-            self._entries.pop(key, None)
-
     def __len__(self) -> int:
         """Return the number of keys, including expired keys."""
         return len(self._entries)

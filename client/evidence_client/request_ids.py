@@ -26,8 +26,6 @@ class RunIds:
     event_id: str = ""
     request_ids: dict[str, str] = field(default_factory=dict)
     """By `assignment_key`. They differ only if the run is a retry under some of its flags."""
-    is_read: bool = False
-    """Whether the service has read the request ID."""
 
 
 def assignment_key(assignment: Assignment) -> str:

@@ -16,6 +16,7 @@ from evidence_client.assignments import Assignment, AssignmentList, Route, as_li
 from evidence_client.calls import CallState
 from evidence_client.events import Metrics
 from evidence_client.guard import never_raises
+from evidence_client.ids import Id
 from evidence_client.loops import watch_loops
 from evidence_client.reading import ReplyReader
 from evidence_client.request_ids import IDS_OF_RUN, RunIds
@@ -57,17 +58,18 @@ class Run:
         self,
         evidence: "Evidence",
         assignment: Assignment | AssignmentList | None,
-        trace_id: str | None = None,
+        trace_id: Id | None = None,
         *,
         hedged: bool = False,
         allow_empty: bool = False,
-        user_request_id: str | None = None,
+        user_request_id: Id | None = None,
     ) -> None:
         """Without an assignment, the run records no exposure. `trace_id` defaults to the current trace."""
         self.assignment: Assignment | None
         """The run's assignment; the first one, if it has several."""
         self.assignment, *self._other_assignments = as_list(assignment)
         self._evidence = evidence
+        self._optional = evidence._optional  # noqa: SLF001 - internal
         self._given_trace = trace_id
         self._hedged = hedged
         self._allow_empty = allow_empty
@@ -90,12 +92,10 @@ class Run:
         without an assignment.
         """
         try:
-            request_id = next(iter(self._assignments_by_request(decides=True)))
+            return next(iter(self._assignments_by_request(decides=True)))
         except Exception as error:  # noqa: BLE001 - the request must continue
             self._on_error(error)
             return None
-        self._call.ids.is_read = True
-        return request_id
 
     @property
     def _assignments(self) -> AssignmentList:
@@ -142,10 +142,7 @@ class Run:
     def configured(self, settings: Mapping[str, str | SupportsFloat | None]) -> None:
         """Report settings that ran, such as `{"reasoningEffort": "high"}`; further calls add to them."""
         if self._is_open():
-            texts, problems = events.settings(settings)
-            self._call.stated_settings |= texts
-            for problem in problems:
-                self._evidence.skip("odd_value", problem)
+            self._call.stated_settings |= events.settings(settings, self._optional)
 
     @never_raises
     def executed(
@@ -176,7 +173,7 @@ class Run:
         metrics: Metrics,
         *,
         at: datetime | None = None,
-        event_id: str | None = None,
+        event_id: Id | None = None,
         version: float | None = None,
     ) -> None:
         """Record an outcome of the run's request, now or later; see `Evidence.outcome`."""
@@ -196,7 +193,7 @@ class Run:
         confirmed: bool | None = None,
         event: str = "ai_guardrail",
         at: datetime | None = None,
-        event_id: str | None = None,
+        event_id: Id | None = None,
     ) -> None:
         """Record the result of a check of the run's request; see `Evidence.guardrail`."""
         requests = self._assignments_by_request()
@@ -279,8 +276,9 @@ class Run:
         ids = self._call.ids
         if self._call.has_exited or not ids.event_id:
             ids = RunIds(self._new_id())
-        trace_id = self._given_trace or _current_trace()
-        self._call = CallState(self._evidence.now(), trace_id, self._allow_empty, self._user_request_id or None, ids)
+        trace_id = events.optional_id(self._given_trace, "traceId", self._optional) or _current_trace()
+        request_id = events.optional_id(self._user_request_id, "userRequestId", self._optional)
+        self._call = CallState(self._evidence.now(), trace_id, self._allow_empty, request_id, ids)
 
     def _assignments_by_request(self, *, decides: bool = False) -> Mapping[str | None, AssignmentList]:
         """Return the assignments by the request ID of their exposures. Nearly always, all have the same ID.

@@ -174,7 +174,7 @@ def test_five_thousand_random_calls_never_raise_or_produce_invalid_events() -> N
     """Each value is valid for some argument, but may be passed for any."""
     rng = random.Random(7)  # noqa: S311  # made-up calls
     published = MemoryPublisher()
-    evidence = Evidence(published, clock=lambda: NOON / 1e6, repeat_s=0)
+    evidence = Evidence(published, clock=lambda: NOON / 1e6)
     zone = timezone(timedelta(hours=2))
     values: list[Any] = [None, True, 0, -1.5, math.nan, 10**400, 3 + 1j, "", "x" * 300, "\ud800", "größer", b""]
     values += [{}, {"plan": "pro"}, {"cost": 0.01}, {"unitId": 1}, {"": 1}, [], ["paid"], [1], "candidate", "severe"]
@@ -230,15 +230,13 @@ def test_every_event_that_the_contract_allows_is_published(
 
 
 WRONG = [
-    pytest.param({"unit_id": 98271}, "unitId should be a string, not int", id="unit ID"),
+    pytest.param({"unit_id": 9.5}, "unitId should be a string, not float", id="unit ID"),
     pytest.param({"unit_id": ""}, "unitId should have 1 to 1024 characters, not 0", id="empty unit ID"),
     pytest.param({"unit_id": "x" * 1025}, "unitId should have 1 to 1024 characters, not 1025", id="long unit ID"),
     pytest.param(
         {"unit_id": "\ud800"}, "a string contains half of a surrogate pair, which UTF-8 cannot encode", id="surrogate"
     ),
     pytest.param({"flag_key": None}, "an assignment should have a flag_key or an experiment_key", id="no flag"),
-    pytest.param({"attributes": {"plan": 3}}, "the attribute 'plan' should be a string, not int", id="attribute"),
-    pytest.param({"attributes": "plan"}, "attributes should map names to strings, not be a str", id="attributes"),
     pytest.param({"segments": "paid"}, "segments should be a list of names, not a str", id="segments"),
     pytest.param({"variation": None}, "variation should be a string, not NoneType", id="variation"),
 ]
@@ -260,11 +258,30 @@ def test_an_invalid_assignment_is_dropped_and_the_field_is_named(changes: dict[s
         pytest.param(3, "metrics should map names to booleans and numbers, not be a int", id="no metrics"),
     ],
 )
-def test_an_invalid_metric_is_dropped_and_named(metrics: Any, why: str) -> None:  # anything
-    losses: list[Loss] = []
-    evidence = Evidence(MemoryPublisher(losses.append))
-    evidence.outcome(assigned(), "answered", metrics)
-    assert [(loss.reason, loss.why) for loss in losses] == [("invalid", why)]
+def test_an_invalid_metric_is_left_out_and_named(metrics: Any, why: str, caplog) -> None:  # anything
+    published = MemoryPublisher()
+    Evidence(published).outcome(assigned("ada"), "answered", metrics)
+    assert [outcome["unitId"] for outcome in published.outcomes] == ["ada"]
+    assert why in caplog.text
+
+
+def test_invalid_optional_fields_of_an_assignment_and_a_route_are_left_out() -> None:
+    published = MemoryPublisher()
+    assignment = assigned(attributes={"plan": "pro", "seats": 3, "cart": []}, reason=1.5, experiment_key="")
+    with Evidence(published).run(assignment) as run:
+        run.executed(model_route="a", prompt_version="x" * 300)
+    run.guardrail("pii", 1, severity="info", confirmed="yes", event_id=1.5, event=None)
+
+    [exposure], [guardrail] = published.exposures, published.guardrails
+    assert (exposure["attributes"], exposure["promptVersion"]) == ({"plan": "pro", "seats": "3"}, "none")
+    assert not {"reason", "experimentKey", "confirmed"} & {*exposure, *guardrail}
+
+
+@pytest.mark.parametrize("fault", [{"event_id": 1.5}, {"at": "yesterday"}])
+def test_a_correction_that_cannot_name_its_outcome_is_dropped(fault) -> None:
+    evidence = Evidence(MemoryPublisher())
+    evidence.outcome(assigned(), "judged", version=2, **{"event_id": "e", "at": datetime.now(UTC), **fault})
+    assert evidence.counts().dropped == {"invalid": 1}
 
 
 @pytest.mark.parametrize(
@@ -276,13 +293,11 @@ def test_an_invalid_metric_is_dropped_and_named(metrics: Any, why: str) -> None:
         pytest.param(datetime(2126, 6, 7, tzinfo=UTC), "s ahead of the clock", id="future"),
     ],
 )
-def test_an_event_with_an_invalid_time_is_dropped(at: Any, why: str) -> None:  # anything
-    losses: list[Loss] = []
-    evidence = Evidence(MemoryPublisher(losses.append))
-    evidence.outcome(assigned(), "answered", {}, at=at)
-    [loss] = losses
-    assert loss.reason == "invalid"
-    assert why in loss.why
+def test_an_event_with_an_invalid_time_gets_the_present_time(at: Any, why: str, caplog) -> None:  # anything
+    published = MemoryPublisher()
+    Evidence(published, clock=lambda: 1_800_000_000).outcome(assigned(), "answered", {}, at=at)
+    assert [outcome["timestamp"] for outcome in published.outcomes] == ["2027-01-15T08:00:00.000000Z"]
+    assert why in caplog.text
 
 
 def test_values_that_raise_on_any_use_are_reported_as_dropped() -> None:

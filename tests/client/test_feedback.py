@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 
 from contracts.events import Guardrail, Outcome
-from evidence_client import Evidence, MemoryPublisher, Route
+from evidence_client import Assignment, Evidence, MemoryPublisher, Route
 from tests.support.client.assignments import assigned
 
 ASSIGNMENT = assigned(promised=Route("a", "p1", "r1"))
@@ -93,14 +93,30 @@ def test_each_flag_s_copy_has_the_id_of_that_flag_s_exposure(evidence, published
     assert run.user_request_id == published.outcomes[0]["userRequestId"]
 
 
-@pytest.mark.parametrize(("is_read_inside", "exposures"), [(False, 1), (True, 2)])
-def test_the_id_of_a_repeated_run_has_an_exposure(evidence, published, is_read_inside, exposures):
-    for _ in range(2):
-        with evidence.run(ASSIGNMENT) as run:
-            run.executed(model_route="a")
-            assert not is_read_inside or run.user_request_id
-    assert len(published.exposures) == exposures
-    assert run.user_request_id == published.exposures[-1]["userRequestId"]
+def test_a_request_id_survives_a_uuid_column(evidence):
+    request_id = evidence.run(ASSIGNMENT).user_request_id
+    assert str(UUID(request_id)) == request_id
+
+
+@pytest.mark.parametrize("given", [UUID(int=7), 1795292668348461057, 0])
+def test_every_id_may_be_a_uuid_or_an_integer(evidence, published, given):
+    assignment = Assignment.from_json(Assignment("route", given, "candidate", "user").to_json())
+    with evidence.run(assignment, trace_id=given, user_request_id=given) as run:
+        run.executed(model_route="a")
+    run.outcome("thumbs", {}, event_id=given)
+    evidence.guardrail(given, "pii", 1, severity="info", event_id=given, trace_id=given, user_request_id=given)
+
+    feedback = published.outcomes + published.guardrails
+    assert ids(published.exposures + feedback) == [(str(given), str(given))] * 3
+    assert [(event["unitId"], event["eventId"]) for event in feedback] == [(str(given), str(given))] * 2
+
+
+def test_an_invalid_id_of_a_run_costs_only_its_field(evidence, published):
+    with evidence.run(ASSIGNMENT, trace_id="t", user_request_id=object()) as run:
+        run.executed(model_route="a")
+    evidence.outcome(ASSIGNMENT, "thumbs", trace_id=1.5, user_request_id=run.user_request_id)
+    request_id = published.exposures[0]["eventId"]
+    assert ids(published.exposures + published.outcomes) == [(request_id, "t"), (request_id, None)]
 
 
 def test_a_run_without_an_assignment_has_no_request(evidence):
@@ -110,7 +126,7 @@ def test_a_run_without_an_assignment_has_no_request(evidence):
 
 @pytest.mark.parametrize("unit", [ASSIGNMENT, "ada"], ids=["assignment", "unit"])
 @pytest.mark.parametrize(
-    ("given", "sent"), [("r1", "r1"), ("", None), pytest.param("r" * 257, None, id="long"), (UUID(int=1), None)]
+    ("given", "sent"), [("r1", "r1"), ("", None), pytest.param("r" * 257, None, id="long"), (True, None)]
 )
 def test_another_process_names_the_request_and_a_bad_id_loses_no_event(evidence, published, unit, given, sent):
     evidence.outcome(unit, "thumbs", user_request_id=given)

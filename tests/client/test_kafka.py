@@ -17,6 +17,7 @@ from confluent_kafka import Message as Record
 
 from contracts.wire.partitioners import murmur2_partition
 from evidence_client import Counts, Evidence, KafkaPublisher, Loss, Message
+from evidence_client.kafka import DEFAULTS
 from pipeline.runtime.settings import Settings
 from tests.support.client.assignments import RAN, assigned
 from tests.support.client.topics import PARTITIONS, Topics
@@ -192,6 +193,10 @@ def test_events_beyond_the_queue_limits_are_dropped(bounds: dict[str, Any]) -> N
     assert {loss.reason for loss in losses} == {"queue_full", "unsent"}
 
 
+def test_events_have_no_time_limit_by_default() -> None:
+    assert DEFAULTS["message.timeout.ms"] == 0
+
+
 def test_events_that_no_broker_accepts_in_time_are_dropped() -> None:
     publisher = KafkaPublisher({"bootstrap.servers": NO_BROKER, "message.timeout.ms": 300, "linger.ms": 5})
     publisher.publish(message(1))
@@ -234,6 +239,16 @@ def test_a_producer_is_replaced_after_a_fatal_error(caplog: pytest.LogCaptureFix
     assert (counts.recorded, counts.acknowledged, counts.dropped) == (2, 1, {"delivery_failed": 1})
     assert "the producer has failed and is replaced" in caplog.text
     assert "unexpected" not in caplog.text
+
+
+def test_a_fatal_error_loses_only_the_events_that_the_broker_refused() -> None:
+    names: Any = dict.fromkeys(("exposure", "outcome", "guardrail"), "t")
+    with mock_brokers(["t"], [KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER], 0) as address:
+        publisher = KafkaPublisher({"bootstrap.servers": address, "batch.num.messages": 1}, topics=names)
+        for _ in range(20):
+            publisher.publish(message(1))
+        assert publisher.close(30) == 0
+    assert (publisher.counts().acknowledged, publisher.counts().dropped) == (19, {"delivery_failed": 1})
 
 
 def test_an_error_of_the_producer_loses_only_one_event(topics: Topics, monkeypatch: pytest.MonkeyPatch) -> None:

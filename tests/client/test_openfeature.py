@@ -282,7 +282,7 @@ def test_tracking_invalid_events_does_not_raise(client: OpenFeatureClient, evide
     wrong.track(3, context_of(), TrackingEventDetails(float("nan")))
     wrong.track("answered", context_of(), TrackingEventDetails(attributes={"unitId": 3}))
     wrong.track("answered", EvaluationContext(["no", "text"]))  # type: ignore[arg-type]  # on purpose
-    assert evidence.counts().dropped == {"invalid": 3}
+    assert evidence.counts().dropped == {"invalid": 2}
 
 
 def test_the_wrapper_passes_on_events_of_the_provider(client: OpenFeatureClient, inner: InMemoryProvider) -> None:

@@ -64,10 +64,10 @@ def test_dropped_events_are_counted_and_reported(make: Make) -> None:
 def test_skipped_events_are_counted_but_not_reported_as_losses(make: Make) -> None:
     losses: list[Loss] = []
     publisher = make(losses.append)
-    publisher.skip("repeated", "")
+    publisher.skip("hedged", "")
     publisher.skip("not_executed", "")
     publisher.close(5)
-    assert publisher.counts().skipped == {"repeated": 1, "not_executed": 1}
+    assert publisher.counts().skipped == {"hedged": 1, "not_executed": 1}
     assert (publisher.counts().recorded, losses) == (0, [])
 
 
@@ -152,7 +152,7 @@ def test_counts_always_add_up(make: Make) -> None:
             with evidence.run(assigned(f"{thread}-{number}")) as run:
                 run.executed(**RAN)
             run.outcome("answered", {"number": number})
-            run.outcome("answered", {"unitId": number})
+            run.outcome("", {})
         return 900
 
     def watch() -> int:
@@ -171,48 +171,6 @@ def test_counts_always_add_up(make: Make) -> None:
     assert evidence.flush(20) == 0
     counts = publisher.counts()
     assert (counts.recorded, counts.acknowledged, counts.dropped) == (3_600, 2_400, {"invalid": 1_200})
-
-
-def test_a_dropped_exposure_may_be_recorded_again() -> None:
-    publisher = MemoryPublisher(max_messages=0)
-    evidence = Evidence(publisher)
-    for _ in range(2):
-        with evidence.run(assigned()) as run:
-            run.executed(**RAN)
-    assert (publisher.counts().dropped, publisher.counts().skipped) == ({"queue_full": 2}, {})
-
-
-def test_a_repeated_exposure_is_published_once() -> None:
-    publisher = MemoryPublisher()
-    evidence = Evidence(publisher, repeat_entries=2)
-
-    def expose(unit_id: str, route: str = "support_model_b") -> None:
-        with evidence.run(assigned(unit_id)) as run:
-            run.executed(model_route=route)
-
-    for unit_id in ("a", "a", "b", "a"):
-        expose(unit_id)
-    assert [each["unitId"] for each in publisher.exposures] == ["a", "b"]
-    expose("a", "support_model_a")  # another route is no repetition
-    expose("b")  # forgotten, as the least recently used
-    assert [each["unitId"] for each in publisher.exposures] == ["a", "b", "a", "b"]
-    assert evidence.counts().skipped == {"repeated": 2}
-
-
-def test_only_one_of_many_threads_publishes_an_exposure() -> None:
-    publisher = MemoryPublisher()
-    evidence = Evidence(publisher)
-    ready = threading.Barrier(8)
-
-    def expose(_: int) -> None:
-        ready.wait()
-        with evidence.run(assigned()) as run:
-            run.executed(**RAN)
-
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(expose, range(8)))
-    assert len(publisher.exposures) == 1
-    assert evidence.counts().skipped == {"repeated": 7}
 
 
 def test_both_implementations_satisfy_the_publisher_protocol() -> None:

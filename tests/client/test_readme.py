@@ -19,7 +19,6 @@ from yggdrasil_engine.engine import UnleashEngine
 
 from evidence_client import Assignment, DropReason, Evidence, KafkaPublisher, MemoryPublisher, Run, SkipReason
 from evidence_client.events import MAX_VALUE_BYTES
-from evidence_client.kafka import DEFAULTS
 from examples.rollback_loop.model_server import DATED, chat, model_server
 from tests.support.client.flag_sdks import core, optimizely_sdk, statsig_core, statsig_specs
 from tests.support.flag_services.sdks import UNLEASH_STRATEGY
@@ -159,11 +158,9 @@ def test_every_reason_is_documented(reference: str) -> None:
 
 
 def test_the_numbers_in_the_reference_match_the_code(reference: str) -> None:
-    publisher, evidence = inspect.signature(KafkaPublisher), inspect.signature(Evidence)
+    publisher = inspect.signature(KafkaPublisher)
     assert f"over {MAX_VALUE_BYTES:,} bytes" in reference
     assert f"`exit_timeout` ({publisher.parameters['exit_timeout'].default:.0f} s)" in reference
-    assert f"`repeat_s` ({evidence.parameters['repeat_s'].default:.0f} s)" in reference
-    assert f"`message.timeout.ms` ({DEFAULTS['message.timeout.ms'] // 60_000} min)" in reference
 
 
 def test_the_reference_and_the_docstring_have_the_same_table_of_runs(reference: str) -> None:

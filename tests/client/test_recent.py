@@ -42,18 +42,6 @@ class RecentMachine(RuleBasedStateMachine):
         self.drop(key)
         self.model = [*self.model, (self.now, key, value)][-MOST:]
 
-    @rule(key=KEYS)
-    def put_new(self, key: int) -> None:
-        found = self.find(key)
-        assert self.recent.put_new(key, "new") == (found is None)
-        self.drop(key)
-        self.model = [*self.model, found or (self.now, key, "new")][-MOST:]
-
-    @rule(key=KEYS)
-    def forget(self, key: int) -> None:
-        self.recent.forget(key)
-        self.drop(key)
-
     @invariant()
     def bounded(self) -> None:
         assert len(self.recent) == len(self.model) <= MOST

@@ -111,14 +111,14 @@ def test_settings_use_flag_file_spelling_and_invalid_settings_keep_the_exposure(
     assert published.counts().skipped == {"odd_value": 2}
 
 
-def test_the_retry_of_a_failed_attempt_is_not_deduplicated(published):
+def test_failed_attempts_and_their_retries_are_all_published(published):
     evidence = Evidence(published)
     for trace, fails in [("a", False), ("b", True), ("b", False), ("c", False), ("d", True)]:
         with suppress(ConnectionError), evidence.run(ASSIGNMENT, trace_id=trace) as run:
             run.executed(model_route="gpt-4.1")
             if fails:
                 raise ConnectionError
-    assert [exposure["traceId"] for exposure in published.exposures] == ["a", "b", "b", "d"]
+    assert [exposure["traceId"] for exposure in published.exposures] == ["a", "b", "b", "c", "d"]
 
 
 def request_numbers(published):

@@ -199,7 +199,7 @@ def test_calls_outside_the_with_block_publish_nothing(evidence: Evidence, publis
 
 
 def test_a_run_can_be_entered_again(published: MemoryPublisher) -> None:
-    evidence = Evidence(published, repeat_s=0)
+    evidence = Evidence(published)
     run = evidence.run(assigned())
     take(run, [fall_back])
     take(run, [execute])
@@ -311,8 +311,8 @@ def test_a_correction_has_a_version_and_needs_the_id_and_time_of_its_outcome(pub
     evidence.run(assigned()).outcome("judged", {"solved": False}, **correction)
     for fault in ({"event_id": None}, {"at": None}, {"version": -1}, {"version": "2"}):
         evidence.outcome("ada", "judged", {"solved": False}, **correction | fault)
-    assert [outcome["evidence.version"] for outcome in published.outcomes] == [2, 2]
-    assert evidence.counts().dropped["invalid"] == 4
+    assert [outcome.get("evidence.version") for outcome in published.outcomes] == [2, 2, None, None]
+    assert evidence.counts().dropped["invalid"] == 2
 
 
 def test_outcomes_can_be_recorded_later_with_a_stored_assignment(published: MemoryPublisher) -> None:
@@ -381,10 +381,8 @@ def test_an_exposure_names_the_trace_of_the_request(
     assert [exposure.get("traceId") for exposure in published.exposures] == [expected]
 
 
-def test_an_exposure_that_is_repeated_in_another_trace_is_published_once(
-    evidence: Evidence, published: MemoryPublisher
-) -> None:
-    for trace_id in "first", "second":
-        with evidence.run(assigned(), trace_id=trace_id) as run:
+def test_every_run_is_published(evidence: Evidence, published: MemoryPublisher) -> None:
+    for _ in range(15):
+        with evidence.run(assigned()) as run:
             run.executed(**RAN)
-    assert [exposure["traceId"] for exposure in published.exposures] == ["first"]
+    assert len({exposure["userRequestId"] for exposure in published.exposures}) == 15

@@ -1,0 +1,21 @@
+"""The forms in which services pass the IDs of units, events, traces and requests."""
+
+from contextlib import suppress
+from numbers import Integral
+from typing import TypeVar, cast
+from uuid import UUID
+
+Id = str | UUID | int
+
+_Other = TypeVar("_Other")
+
+
+def id_text(value: UUID | int | _Other) -> str | _Other:
+    """Return a UUID in its standard form, and an integer in decimal. Any other value stays as it is. Raises nothing."""
+    kind = type(value)  # unlike `isinstance`, this cannot raise
+    if issubclass(kind, UUID):
+        return str(value)
+    if kind is not bool and issubclass(kind, Integral):
+        with suppress(ValueError):  # Python refuses to print thousands of digits
+            return str(int(cast("int", value)))
+    return cast("_Other", value)
