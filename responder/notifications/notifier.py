@@ -2,6 +2,7 @@
 
 import logging
 import re
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -10,6 +11,7 @@ from urllib.parse import unquote
 
 from contracts.errors import SettingsError
 from contracts.text.one_line import safe_text, shorten
+from responder.notifications.fitting import body_limit, fit_body
 from responder.notifications.pagers import pager_of
 from sinks.extras import install_hint
 
@@ -24,6 +26,7 @@ _BUTTONS: Final = re.compile(r"[?&]actions=[^&]*")  # of ntfy, such as view,Open
 _BEFORE_BUTTON_LINK: Final = re.compile(r",\s*(?=https?://|url=)")
 _PAUSES_S: Final = (0, 5, 30, 120, 600)
 _MAX_LINE_LENGTH: Final = 1200
+_MAX_TITLE_LENGTH: Final = 250  # for a service that has no titles, so that the title is part of the body
 _SPECIAL: Final = re.compile(
     r"[@#<>&*`~|\\\[\]{}]"  # mentions, HTML and Markdown
     r"|(?<![^\W_])_|_(?![^\W_])"  # emphasis, but not an underscore inside a word
@@ -53,6 +56,8 @@ class Notification(NamedTuple):
     """The flag whose owner it concerns; None for a problem of the pipeline."""
     audience: str = GENERAL
     """The owner whose channels get it; the outbox sets this."""
+    actions: Sequence[str] = ()
+    """The lines that say what to do, by default the last. A service's size limit shortens the other lines first."""
 
     @property
     def alert(self) -> str:
@@ -186,8 +191,14 @@ class _Channel:
             return self._send_text(notification)
 
     def _send_text(self, notification: Notification) -> bool:
-        title = neutralize(notification.title)
-        body = "\n".join([*map(neutralize, notification.lines), notification.link])
+        plugins = [*self._apprise]  # a URL with commas is several
+        title_limit = min(plugin.title_maxlen or _MAX_TITLE_LENGTH for plugin in plugins)
+        title = shorten(neutralize(notification.title), title_limit)
+        limits = [body_limit(plugin, title) for plugin in plugins if self._pager or plugin.overflow_mode != "split"]
+
+        lines = [*map(neutralize, notification.lines)]
+        actions = [*map(neutralize, notification.actions)] or lines[-1:]
+        body = fit_body(lines, actions, notification.link, min(limits, default=sys.maxsize))
         kind = "failure" if notification.needs_action else "warning"
         return bool(self._apprise.notify(title=title, body=body, notify_type=kind, body_format="text"))
 

@@ -127,7 +127,13 @@ class PipelineWatch:
 
         subject = _outage_name(first)
         notification = Notification(
-            first.title, lines, self._link, needs_action=True, subject=subject, flag_key=_flag_at_fault(first)
+            first.title,
+            lines,
+            self._link,
+            needs_action=True,
+            subject=subject,
+            flag_key=_flag_at_fault(first),
+            actions=[first.fix],
         )
         self._outbox.send(subject, notification, now)
         self._told |= dict.fromkeys(map(_outage_name, problems), subject)

@@ -180,8 +180,8 @@ class RollbackReports:
             subject = self._subject(rollback.flag_key) if needs_action else None
             return Notification(title, lines, link, needs_action, subject, flag_key=rollback.flag_key)
 
-        lines = [f"Rule {signal.rule}: {signal.summary}." for signal in rollback.signals]
-        lines.append(_describe(rollback))
+        causes = [f"Rule {signal.rule}: {signal.summary}." for signal in rollback.signals]
+        actions = [_describe(rollback)]
 
         # The first signal that a rollback helps, or else the first signal, gives the advice and the link.
         main_signal = max(rollback.signals, key=lambda signal: signal.rollback_helps)
@@ -189,7 +189,7 @@ class RollbackReports:
         if status == "rolled_back":
             advice = main_signal.action.aftercare
         if advice:
-            lines.append(f"Next: {advice}")
+            actions.append(f"Next: {advice}")
 
         link = incident_link(self._policy.pages_url, main_signal.incident_id or main_signal.id)
         is_urgent = needs_action and not all(map(_can_wait, rollback.signals))
@@ -198,7 +198,9 @@ class RollbackReports:
         first = self.incidents.first_of_outage(rollback.signals[0])
         need = log_id(first.id) if rollback.state is RollbackState.DECLINED else ""
         subject = self._subject(rollback.flag_key)
-        return Notification(title, lines, link, is_urgent, subject, need=need, flag_key=rollback.flag_key)
+        return Notification(
+            title, causes + actions, link, is_urgent, subject, need=need, flag_key=rollback.flag_key, actions=actions
+        )
 
     def _subject(self, flag_key: str) -> str:
         """Return the subject of a flag's incidents. They share it, since one outage may harm several variations."""

@@ -1,11 +1,20 @@
-"""Notifications when the program exits."""
+"""Notifications that are too long for their service, and those of a program that exits."""
 
+import json
 import subprocess
 import sys
+import threading
+from types import SimpleNamespace
 
 import pytest
+import requests
 
+from responder.notifications import notifier
+from responder.notifications.fitting import fit_body
+from responder.notifications.notifier import Notification, Notifier
 from tests.support import ROOT
+
+pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # a plugin of Apprise imports it
 
 SEND_AND_EXIT = """
 import socket
@@ -23,3 +32,70 @@ def test_an_exit_waits_for_the_first_attempt_but_not_for_retries():
     command = [sys.executable, "-c", SEND_AND_EXIT]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=True)
     assert result.stderr == "notification URL 1 failed, attempt 1 of 5; check the channel\n"
+
+
+LINK = "https://evidence.example.com/signals/4f1c"
+ACTIONS = ["No automatic rollback: check the token.", "Next: " + "Serve control, and empty the cache. " * 9 + "Done."]
+CAUSES = [f"Rule r{number}: " + "far more requests have failed, " * 12 + "größer." for number in range(40)]
+
+
+def deliver(monkeypatch, url, causes):
+    """Return the JSON or form of each request for one notification. No request leaves the process."""
+    sent = []
+
+    def send(_session, method, url, data=None, **_):
+        sent.append(json.loads(data) if isinstance(data, str | bytes) else data)
+        return SimpleNamespace(status_code=202 if "opsgenie" in url else 200, content=b"{}", headers={})
+
+    monkeypatch.setattr(requests.Session, "request", send)
+    monkeypatch.setattr(notifier, "_PAUSES_S", [0])  # a retry would outlast the patch above
+    finished = threading.Event()
+    title = "Action needed: candidate of route"
+    page = Notification(title, causes + ACTIONS, LINK, needs_action=True, subject="outage", actions=ACTIONS)
+    Notifier([url]).send(page, finished.set)
+    assert finished.wait(60)
+    return sent
+
+
+SERVICES = {
+    "pagerduty": ("pagerduty://key@api", lambda sent: sent["payload"]["summary"], 1_024),
+    "discord": (f"discord://{'1' * 24}/{'t' * 64}", lambda sent: sent["content"], 2_000),
+    "pushover": (f"pover://{'u' * 30}@{'t' * 30}", lambda sent: sent["message"], 1_024),
+    "ntfy": ("ntfy://127.0.0.1/alerts", lambda sent: sent["message"], 4_096),
+    "twilio": (f"twilio://AC{'a' * 32}:{'b' * 32}@15551230000/15551230001", lambda sent: sent["Body"], 1_600),
+    "opsgenie": ("opsgenie://key/@ada", lambda sent: sent["description"], 15_000),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("url", "read_text", "limit"), SERVICES.values(), ids=SERVICES)
+def test_a_large_outage_fits_each_service_with_its_title_action_and_link(monkeypatch, url, read_text, limit):
+    [sent] = deliver(monkeypatch, url, CAUSES * 2)
+    text = read_text(sent)
+    assert 0.9 * limit < len(text.encode()) <= limit
+    assert "Action needed: candidate of route" in str(sent)
+    assert CAUSES[0] in text
+    assert text.endswith("\n".join([*ACTIONS, LINK]))
+
+    [short] = deliver(monkeypatch, url, CAUSES[:1])
+    assert read_text(short).endswith("\n".join([CAUSES[0], *ACTIONS, LINK]))
+
+
+@pytest.mark.slow
+def test_a_channel_that_splits_long_messages_gets_all_lines(monkeypatch):
+    parts = deliver(monkeypatch, SERVICES["pushover"][0] + "?overflow=split", CAUSES[:4])
+    assert all(f"Rule r{number}" in str(parts) for number in range(4))
+
+
+@pytest.mark.parametrize(
+    ("limit", "body"),
+    [
+        (100, "cause\nwait\nüber all the rest\nlink"),
+        (28, "wait\nüber all the rest\nlink"),
+        (15, "wait\nü…\nlink"),
+        (2, "link"),
+    ],
+)
+def test_causes_are_shortened_before_actions_and_the_link_stays_whole(limit, body):
+    lines = ["cause", "wait", "über all the rest"]
+    assert fit_body(lines, lines[1:], "link", limit) == body
