@@ -1,9 +1,9 @@
 """Rolls a flag back, and sets its split, in LaunchDarkly."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Final
+from typing import ClassVar, Final
 
 from contracts.releases.planned_flags import PlannedFlag
 from contracts.releases.steps import Step
@@ -24,6 +24,7 @@ class LaunchDarkly(HttpService):
     """
 
     default_url = "https://app.launchdarkly.com"
+    headers: ClassVar[Mapping[str, str]] = {"LD-API-Version": "20240415"}  # or else the token's version would apply
     retried = frozenset({HTTPStatus.CONFLICT})  # another request changed the flag at the same time
 
     def roll_back(self, rollback: RollbackRequest) -> str:

@@ -26,12 +26,15 @@ class Double:
     reply: object = None
     """Returns the answer to a change, given its JSON."""
     unknown_status: int = 404
+    version: tuple | None = None
+    """The header that must name a version of the API, and that version."""
 
     def answer(self, method, path, headers, body):
         if path == "/login":
             return 200, {}
-        if headers[self.token_header] != self.authorization:
-            return 401, {}
+        lacks_version = self.version and headers[self.version[0]] != self.version[1]
+        if headers[self.token_header] != self.authorization or lacks_version:
+            return 400 if lacks_version else 401, {}
         if method == "GET" and path in self.answers:
             return 200, self.answers[path]
         if (method, path) != self.expected[:2]:
@@ -90,7 +93,11 @@ def launchdarkly(changed):
     instructions = [{"kind": "updateOffVariation", "variationId": "FALLBACK"}, {"kind": "turnFlagOff"}]
     patch = {"environmentKey": "production", "instructions": instructions}
     return Double(
-        "token", {path: flag}, ("PATCH", path, patch), "application/json; domain-model=launchdarkly.semanticpatch"
+        "token",
+        {path: flag},
+        ("PATCH", path, patch),
+        "application/json; domain-model=launchdarkly.semanticpatch",
+        version=("LD-API-Version", "20240415"),
     )
 
 
