@@ -93,7 +93,7 @@ def _run(settings: Settings, *, stop_at_end: bool, as_json: bool) -> None:
     stop_on_signals(stop)
     threading.Thread(target=_enforce_stop_timeout, args=(stop,), daemon=True).start()
     with (
-        credentials.watching(lambda _: stop.set(), instance.failing_for),
+        credentials.watching(lambda _: stop.set(), instance.has_failed_for),
         serving_metrics(settings, instance),
         progress_bar("records") as progress,
     ):

@@ -149,7 +149,7 @@ def respond(  # noqa: PLR0913 - the options of the command
         health = ResponderHealth(process, started_at=world.clock())
         monitor = ProcessMonitor(RESPONDER_METRICS, health.samples, health.why_not_live)
         credentials = CredentialWatch(settings, keeps_clients=False)
-        with credentials.watching(lambda _: stop.set(), health.failing_for), monitor.serving(settings, PORT):
+        with credentials.watching(lambda _: stop.set(), health.has_failed_for), monitor.serving(settings, PORT):
             process.run(stop)
     except (LoginRefused, TlsFailure) as error:
         if process and process.succeeded_at:

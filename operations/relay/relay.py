@@ -298,10 +298,10 @@ class Relay:
                 partition.committed = position
                 partition.progressed_at = self._committed_at
 
-    def failing_for(self) -> Duration:
-        """Return for how long the relay has been outside its group, or has made no progress in some partition."""
+    def has_failed_for(self, duration: Duration) -> bool:
+        """Return whether the relay has been outside its group, or without progress in a partition, for so long."""
         times = [partition.progressed_at for partition in [*self.partitions.values()] if partition.committed]
-        return self._clock.mono() - min(times, default=self._committed_at)
+        return self._clock.mono() - min(times, default=self._committed_at) >= duration
 
     def _unusable_files(self) -> list[str]:
         """Return the names of the invalid source files of which this relay has no valid version."""

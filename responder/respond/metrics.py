@@ -79,9 +79,9 @@ class ResponderHealth:
             return [f"the responder has been stuck for {silence // 1_000_000} s; restart it"]
         return []
 
-    def failing_for(self) -> Duration:
-        """Return for how long the responder has not read the signals, or the traffic."""
-        return self._elapsed_since(min(self.process.signals.read_at, self.process.traffic_updated_at))
+    def has_failed_for(self, duration: Duration) -> bool:
+        """Return whether the responder has not read the signals, or the traffic, for so long."""
+        return self._elapsed_since(min(self.process.signals.read_at, self.process.traffic_updated_at)) >= duration
 
     def _release_samples(self) -> Iterator[PrometheusSample]:
         for flag in self.process.tracker.flags():

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from contracts.durations import MINUTE, SECOND
+from contracts.durations import SECOND
 from contracts.errors import KafkaUnavailable
 from operations.memory import gc_disabled
 from pipeline.runtime.clock import Clock
@@ -96,10 +96,12 @@ def test_refused_logins_end_a_process_once_its_clients_fail_and_the_responder_te
 
         broker.refuses_logins = True  # open connections keep working
         refused_until = time.monotonic() + 2 * PATIENCE_S
-        until(lambda: time.monotonic() > refused_until or any(process.poll() for process in processes.values()), 120)
-        assert [process.poll() for process in processes.values()] == [None] * 3
+        worker, *others = processes.values()
         relayed.publish(topic, [call(2)])
         until(lambda: relayed.deployment.passed() == 4, 120)
+        assert worker.wait(120) == 3  # it logs in to read the relay's progress, without which no window closes
+        until(lambda: time.monotonic() > refused_until or any(process.poll() for process in others), 120)
+        assert [process.poll() for process in others] == [None] * 2
 
         broker.move()
         for log, process in processes.items():
@@ -276,7 +278,7 @@ def test_the_cause_replaces_the_errors_of_a_process_that_ends(apache, on_apache,
     stop = threading.Event()
 
     def work():
-        with watch.watching(lambda _: stop.set(), failing_for=lambda: MINUTE):
+        with watch.watching(lambda _: stop.set(), has_failed_for=lambda _: True):
             stop.wait(60)
             raise KafkaUnavailable("no broker has accepted the last events")
 

@@ -131,7 +131,7 @@ def test_records_are_relayed_retried_read_and_signalled(company):
 @pytest.mark.parametrize("lacking", [SOURCES, RELAY_LETTERS, RELAY_GROUPS])
 def test_a_worker_that_cannot_see_the_relay_warns_once(company, lacking, caplog):
     rights = ["" if column == lacking else cell for column, cell in enumerate(RIGHTS["worker"])]
-    RelayWatch(company.permitted(rights).settings, Clock().now).refresh()
+    RelayWatch(company.permitted(rights).settings, Clock().now, Clock().mono).refresh()
     assert caplog.text.count("workers cannot read its progress") == 1
 
 

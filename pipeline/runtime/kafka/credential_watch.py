@@ -7,8 +7,8 @@ a process may still read while it can no longer publish a signal. The watch ther
 |---|---|
 | works, also with the TLS files as they were at the start | the process goes on |
 | works only with the TLS files that are on disk now | it ends |
-| has its login refused, and the process's clients fail too | it ends, since only a new process gets a new password |
-| has its login refused, but the process's clients work | it goes on, since the cluster may only throttle logins |
+| has its login refused, and a client of the process fails too | it ends, since only a new process gets a new password |
+| has its login refused, but all clients of the process work | it goes on, since the cluster may only throttle logins |
 | fails otherwise, as while Kafka is down | it goes on, since a restart would not help; `problem` has the cause |
 """
 
@@ -47,11 +47,12 @@ class CredentialWatch:
 
     @contextmanager
     def watching(
-        self, stop: Callable[[KafkaUnavailable], object], failing_for: Callable[[], Duration]
+        self, stop: Callable[[KafkaUnavailable], object], has_failed_for: Callable[[Duration], bool]
     ) -> Iterator[None]:
         """Check in a thread while the block runs. If the process must end, call `stop`, and then raise the cause.
 
-        `failing_for` returns for how long any client that the process needs has not worked. That thread calls it.
+        That thread calls `has_failed_for` while logins are refused. It returns whether any client that the process
+        needs has failed for a duration, or cannot wait that long.
         """
         is_over = threading.Event()
         causes: list[KafkaUnavailable] = []
@@ -59,7 +60,7 @@ class CredentialWatch:
         def watch() -> None:
             while not is_over.wait(CHECK_INTERVAL_S):
                 cause = self.check()
-                if isinstance(cause, LoginRefused) and failing_for() < MAX_FETCH_SILENCE:
+                if isinstance(cause, LoginRefused) and not has_failed_for(MAX_FETCH_SILENCE):
                     continue
                 if cause and not is_over.is_set():
                     causes.append(cause)

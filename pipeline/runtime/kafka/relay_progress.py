@@ -133,18 +133,22 @@ class RelayLimit:
 class RelayWatch:
     """A worker's view of the relays."""
 
-    def __init__(self, settings: Settings, clock: Callable[[], Instant]) -> None:
+    def __init__(self, settings: Settings, clock: Callable[[], Instant], mono: Callable[[], Instant]) -> None:
         """Read the progress once. Raises KafkaUnavailable if no broker answers."""
         self._settings = settings
         self._clock = clock
+        self._mono = mono
         self._client: AdminClient | None = await_brokers(settings.librdkafka())
         self.progress: RelayProgress | None = None
+        self.failing_since: Instant | None = None
+        """Since when the progress cannot be read, by `mono`. Each read of a relay's offsets needs a new login."""
         self._checked_at = 0
         self._refusal = ""
         self.refresh()
 
     def refresh(self) -> RelayProgress | None:
         """Read the progress again. If the brokers do not answer, keep the previous progress."""
+        began = self._mono()
         try:
             if self._client is None:
                 self._client = await_brokers(self._settings.librdkafka())
@@ -163,6 +167,9 @@ class RelayWatch:
             self._refusal = str(error)
         except KafkaError:
             self._client = None  # connect anew, since the brokers may have restarted
+            self.failing_since = self.failing_since or began
+            return self.progress
+        self.failing_since = None
         return self.progress
 
     def backlog(self) -> int:

@@ -63,9 +63,9 @@ def test_a_worker_sees_progress_again_after_the_broker_was_away(monkeypatch):
 
     monkeypatch.setattr(relay_progress, "await_brokers", connect)
     monkeypatch.setattr(relay_progress, "read_relay_progress", read)
-    watch = RelayWatch(Settings(), count(1).__next__)
+    watch = RelayWatch(Settings(), count(1).__next__, count(1).__next__)
     clients[0].is_lost = True
-    assert [watch.refresh().through for _ in range(2)] == [1, 3]
+    assert [(watch.refresh().through, watch.failing_since) for _ in range(2)] == [(1, 2), (3, None)]
 
 
 def test_without_a_relay_no_offsets_are_asked_for(embedded, settings_for):
