@@ -18,7 +18,7 @@ from operations.readouts.isolation.processes import ReadoutProcesses
 from operations.table_export.comparisons.comparison_files import ComparisonFiles, ComparisonTask
 from operations.table_export.comparisons.tables import ComparisonLane
 from operations.table_export.export import TableExport
-from operations.table_export.lake_state import LakeState, read_erasure
+from operations.table_export.lake_state import read_erasure
 from pipeline.runtime.allocator import releasing_memory
 from pipeline.runtime.settings import Settings
 from signals.failures import Failures
@@ -182,14 +182,13 @@ class ExportProcess:
             lane.wake.wait(max(began + pause - self.clock.mono(), 0) / SECOND)
 
     def _advance_events(self) -> bool:
-        state = LakeState.read(self._export.lake)
         self._note_progress("", None)
         try:
             is_over = self._export.update_events(self._note_progress)
         finally:
             self.events_progressed_at = None
-        if self._export.daily.is_current and not self._export.daily.problems:
-            self.complete_through = state.complete_through
+        if self._export.daily.reflected and is_over and not self._export.daily.problems:
+            self.complete_through = self._export.daily.reflected.complete_through
         self.lanes["sweep"].wake.set()
         return is_over
 

@@ -1,16 +1,12 @@
-"""The daily tables: `events_once`, `requests`, `record_problems` and `facts`. Each has a file per hour.
+"""Writes the files of the hours that are due."""
 
-Hours are never merged into days. A reader of plain Parquet would see a merge halfway, and a late record would rewrite
-a whole day.
-"""
-
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
-from typing import Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
@@ -20,127 +16,152 @@ from contracts.times import to_datetime, to_microseconds
 from operations.table_export.destination.folder import TableDestination, scratch_directory
 from operations.table_export.destination.table import TableFile, describe_file, write_file
 from operations.table_export.erasure import without_forgotten
-from operations.table_export.hours.hour_plan import Damage, HourPlan
-from operations.table_export.rows.hour_rows import divide_by_hour, read_events, read_stored
-from operations.table_export.rows.request_rows import RequestReader, UnreadableHour
-from operations.table_export.specs import EVENTS, REQUESTS, TableSpec
+from operations.table_export.hours.backlog import Backlog, queue_hours
+from operations.table_export.hours.hour_plan import Damage, HourPlan, hours_to_read, is_current
+from operations.table_export.hours.tables import EVENTS_TABLE, FromCalls, FromLake, HourlyTable
+from operations.table_export.index.lake_index import StartTimer
+from operations.table_export.index.record_hashes import request_subjects
+from operations.table_export.rows.calls import CallReader, UnreadableHour
+from operations.table_export.rows.file_rows import hours_of_rows
+from operations.table_export.rows.hour_rows import divide_by_hour
+from operations.table_export.specs import EVENTS, TableSpec
 from sinks.storage import open_storage
 from unit_metrics.tasks.progress import Progress
 from unit_metrics.tasks.reader import LakePart
 
-RECORDS_PER_QUERY: Final = 2_000_000
-"""Hours are read together up to this size, because each query searches all of its files for copies."""
 
-
-@dataclass
+@dataclass(frozen=True)
 class HourWriter:
-    """Writes the hours that are due by one plan."""
+    """Takes one step: it writes the hours that are due by one plan."""
 
     lake: str
     destination: TableDestination
     plan: HourPlan
-    existing: Mapping[TableSpec, Mapping[str, TableFile]]
-    """The files of each table, in the order of `PARTS`.
+    existing: Mapping[HourlyTable, Mapping[str, TableFile]]
+    """The files of each table, in the order of `HOURLY_TABLES`.
 
     They were listed before the plan's snapshot, so another export's newer files are not removed.
     """
-    _event_digests: dict[int, str] = field(default_factory=dict)
-    _written_events: set[int] = field(default_factory=set)
-    _unwritten_events: set[int] = field(default_factory=set)
+    frozen: Mapping[HourlyTable, Collection[str]]
+    """The keys of the hours that stay as they are, like those of unknown days."""
 
-    def write(self, has_time: Callable[[], bool], progress: Progress) -> bool:
-        """Write each table's due hours, the newest first, while there is time. Return whether none is left.
+    def write(self, backlog: Backlog, start_timer: StartTimer, progress: Progress) -> None:
+        """Write each table's due hours in the order of the backlog, which then has the hours that are left.
 
-        If `requests` needs a damaged file of `events_once`, remove that file. The next writer then finds its hour due.
+        If a table needs a damaged file of `events_once`, remove that file. The next step then finds its hour due.
         """
-        try:
-            return self._write_tables(has_time, progress)
-        except UnreadableHour as error:
-            if error.hour in self._written_events:  # writing it again would never end
-                raise
-            self.destination.tables[EVENTS.name].update({}, [key_of(error.hour)])
-            return False
+        backlog.begin_step({table.spec.name: self._due_hours(table) for table in self.existing})
+        due_events = {*backlog.due(EVENTS.name)}
+        overdue = self._overdue_hours(backlog)
+        for table in self.existing:
+            hours = {*backlog.due(table.spec.name)}
+            if isinstance(table.rows, FromCalls) and (unwritten := {*backlog.due(EVENTS.name)}):  # events come first
+                hours = {hour for hour in hours if unwritten.isdisjoint(self._hours_to_read(table, [hour]))}
+            try:
+                backlog.remove(table.spec.name, self._write_table(table, hours, overdue[table], start_timer, progress))
+            except UnreadableHour as error:
+                if error.hour in due_events:  # writing it again would never end
+                    raise
+                self.destination.tables[EVENTS.name].update({}, [key_of(error.hour)])
+                return
 
-    def _write_tables(self, has_time: Callable[[], bool], progress: Progress) -> bool:
-        is_complete = True
-        for spec, existing in self.existing.items():
-            keys = existing.keys() - {spec.empty_key}
-            hours = {hour: key for key in keys if (hour := _hour_of(key)) is not None}
-            planned = self.plan.digests(spec, hours)
-            due = [
-                hour
-                for hour in sorted(planned, reverse=True)
-                if hour not in hours or not self.plan.is_current(existing[hours[hour]].digest, planned[hour])
-            ]
-            if spec is REQUESTS and self._unwritten_events:  # its events must come first, and they are still due
-                due = [hour for hour in due if self._unwritten_events.isdisjoint(self.plan.context_of([hour]))]
+    @cached_property
+    def _planned(self) -> dict[HourlyTable, dict[int, str]]:
+        """The digest of each hour that should have a file."""
+        return {table: self.plan.digests(table, {*map(hour_of, keys)}) for table, keys in self.existing.items()}
 
-            with scratch_directory() as scratch:
-                new: dict[int, Path] = {}
-                for number, group in enumerate(_group_hours(due, self.plan.counts(spec, due))):
-                    if number > 1 and not has_time():  # the newest hours are always due, and must not starve the others
-                        break
-                    day = f"{to_datetime(group[0] * HOUR):%-d %b}"
-                    progress(f"Exporting {spec.name} of {day}", 1 - (len(due) - len(new)) / len(planned))
-                    new |= self._write_hours(spec, {hour: planned[hour] for hour in group}, Path(scratch))
+    def _due_hours(self, table: HourlyTable) -> list[int]:
+        digests = {hour_of(key): file.digest for key, file in self.existing[table].items()}
+        planned = self._planned[table]
+        outdated = [hour for hour in planned if not is_current(digests.get(hour, ""), planned[hour])]
+        return [hour for hour in outdated if key_of(hour) not in self.frozen.get(table, ())]
 
-                kept = {key for hour, key in hours.items() if hour in planned}
-                kept |= {key for key in keys if self._is_of_unknown_day(key)}
-                self.destination.update(spec, existing, {key_of(hour): path for hour, path in new.items()}, kept)
+    def _overdue_hours(self, backlog: Backlog) -> dict[HourlyTable, set[int]]:
+        """Return each table's hours that have waited longest, with the hours of `events_once` that these wait for."""
+        overdue = {}
+        for table in self.existing:
+            overdue[table] = {*backlog.longest_waiting(table.spec.name, self.plan.known.counts(table.part))}
+            if isinstance(table.rows, FromCalls):
+                overdue[EVENTS_TABLE] |= self._hours_to_read(table, overdue[table])
+        return overdue
 
-            is_complete &= len(new) == len(due)
-            if spec is EVENTS:
-                self._event_digests = planned
-                self._written_events = {*new}
-                self._unwritten_events = {*due} - new.keys()
-        return is_complete
+    def _hours_to_read(self, table: HourlyTable, hours: Iterable[int]) -> set[int]:
+        return hours_to_read(table, self.plan.known, hours)
 
-    def _is_of_unknown_day(self, key: str) -> bool:
-        """Return whether a file, which another writer may have merged, is in the folder of a day that stays."""
+    def _write_table(
+        self, table: HourlyTable, hours: set[int], overdue: set[int], start_timer: StartTimer, progress: Progress
+    ) -> Collection[int]:
+        """Publish as many of some hours as there is time for, and remove obsolete files. Return the written hours."""
+        planned = self._planned[table]
+        queue = queue_hours(hours, self.plan.known.counts(table.part), overdue)
+        has_time = start_timer()
+        with scratch_directory() as scratch:
+            new: dict[int, Path] = {}
+            for number, group in enumerate([*queue.urgent, *queue.others]):
+                if number >= len(queue.urgent) and not has_time():
+                    break
+                day = f"{to_datetime(group[0] * HOUR):%-d %b}"
+                progress(f"Exporting {table.spec.name} of {day}", 1 - (len(hours) - len(new)) / len(planned))
+                new |= self._write_hours(table, group, Path(scratch))
+
+            keys = self.existing[table].keys() - {table.spec.empty_key}
+            kept = {key for key in keys if hour_of(key) in planned or self._stays(table, key)}
+            paths = {key_of(hour): path for hour, path in new.items()}
+            self.destination.update(table.spec, self.existing[table], paths, kept)
+        return new.keys()
+
+    def _stays(self, table: HourlyTable, key: str) -> bool:
+        """Return whether a file is frozen, or in the folder of an unknown day. Another writer may have merged it."""
         folder, _, _ = key.partition("/")
-        return (_hour_of(f"{folder}/00") or 0) < self.plan.first_known_hour
+        is_frozen = hour_of(key) is not None and key in self.frozen.get(table, ())
+        return is_frozen or (hour_of(f"{folder}/00") or 0) < self.plan.first_known_hour
 
-    def _write_hours(self, spec: TableSpec, digests: dict[int, str], scratch: Path) -> dict[int, Path]:
+    def _write_hours(self, table: HourlyTable, hours: Sequence[int], scratch: Path) -> dict[int, Path]:
         """Write a temporary file for each of these hours. An hour that has only surplus copies gets an empty file."""
-        if spec is REQUESTS:
-            batches = self._read_requests(digests)
-        else:
-            files = LakePart(self.lake, self.plan.files_for(spec, [*digests]))
-            batches = read_events(files, [*digests]) if spec is EVENTS else read_stored(spec, files, [*digests])
+        digests = self._planned[table]
+        damages: list[Damage] = []
+        match table.rows:
+            case FromLake(read):
+                batches = read(LakePart(self.lake, self.plan.files_for(table, hours)), hours)
+                damages = [damage for damage in self.plan.damage if table in damage.tables]
+            case FromCalls() as source:
+                batches, has_current_events = self._assemble(table, source, hours, scratch)
+                digests = digests if has_current_events else {}
 
         paths = {}
-        with divide_by_hour(spec, batches, scratch) as rows_of:
-            for hour, digest in digests.items():
+        with divide_by_hour(table.spec, batches, scratch) as rows_of:
+            for hour in hours:
                 pieces = rows_of(hour)
-                for damage in self.plan.damage if spec is not REQUESTS else ():
-                    if spec in damage.tables and hour in damage.hours:
-                        pieces = self._with_earlier_rows(spec, pieces, hour, damage)
+                for damage in damages:
+                    if hour in damage.hours:
+                        pieces = self._with_earlier_rows(table.spec, pieces, hour, damage)
                 paths[hour] = scratch / f"{hour}.parquet"
-                write_file(paths[hour], spec, digest, pieces)
+                write_file(paths[hour], table.spec, digests.get(hour, ""), pieces)
         return paths
 
-    def _read_requests(self, digests: dict[int, str]) -> Iterator[pa.RecordBatch]:
-        """Yield the requests of some hours, and change their digests if their events may be outdated.
-
-        That is so if another export has replaced the events, or if the index does not know their hour yet.
-        """
-        table = self.destination.tables[EVENTS.name]
-        hours = [*digests]
-        context = self.plan.context_of(hours)
-        if min(context) < self.plan.first_known_hour:
-            digests.update({hour: self.plan.provisional(digest) for hour, digest in digests.items()})
+    def _assemble(
+        self, table: HourlyTable, source: FromCalls, hours: Sequence[int], scratch: Path
+    ) -> tuple[Iterator[pa.RecordBatch], bool]:
+        """Return the rows of some hours, and whether their events were the planned ones, and not another export's."""
+        events = self.destination.tables[EVENTS.name]
+        planned = self._planned[EVENTS_TABLE]
+        outdated = []
 
         def read_hour(hour: int) -> bytes | None:
             if hour < self.plan.first_known_hour:
-                return table.read(key_of(hour))
-            content = table.read(key_of(hour)) if hour in self._event_digests else None
+                return events.read(key_of(hour))
+            content = events.read(key_of(hour)) if hour in planned else None
             digest = describe_file(pq.read_metadata(pa.BufferReader(content))).digest if content else ""
-            if not self.plan.is_current(digest, self._event_digests.get(hour, "")):
-                digests.update(dict.fromkeys(digests, ""))
+            if not is_current(digest, planned.get(hour, "")):
+                outdated.append(hour)
             return content
 
-        reader = RequestReader(read_hour, self.plan.rules, self.plan.overused)
-        return reader.read(hours, context, sum(self.plan.counts(REQUESTS, hours)))
+        known = self.plan.known
+        reader = CallReader(read_hour, known.rules, lambda calls: np.isin(request_subjects(calls), self.plan.overused))
+        records = sum(known.counts(table.part).get(hour, 0) for hour in hours)
+        shares = reader.read(hours, self._hours_to_read(table, hours), records, scratch)
+        tables = (rows.filter(np.isin(hours_of_rows(rows), hours)) for rows in map(source.assemble, shares))
+        return (batch for rows in tables for batch in rows.to_batches()), not outdated
 
     def _with_earlier_rows(
         self, spec: TableSpec, pieces: Iterable[pa.Table], hour: int, damage: Damage
@@ -153,27 +174,13 @@ class HourWriter:
             yield without_forgotten(open_storage(self.lake), earlier.filter(damage.affects(earlier)))
 
 
-def _group_hours(due: Sequence[int], counts: Sequence[int]) -> Iterator[list[int]]:
-    """Divide hours into groups of up to `RECORDS_PER_QUERY` records, in their order. A larger hour stays alone."""
-    group: list[int] = []
-    records = 0
-    for hour, count in zip(due, counts, strict=True):
-        if group and records + count > RECORDS_PER_QUERY:
-            yield group
-            group = []
-            records = 0
-        group.append(hour)
-        records += count
-    if group:
-        yield group
-
-
+@cache
 def key_of(hour: int) -> str:
     return f"{to_datetime(hour * HOUR):dt=%Y-%m-%d/%H}"
 
 
 @cache
-def _hour_of(key: str) -> int | None:
+def hour_of(key: str) -> int | None:
     """Return the hour of a file; None for another writer's file."""
     try:
         return (

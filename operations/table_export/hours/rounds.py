@@ -1,18 +1,20 @@
 """The rounds and sweeps of the daily tables."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from contracts.durations import HOUR, SECOND, Instant
 from contracts.errors import DamagedFile
 from operations.table_export.destination.cache_file import CacheFile
 from operations.table_export.destination.folder import TableDestination
-from operations.table_export.hours.hour_plan import PARTS, Damage, HourPlan
+from operations.table_export.hours.backlog import Backlog
+from operations.table_export.hours.hour_plan import Damage, HourPlan
 from operations.table_export.hours.hour_writer import HourWriter, key_of
+from operations.table_export.hours.tables import HOURLY_TABLES, HourlyTable
 from operations.table_export.index.lake_index import IndexState, LakeIndex, StartTimer
-from operations.table_export.lake_state import read_erasure
+from operations.table_export.lake_state import LakeState, read_erasure
 from sinks.committing.lineage import read_lake_id
 from sinks.snapshot import take_snapshot
 from sinks.storage import open_storage
@@ -41,8 +43,17 @@ class SweepTask:
         return index.state
 
 
+class _Round(NamedTuple):
+    first_step: int
+    state: LakeState
+
+
 class DailyExport:
-    """Brings the daily tables up to date, any number of times. One thread may call `sweep_with`, and one the rest."""
+    """Brings the daily tables up to date, any number of times. One thread may call `sweep_with`, and one the rest.
+
+    A round takes steps until it has written each hour that was due in its first step. So it ends even if new records
+    make further hours due all the time.
+    """
 
     def __init__(self, lake: str, destination: TableDestination, clock: Callable[[], Instant]) -> None:
         self._lake = lake
@@ -56,17 +67,23 @@ class DailyExport:
         self._swept: IndexState | None = None
         """The result of a sweep, until the next round adopts it."""
         self._is_sweep_due = False
+        self._backlog = Backlog()
+        self._round: _Round | None = None
+        self._frozen: Mapping[HourlyTable, Collection[str]] = {}
+        """Files from before the first sweep. They wait for it, since they may reflect links that only a sweep finds."""
 
         self.problems: dict[str, str] = {}
         """Why some rows could not be updated, by the file of the lake."""
-        self.is_current = False
-        """Whether the last update has left no hour of any table behind."""
-        self.erasure: str | None = None
+        self.reflected: LakeState | None = None
+        """The state of the lake at the start of the last complete round. No file is older."""
+
+    @property
+    def erasure(self) -> str | None:
         """The last `evidence forget` that all files are known to reflect."""
+        return self.reflected.erasure if self.reflected else None
 
     def update(self, start_timer: StartTimer, progress: Progress = no_progress) -> bool:
-        """Continue a round while there is time. Return whether it is over: the rest, if any, needs a sweep."""
-        self.is_current = False
+        """Take a step of a round. Return whether it is over: the rest, if any, needs a sweep."""
         self._prepare_index()
         errors = set[str]()
         while True:
@@ -109,28 +126,36 @@ class DailyExport:
 
     def _write_due_hours(self, start_timer: StartTimer, progress: Progress) -> bool:
         tables = self._destination.tables
-        existing = {spec: tables[spec.name].files() for spec in PARTS if spec.name in tables}
-        erasure = read_erasure(self._storage)  # before the snapshot, so that it claims no more
+        existing = {table: tables[table.spec.name].files() for table in HOURLY_TABLES if table.spec.name in tables}
+        state = LakeState.read(self._storage)  # before the snapshot, so that it claims no more
         snapshot = take_snapshot(self._storage)
         self._destination.claim(read_lake_id(self._storage))  # a lake that has just vanished must not seem empty
 
-        shards = self._index.update(snapshot, erasure, start_timer, progress)
-        plan = HourPlan(snapshot, shards, erasure, was_ever_swept=self._index.state.swept_at is not None)
-        self.problems = {damage.name: self._describe(damage, erasure) for damage in plan.damage}
-        is_written = HourWriter(self._lake, self._destination, plan, existing).write(start_timer(), progress)
+        shards = self._index.update(snapshot, state.erasure, start_timer, progress)
+        was_ever_swept = self._index.state.swept_at is not None
+        plan = HourPlan(snapshot, shards, state.erasure, was_ever_swept=was_ever_swept)
+        self.problems = {damage.name: self._describe(damage, state.erasure) for damage in plan.damage}
+        self._frozen = {} if was_ever_swept else self._frozen or existing
+        HourWriter(self._lake, self._destination, plan, existing, self._frozen).write(
+            self._backlog, start_timer, progress
+        )
 
         if abs(self._clock() - (self._cached_at or 0)) >= CACHE_INTERVAL:
             self._store_index()
         self._is_sweep_due = self._index.is_sweep_due()
-        self.is_current = is_written and not plan.first_known_hour
-        if self.is_current:
-            self.erasure = erasure
-        return self.is_current or (is_written and not plan.was_ever_swept)
+        if plan.first_known_hour:  # a step cannot tell which of the earlier hours are due
+            return not was_ever_swept and not self._backlog.has_hours_since(self._backlog.step)
+
+        self._round = self._round or _Round(self._backlog.step, state)
+        if self._backlog.has_hours_since(self._round.first_step):
+            return False
+        self.reflected, self._round = self._round.state, None
+        return True
 
     def _describe(self, damage: Damage, erasure: str) -> str:
         problem = f"some rows are not updated: {damage.error}"
         if not erasure:
             return problem
         first, last = key_of(damage.hours[0]), key_of(damage.hours[-1])
-        tables = " and ".join(spec.name for spec in damage.tables)
+        tables = " and ".join(table.spec.name for table in damage.tables)
         return f"{problem}. Until then, a text in the files {first} to {last} of {tables} may mention a forgotten ID"

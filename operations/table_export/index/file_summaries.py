@@ -1,11 +1,11 @@
 """What the export remembers of each file of the lake: sums of hashes by hour, and the traits of its calls."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from functools import cached_property, lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -54,12 +54,21 @@ _MARKS_OF_PART: Final = {
 }
 
 
+class VersionedEvent(NamedTuple):
+    """What decides the windows of an event with a version: its flag, or else its name."""
+
+    flag_key: str | None
+    name: str | None
+
+
 class FileSummary(msgspec.Struct, frozen=True, array_like=True):
     """A table file, or the open events of a segment."""
 
     packed_sums: bytes
     traits: dict[int, bytes]
     """For each day, a list of `Trait`s. Most files have the same lists, so `decode_traits` reads each only once."""
+    versioned: dict[int, list[VersionedEvent]]
+    """For each hour with versions, their distinct events."""
     days: list[int]
     """The days of its events."""
     basis: str = ""
@@ -85,7 +94,15 @@ class FileReader:
     def summarize(self, file: LakeFile, is_open: Booleans | None) -> tuple[FileSummary, Records]:
         """Return a file's summary, and the hashes of its events. `is_open` selects the rows of a segment."""
         traits = defaultdict[int, set[Trait]](set)
-        records = self.hash_events(file, is_open, traits)
+        versioned = defaultdict[int, set[VersionedEvent]](set)
+
+        def describe(calls: CallRecords, records: Records) -> None:
+            for day, trait in calls.traits_by_day():
+                traits[day].add(trait)
+            for hour, event in _versioned_events(calls.events.rows, records):
+                versioned[hour].add(event)
+
+        records = self.hash_events(file, is_open, describe)
         sums = [sum_events(records)]
         for spec, part in ((FACTS, Part.FACTS), (PROBLEMS, Part.PROBLEMS)):
             pieces = self.rows.read(spec, file) if isinstance(file, FileRef) else ()
@@ -96,22 +113,22 @@ class FileReader:
         summary = FileSummary(
             totals.tobytes(),
             traits={day: msgspec.json.encode(sorted(of_day)) for day, of_day in traits.items()},
+            versioned={hour: sorted(events, key=repr) for hour, events in versioned.items()},
             days=records.days,
             basis=self.rows.ledger if has_letters else "",
         )
         return summary, records
 
     def hash_events(
-        self, file: LakeFile, is_open: Booleans | None, traits: defaultdict[int, set[Trait]] | None = None
+        self, file: LakeFile, is_open: Booleans | None, describe: Callable[[CallRecords, Records], None] | None = None
     ) -> Records:
-        """Return the hashes of a file's events, in their order. Add the traits of each day to `traits`."""
+        """Return the hashes of a file's events, in their order. `describe` sees each batch of them."""
         pieces = [Records(np.empty(0, np.uint32), np.empty(0, np.uint32), np.empty((0, 3), np.uint64))]
         for rows in map(pa.table, combine_batches(self._read_events(file, is_open))):
             calls = CallRecords(rows)
             pieces.append(self.hasher.hash_events(rows, calls))
-            if traits is not None:
-                for day, trait in calls.traits_by_day():
-                    traits[day].add(trait)
+            if describe:
+                describe(calls, pieces[-1])
         return Records._make(map(np.concatenate, zip(*pieces, strict=True)))
 
     def _read_events(self, file: LakeFile, is_open: Booleans | None) -> Iterator[pa.RecordBatch]:
@@ -176,6 +193,15 @@ def with_only(snapshot: LakeSnapshot, names: Collection[str]) -> LakeSnapshot:
         files=[file for file in snapshot.files if file.name in names],
         segments=[(manifest, segment) for manifest, segment in snapshot.segments if segment.name in names],
     )
+
+
+def _versioned_events(rows: pa.Table, records: Records) -> Iterator[tuple[int, VersionedEvent]]:
+    """Yield the events that have a version, each with its hour."""
+    has_version = records.content & RecordMark.HAS_VERSION.value > 0
+    if has_version.any():
+        versions = rows.select(["flag_key", "event"]).append_column("hour", pa.array(records.hour)).filter(has_version)
+        for row in versions.group_by(versions.column_names, use_threads=False).aggregate([]).to_pylist():
+            yield row["hour"], VersionedEvent(row["flag_key"], row["event"] if row["flag_key"] is None else None)
 
 
 def _sum_by_hour(part: Part, hours: Integers | npt.NDArray[np.uint32], hashes: npt.NDArray[np.unsignedinteger]) -> Sums:

@@ -17,7 +17,15 @@ import numpy as np
 from contracts.durations import DAY, Duration, Instant
 from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
-from operations.table_export.index.file_summaries import FileReader, LakeFile, Part, Sums, add_up, join_sums
+from operations.table_export.index.file_summaries import (
+    FileReader,
+    LakeFile,
+    Part,
+    Sums,
+    VersionedEvent,
+    add_up,
+    join_sums,
+)
 from operations.table_export.index.links import Links
 from operations.table_export.index.record_hashes import Hasher, HashStore
 from operations.table_export.index.shards import NEAR_DAYS, DaySums, Shard, ShardUpdate, sum_days
@@ -38,7 +46,7 @@ SWEEP_PAUSE_FACTOR: Final = 10
 StartTimer = Callable[[], Callable[[], bool]]
 """Returns a function that says whether there is still time for a step that begins now."""
 
-_FORMAT: Final = 2
+_FORMAT: Final = 3
 """Raise it when summaries or links are computed in another way."""
 
 _ACROSS_PARTITIONS: Final = -1
@@ -66,6 +74,7 @@ class IndexedShard:
     links: Links
     overused: frozenset[int]
     traits: Mapping[int, set[bytes]]
+    versioned: Mapping[int, set[VersionedEvent]]
     damaged: Sequence[tuple[LakeFile, DamagedFile]]
     unread_events: Mapping[str, range]
     first_known_hour: int
@@ -77,9 +86,12 @@ class IndexedShard:
         shard = update.shard
         pieces = [summary.sums for summary in shard.files.values()]
         traits = defaultdict[int, set[bytes]](set)
+        versioned = defaultdict[int, set[VersionedEvent]](set)
         for summary in shard.files.values():
             for day, encoded in summary.traits.items():
                 traits[day].add(encoded)
+            for hour, events in summary.versioned.items():
+                versioned[hour].update(events)
 
         sums = join_sums(pieces)
         totals = add_up([sums])
@@ -93,6 +105,7 @@ class IndexedShard:
             links=shard.links,
             overused=frozenset(shard.overused),
             traits=traits,
+            versioned=versioned,
             damaged=[(update.files[name], error) for name, error in update.damaged.items()],
             unread_events=update.unread_events(),
             first_known_hour=first_known_hour,

@@ -137,11 +137,10 @@ class Hasher:
         marks |= calls.is_unpaired * RecordMark.IS_UNPAIRED.value
         call = SubjectKind.CALL.subjects(hash_units(rows), calls.call_id)
         call_or_row = np.where(calls.names_call, call, hashes["row"])
-        request = SubjectKind.REQUEST.subjects(calls.owner, calls.request_key)
         return Records(
             hour=(to_microseconds(rows["event_time"]) // HOUR).astype(np.uint32),
             content=hashes["content"].astype(np.uint32) | marks.astype(np.uint32),
-            subjects=np.column_stack([hashes["copy"], call_or_row, request]),
+            subjects=np.column_stack([hashes["copy"], call_or_row, request_subjects(calls)]),
         )
 
 
@@ -214,6 +213,10 @@ class HashStore:
     def __iter__(self) -> Iterator[str]:
         """Yield the names of the files that have hashes."""
         return iter([*self._paths])
+
+
+def request_subjects(calls: CallRecords) -> Hashes:
+    return SubjectKind.REQUEST.subjects(calls.owner, calls.request_key)
 
 
 def with_event_columns(rows: pa.RecordBatch) -> pa.RecordBatch:

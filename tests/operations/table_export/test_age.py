@@ -216,7 +216,7 @@ def test_a_change_of_topics_makes_a_sweep_due_that_finds_distant_copies_again(ex
     assert exported.sweep() == changes_topics
     exported.round()
     assert orders(exported) == [("order 1", 1), ("order 2", 1), ("order 3", 1)]
-    assert exported.export.daily.is_current
+    assert exported.export.daily.reflected
 
 
 @pytest.mark.parametrize("damage", [shutil.rmtree, lambda folder: (folder / "index.zlib").write_bytes(b"x")])
@@ -233,11 +233,11 @@ def test_without_its_cache_an_export_writes_new_events_first_and_undoes_no_corre
     play.work(close=False)
     assert restarted.round() == [f"{table}/{at(play.now):dt=%Y-%m-%d/%H}" for table in ("events_once", "requests")]
     assert not any(f"dt={at(1).date()}" in name for name in hashed)
-    assert (orders(exported), restarted.export.daily.is_current) == ([("order 1", 10), ("order 2", 1)], False)
+    assert (orders(exported), restarted.export.daily.reflected) == ([("order 1", 10), ("order 2", 1)], None)
 
     assert restarted.sweep()
     assert [name for name in restarted.round() if not name.startswith("requests")] == []
-    assert restarted.export.daily.is_current
+    assert restarted.export.daily.reflected
 
 
 def test_a_large_backfill_is_compared_in_several_steps(exported, monkeypatch):

@@ -288,6 +288,6 @@ def test_the_disk_limit_of_readouts_does_not_stop_a_sweep(tmp_path, monkeypatch)
     exported = Exported(play, tmp_path / "out")
     exported.settings = Settings(lake=str(play.root), readout_disk_limit=1)
     with process_of(exported, monkeypatch) as process:
-        until(lambda: process.problems or exported.export.daily.is_current, 60)
+        until(lambda: process.problems or exported.export.daily.reflected, 60)
         assert process.problems == []
     assert exported.ask("SELECT count(*) FROM requests") == [(8,)]

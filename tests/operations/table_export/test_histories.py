@@ -11,9 +11,9 @@ from contracts.durations import DAY
 from contracts.wire.markers import DELETED_MARKER, MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from contracts.wire.positions import PositionSet
 from operations.table_export.destination.cache_file import CACHE_FOLDER
-from operations.table_export.hours import hour_writer
+from operations.table_export.hours import backlog
 from operations.table_export.index import lake_index, shards
-from operations.table_export.rows import request_rows
+from operations.table_export.rows import calls
 from operations.table_export.specs import EVENTS, FACTS
 from sinks.committing.commit import recover_partition
 from sinks.committing.lineage import newest_manifests
@@ -201,8 +201,8 @@ def test_daily_tables_equal_the_views_at_both_speeds(tmp_path, seed, monkeypatch
     """Rounds and sweeps take turns, with restarts and deleted caches. In a young lake, a round suffices."""
     monkeypatch.setattr(lake_index, "SWEEP_INTERVAL", 0)
     monkeypatch.setattr(lake_index, "SWEEP_PAUSE_FACTOR", 0)
-    monkeypatch.setattr(hour_writer, "RECORDS_PER_QUERY", 40)
-    monkeypatch.setattr(request_rows, "RECORDS_PER_PASS", 25)
+    monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 40)
+    monkeypatch.setattr(calls, "RECORDS_PER_SHARE", 25)
     monkeypatch.setattr(shards, "RECORDS_PER_COMPARISON", 50)
     history = History(tmp_path / "lake", seed)
     kept = Exported(history.play, tmp_path / "kept", ("parquet", "delta")[seed % 2])

@@ -18,7 +18,7 @@ from operations.table_export.comparisons.comparison_files import ComparisonTask
 from operations.table_export.comparisons.tables import ComparisonLane
 from operations.table_export.destination.delta_table import DeltaFiles
 from operations.table_export.export import PUBLISH_AFTER
-from operations.table_export.hours import hour_writer
+from operations.table_export.hours import backlog
 from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
@@ -300,7 +300,7 @@ def test_a_commit_that_another_export_has_overtaken_replaces_its_file(exported, 
 
 @pytest.mark.nightly
 def test_a_backlog_is_published_in_steps_with_the_newest_hours_first(exported, tmp_path, monkeypatch):
-    monkeypatch.setattr(hour_writer, "RECORDS_PER_QUERY", 1)
+    monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 1)
     new = exported.anew(tmp_path / "new")
 
     def take_long(_step, _share):
