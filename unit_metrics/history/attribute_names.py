@@ -17,22 +17,29 @@ _MIN_REPEATS: Final = 20
 
 _BUCKETS: Final = 1_024  # the estimate of distinct values then has a standard error of 3%
 
+MAX_NAMES: Final = 200
+"""Only this many attributes are sketched, the most frequent. A sketch takes 8 KB, and a name may contain an ID."""
+
 _LOWEST_HASHES: Final = f"""
-    WITH named AS (
+    WITH named AS NOT MATERIALIZED (
         SELECT unnest(map_entries(attributes)) AS entry FROM source.facts WHERE flag_key = $flag_key
         UNION ALL
         SELECT unnest(attributes) FROM source.records
         WHERE flag_key = $flag_key AND kind = 'exposure' AND fate <> 'joined'
     ),
+    frequent AS (
+        SELECT entry.key FROM named GROUP BY ALL ORDER BY count(*) DESC, entry.key LIMIT {MAX_NAMES}
+    ),
     buckets AS (
         SELECT entry.key, hash(entry.value) % {_BUCKETS} AS bucket, count(*) AS uses, min(hash(entry.value)) AS lowest
         FROM named
+        WHERE entry.key IN (FROM frequent)
         GROUP BY ALL
     )
     SELECT key, sum(uses), list(bucket ORDER BY bucket), list(lowest / 2 ** 64 ORDER BY bucket)
     FROM buckets
     GROUP BY key
-"""  # noqa: S608 - a number
+"""  # noqa: S608 - numbers
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +73,7 @@ def read_attribute_names(reader: SnapshotReader, flag_key: str) -> list[str]:
 
 
 def sketch_attributes(flag_key: str, records: LakeRecords) -> AttributeSketches:
-    """Return a sketch of each attribute in one part of the snapshot."""
+    """Return a sketch of each frequent attribute in one part of the snapshot."""
     sketches = {}
     rows = records.connection.execute(_LOWEST_HASHES, {"flag_key": flag_key}).fetchall()
     for name, uses, buckets, numbers in rows:
