@@ -11,6 +11,7 @@ from deltalake import DeltaTable
 
 from contracts.times import to_microseconds
 from operations.forget.request import ErasureRequest
+from operations.table_export.destination.delta_table import GUARDS
 from operations.table_export.export import TableExport
 from operations.table_export.specs import TABLES
 from pipeline.runtime.clock import Clock
@@ -63,9 +64,9 @@ class Exported:
         return self._written_since(before)
 
     def versions(self):
-        files = (file for file in self.folder.rglob("*.parquet") if file.parent.name != "_delta_log")
         return {
-            file.relative_to(self.folder).as_posix(): (file.stat().st_ino, file.stat().st_mtime_ns) for file in files
+            file.relative_to(self.folder).as_posix(): (file.stat().st_ino, file.stat().st_mtime_ns)
+            for file in files_of_rows(self.folder)
         }
 
     def round(self):
@@ -94,9 +95,13 @@ class Exported:
         names = []
         for file in self.folder.rglob("*"):
             with suppress(FileNotFoundError, IsADirectoryError):  # a running export replaces files
-                if text.encode() in plain(file.name, file.read_bytes()):
+                if file.name not in GUARDS and text.encode() in plain(file.name, file.read_bytes()):
                     names.append(file.name)
         return names
+
+
+def files_of_rows(folder):
+    return [file for file in folder.rglob("*.parquet") if file.parent.name != "_delta_log" and file.name not in GUARDS]
 
 
 def connect_to_tables(folder, table_format="parquet", names=()):

@@ -26,6 +26,13 @@ _NAME: Final = re.compile(rf"(?P<key>{FILE_KEY.pattern})\.(?P<digest>[0-9a-f]*)\
 _ROWS_FILE: Final = re.compile(r"(dt=[^/]+/)?[^/_][^/]*\.parquet")
 _LOG: Final = "_delta_log/"
 _LOG_FILE: Final = re.compile(rf"{_LOG}\d+\.(json|checkpoint[\d.]*\.parquet)")
+GUARDS: Final = ("READ-THIS-TABLE-AS-DELTA.parquet", "_READ-THIS-TABLE-AS-DELTA.parquet")
+"""Invalid files that make a reader of plain Parquet fail, instead of counting replaced rows too. No log lists them.
+
+pandas and Spark skip names with an underscore, but only such names survive another program's `VACUUM`.
+"""
+_GUARD: Final = b"PAR1\nThe Parquet files of this Delta table include replaced rows. Use a Delta reader.\n\0\0\0\0PAR1"
+"""Its metadata has no bytes. DuckDB's error for that names the file."""
 _MAX_COMMIT_ATTEMPTS: Final = 20
 _RETENTION: Final = "delta.deletedFileRetentionDuration"
 _PROPERTIES: Final = {
@@ -143,6 +150,7 @@ class DeltaFiles:
                 uploads = filter(None, map(_NAME.fullmatch, stored))
                 unused.update(upload[0] for upload in uploads if (upload["key"], upload["digest"]) not in current)
             self._storage.delete(*map(self._path, unused & stored))
+            self._add_guards()
 
     def _commit(self, added: list[_Listed], replaced: set[str]) -> None:
         """Raise CommitFailedError if the log has changed since it was read.
@@ -175,6 +183,7 @@ class DeltaFiles:
         """Return the newest version of the log. Create the log if there is none."""
         if not self._is_upgraded:
             _retry_conflicts(self._upgrade_log)
+            self._add_guards()
             self._is_upgraded = True
         return find_log(self._location) or create_log(self._location, self._schema, self._partition_by, _PROPERTIES)
 
@@ -195,7 +204,12 @@ class DeltaFiles:
             log.alter.set_table_properties(new_properties)
 
     def _list(self) -> dict[str, ListedFile]:
-        return list_files(self._place, self.spec.name)
+        return {name: file for name, file in list_files(self._place, self.spec.name).items() if name not in GUARDS}
+
+    def _add_guards(self) -> None:
+        for name in map(self._path, GUARDS):
+            if not self._storage.exists(name):
+                self._storage.replace(name, _GUARD)
 
     def _path(self, name: str) -> str:
         return f"{self.spec.name}/{name}"

@@ -3,6 +3,7 @@
 import json
 import shutil
 
+import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -13,7 +14,7 @@ from operations.table_export.destination.cache_file import CACHE_FOLDER
 from operations.table_export.specs import TABLES
 from sinks.storage import open_storage
 from tests.support.commands import run_here
-from tests.support.exported_tables import Exported, forget, old_marker
+from tests.support.exported_tables import Exported, files_of_rows, forget, old_marker
 from tests.support.lake.object_stores import put_folder
 from tests.support.readout.releases import Play
 
@@ -54,8 +55,24 @@ def test_a_damaged_log_is_named_with_its_fix(exported, damage, cause):
         exported.anew().run()
 
 
+@pytest.mark.parametrize("is_vacuumed", [False, True])
+def test_a_pattern_for_parquet_files_fails_with_a_hint(exported, is_vacuumed):
+    for spec in TABLES:
+        folder = exported.folder / spec.name
+        DeltaTable(folder).create_checkpoint()
+        if is_vacuumed:
+            DeltaTable(folder).vacuum(0, dry_run=False, enforce_retention_duration=False, full=True)
+        with pytest.raises(duckdb.Error, match="READ-THIS-TABLE-AS-DELTA"):
+            duckdb.read_parquet(f"{folder}/{'**/' * spec.is_daily}*.parquet").fetchall()
+
+    assert (exported.run(), exported.result.problems) == ([], [])
+    assert exported.ask("SELECT count(*) FROM requests") == [(4,)]
+    with pytest.raises(OSError, match="READ-THIS-TABLE-AS-DELTA"):
+        pq.read_table(exported.folder / "requests")  # as pandas does
+
+
 def test_a_truncated_file_is_written_again_and_its_removal_has_its_size(exported):
-    [file] = exported.folder.glob("units/*.parquet")
+    [file] = files_of_rows(exported.folder / "units")
     size = file.stat().st_size
     cut(file)
     exported.anew().run()
@@ -70,9 +87,7 @@ def test_each_column_has_a_comment_in_the_log_and_in_the_files(exported):
         comments = {
             field.name: field.metadata["comment"] for field in DeltaTable(exported.folder / spec.name).schema().fields
         }
-        file = next(
-            file for file in (exported.folder / spec.name).rglob("*.parquet") if file.parent.name != "_delta_log"
-        )
+        file = files_of_rows(exported.folder / spec.name)[0]
         in_file = {field.name: field.metadata[b"comment"].decode() for field in pq.read_schema(file)}
         assert in_file == {name: comment for name, comment in comments.items() if name != "dt"}
         assert all(comment.endswith(".") and "\n" not in comment for comment in comments.values())
