@@ -105,9 +105,9 @@ class TableExport:
         """Continue a round of the daily tables, and return whether it is over."""
         return self.daily.update(lambda: partial(self._timer(), 0), progress)
 
-    def update_comparisons(self, lane: ComparisonLane) -> bool:
-        """Continue a lane's round of comparisons, and return whether it is complete."""
-        return self.comparisons.update(lane, self._timer())
+    def update_comparisons(self, lane: ComparisonLane, share: float = 1) -> bool:
+        """Continue a lane's round of comparisons for a share of `PUBLISH_AFTER`. Return whether it is complete."""
+        return self.comparisons.update(lane, self._timer(share))
 
     def tidy(self) -> None:
         """Delete the files that readers no longer need, and the local copies of files that have left the lake."""
@@ -125,9 +125,9 @@ class TableExport:
                 log.warning("`evidence forget` and `evidence status` do not know of this export: %s", error)
             self._has_warned = True
 
-    def _timer(self) -> Callable[[Duration], bool]:
+    def _timer(self, share: float = 1) -> Callable[[Duration], bool]:
         """Return a function that says whether work of some cost would end before the next publication is due."""
-        deadline: Instant = self.clock.mono() + PUBLISH_AFTER
+        deadline: Instant = self.clock.mono() + round(share * PUBLISH_AFTER)
         return lambda cost: self.clock.mono() + cost < deadline
 
 

@@ -6,6 +6,7 @@ and comparisons run in child processes. The main thread looks for deletions, whi
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -32,6 +33,9 @@ PORT: Final = 6063
 POLL_INTERVAL: Final = 30 * SECOND
 """How often it looks for deletions, and retries a round that has failed, unless rounds are more frequent."""
 
+CPU_SHARES: Final = {"quick": 0.15, "slow": 0.1}
+"""The share of a core for each lane of comparisons. After 9 s of CPU time, the quick lane rests for 51 s."""
+
 _RECORD_INTERVAL: Final = MINUTE
 _TIDY_INTERVAL: Final = 5 * MINUTE
 
@@ -47,10 +51,12 @@ class Lane:
     problems: Callable[[], Collection[str]]
     """What the last round could not update."""
     succeeded_at: Instant
-    """When the last round without a problem began, by the monotonic clock; at first, when the process began."""
+    """When the last round without a problem began, by the monotonic clock, plus its rests; at first, the start."""
     pause: Duration
     """From the start of one round to the next."""
     may_take_long: bool = False
+    is_resting: Callable[[], bool] = lambda: False
+    """Whether its next step must wait, to stay within a share of the CPU."""
     wake: threading.Event = field(default_factory=threading.Event)
 
 
@@ -85,7 +91,8 @@ class ExportProcess:
         }
 
         self._threads: list[threading.Thread] = []
-        self._deletions: object = None
+        self._erasure = ""
+        self._deleted_at: Instant | None = None
         self._recorded_at: Instant | None = None
         self._recorded_problem = ""
         self._tidied_at: Instant | None = None
@@ -141,9 +148,28 @@ class ExportProcess:
         return [*filter(None, [self._failures.problem(lane.task)]), *lane.problems()]
 
     def _comparison_lane(self, task: str, lane: ComparisonLane) -> Lane:
-        advance = partial(self._export.update_comparisons, lane)
-        is_slow = lane.speed == "slow"
-        return Lane(task, advance, lambda: [*lane.problems.values()], self._began, self._every, may_take_long=is_slow)
+        """Return a lane that rests after each step, unless its experiments may have a forgotten ID."""
+        share = CPU_SHARES[lane.speed]
+        ready_at = self._began
+
+        def advance() -> bool:
+            nonlocal ready_at
+            began, cpu_before, own_cpu_before_s = self.clock.mono(), lane.cpu, time.thread_time()
+            try:
+                return self._export.update_comparisons(lane, share)
+            finally:
+                used = lane.cpu - cpu_before + (time.thread_time() - own_cpu_before_s) * SECOND
+                ready_at = began + round(used / share)
+
+        return Lane(
+            task,
+            advance,
+            lambda: [*lane.problems.values()],
+            self._began,
+            self._every,
+            may_take_long=lane.speed == "slow",
+            is_resting=lambda: self.clock.mono() < ready_at and lane.erasure == self._erasure,
+        )
 
     def _await_lake(self, stop: threading.Event) -> bool:
         """Open the lake and the destination, and return whether that has succeeded before the stop."""
@@ -164,22 +190,36 @@ class ExportProcess:
     def _repeat(self, lane: Lane, stop: threading.Event) -> None:
         reported: Collection[str] = ()
         while not stop.is_set():
+            self._rest(lane, stop)
             lane.wake.clear()
             began = self.clock.mono()
+            rested = 0
             with self._failures.attempt(lane.task), releasing_memory():
-                while not lane.advance() and not stop.is_set():
-                    pass
+                while not stop.is_set() and not lane.advance():
+                    rested += self._rest(lane, stop)
             if stop.is_set():  # it has aborted the comparisons
                 return
 
             if not self._problems_of(lane):
-                lane.succeeded_at = began
+                lane.succeeded_at = began + rested
             for problem in {*lane.problems()}.difference(reported):
                 log.warning("%s", problem)
             reported = lane.problems()
 
             pause = self._poll_interval if self._failures.problem(lane.task) else lane.pause
             lane.wake.wait(max(began + pause - self.clock.mono(), 0) / SECOND)
+
+    def _rest(self, lane: Lane, stop: threading.Event) -> Duration:
+        """Wait while a lane rests, and return for how long. That is no delay, unless the lane has problems."""
+        rested = 0
+        while lane.is_resting() and not stop.is_set():
+            began = self.clock.mono()
+            stop.wait(min(self._poll_interval / SECOND, 1))
+            waited = self.clock.mono() - began
+            rested += waited
+            if not self._problems_of(lane):
+                lane.succeeded_at += waited
+        return rested
 
     def _advance_events(self) -> bool:
         self._note_progress("", None)
@@ -223,8 +263,8 @@ class ExportProcess:
 
         with self._failures.attempt("follow deletions"):
             deletions = read_erasure(self._export.lake), last_deletion(newest_manifests(self._export.lake))
-            if deletions != self._deletions:
-                self._deletions = deletions
+            if deletions != (self._erasure, self._deleted_at):
+                self._erasure, self._deleted_at = deletions
                 for lane in self.lanes.values():
                     lane.wake.set()
 

@@ -1,19 +1,20 @@
 """Computes the rows of one experiment, from the readout's own entries. A child process can run it."""
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 
-from contracts.durations import Duration
+from contracts.durations import Duration, Instant
 from contracts.times import to_microseconds
 from operations.readouts.compute import choose_engine
 from operations.results.tables import metrics_table
-from operations.table_export.comparisons.experiments import Experiment
+from operations.table_export.comparisons.experiments import Experiment, SeenWatermark
 from operations.table_export.destination.table import write_file
 from operations.table_export.specs import UNIT_METRICS, UNITS, TableSpec
 from pipeline.runtime.settings import Settings
@@ -26,9 +27,11 @@ from readout.observe.lake import observe_snapshot
 from readout.observed import ObservedRelease, metrics_by_role
 from readout.result import BaseReadout, FullReadout
 from sinks.time_selection import TimeSelection
+from unit_metrics.cohorts.measurement import time_until_due
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.history.calendar import look_back
 from unit_metrics.history.history import ExperimentHistory
+from unit_metrics.kernel.arrays import NEVER
 from unit_metrics.kernel.spans import ALL_TIME
 from unit_metrics.tasks.progress import Progress, no_progress
 from unit_metrics.tasks.reader import SnapshotReader
@@ -47,6 +50,7 @@ class ComparisonFiles(NamedTuple):
     """Its rows of `results`, without `complete_through`."""
     digest: str
     days: TimeSelection | None
+    watermarks: Sequence[SeenWatermark]
     is_running: bool
     cpu: Duration = 0
 
@@ -77,7 +81,7 @@ class ComparisonTask:
     def _read(self, reader: SnapshotReader, history: ExperimentHistory) -> ComparisonFiles:
         has_successor = history.span.until != ALL_TIME.until
         days = _own_days(reader, history) if has_successor else None
-        digest = self.experiment.digest(days)  # before any row is read, so that no later change is missed
+        digest, watermarks = self.experiment.basis(days)  # before any row is read, so that no later change is missed
         observed, population = observe_snapshot(reader, history, self.now, with_ids=True)
         result = readout(observed)
 
@@ -96,7 +100,8 @@ class ComparisonTask:
         state = state_of(history.contract, observed)
         in_words = {"headline": headline(result), "explanation": summary(result)}
         [results] = _with_texts([metrics_table(result)], state=state, owner=history.contract.owner, **in_words)
-        return ComparisonFiles(paths, results, digest, days, is_running=state not in _ENDED_STATES)
+        seen = _with_next_window_ends(watermarks, history, observed.planned_end)
+        return ComparisonFiles(paths, results, digest, days, seen, is_running=state not in _ENDED_STATES)
 
     def _write(self, spec: TableSpec, digest: str, pieces: Iterable[pa.Table]) -> Path:
         path = self.directory / f"{spec.name}-{self.experiment.file_key}.parquet"
@@ -122,6 +127,24 @@ def _read_values(
             elif not stats.metrics[metric.name].coverage.problem:
                 left_out[metric] = ()
         yield from _with_texts(value_rows(population, candidate, left_out), candidate=candidate)
+
+
+def _with_next_window_ends(
+    watermarks: Iterable[Instant], history: ExperimentHistory, planned_end: datetime | None
+) -> list[SeenWatermark]:
+    """Return for each watermark the first time from then on at which a window of a call, or of a phase, may end."""
+    contract = history.contract
+    lengths = {0, contract.window_us}
+    for metric in contract.plain_metrics:
+        lengths |= {metric.window_us, time_until_due(metric, so_far=False), time_until_due(metric, so_far=True)}
+    limits = [since for _, since in contract.states] + ([to_microseconds(planned_end)] if planned_end else [])
+
+    # Each row of the traffic stands for the calls from its first to its last.
+    earliest, latest = (
+        np.add.outer(np.append(times, np.array(limits, np.int64)), [*lengths])
+        for times in (history.traffic.first, history.traffic.last)
+    )
+    return [SeenWatermark(seen, int(earliest[latest >= seen].min(initial=NEVER))) for seen in watermarks]
 
 
 def _own_days(reader: SnapshotReader, history: ExperimentHistory) -> TimeSelection | None:

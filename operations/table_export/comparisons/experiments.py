@@ -4,7 +4,7 @@ import hashlib
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
@@ -14,6 +14,7 @@ from operations.readouts.fingerprint import fingerprint_of, records_fingerprint
 from operations.readouts.freshness import MAX_AGE, MAX_QUICK_COST, ReadoutInputs, choose_refresh
 from operations.readouts.inputs import COST_PER_ROW
 from operations.table_export.digests import digest_of
+from operations.table_export.lake_state import LakeState
 from operations.table_export.specs import RESULTS, UNIT_METRICS, UNITS
 from readout.observe.metadata import FlagMetadata
 from sinks.snapshot import LakeSnapshot
@@ -21,6 +22,13 @@ from sinks.time_selection import TimeSelection
 
 _MAX_NAME_LENGTH: Final = 60
 _TABLES: Final = [spec.definition for spec in (UNITS, UNIT_METRICS, RESULTS)]
+
+
+class SeenWatermark(NamedTuple):
+    """A partition's watermark at a comparison. Other flags' traffic moves it, which matters only when a window ends."""
+
+    time: Instant
+    next_window_end: Instant
 
 
 class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,6 +43,8 @@ class ExportedExperiment(msgspec.Struct, frozen=True, kw_only=True):
     """The files that an experiment with a successor depends on. None stands for all files of the flag."""
     is_running: bool
     """Whether its results also follow the clock."""
+    watermarks: Sequence[SeenWatermark] = ()
+    """One for each partition."""
     erasure: str
     """The last `evidence forget` that the rows are known to reflect."""
     complete_through: Instant | None
@@ -57,11 +67,15 @@ class Experiment:
     """Whether it is the flag's last experiment, and no worker has a flag file with it any more."""
 
     @classmethod
-    def all_of(cls, lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs, *, is_removed: bool) -> list[Self]:
+    def all_of(cls, lake: str, snapshot: LakeSnapshot, inputs: ReadoutInputs, state: LakeState) -> list[Self]:
         """Return the experiments of a flag, the oldest first."""
         fingerprint = fingerprint_of(lake, snapshot, replace(inputs, stored=None))
+        # Segments get new names when workers merge them, also for the traffic of other flags.
+        fingerprint["segments"] = _record_offsets(snapshot), state.erasure
+
         keys = _experiment_keys(snapshot.contracts)
-        is_removed |= snapshot.contracts[-1].experiment_key is None
+        newest = snapshot.contracts[-1]
+        is_removed = newest.flag_key in state.removed_flags or newest.experiment_key is None
         return [cls(key, lake, snapshot, inputs, fingerprint, is_removed and key == keys[-1]) for key in keys]
 
     @property
@@ -79,10 +93,15 @@ class Experiment:
     def is_newest(self) -> bool:
         return self.key == self.snapshot.contracts[-1].experiment_key
 
-    def digest(self, days: TimeSelection | None) -> str:
-        """Return the digest of what its rows depend on, given `ExportedExperiment.days`."""
+    def basis(self, days: TimeSelection | None) -> tuple[str, Sequence[Instant]]:
+        """Return what its rows depend on, given `ExportedExperiment.days`: a digest, and the watermarks."""
+        fingerprint = self._fingerprint_during(days)
+        watermarks = fingerprint.pop("watermarks")
+        return digest_of([_TABLES, fingerprint]), watermarks
+
+    def _fingerprint_during(self, days: TimeSelection | None) -> dict[str, Any]:
         if days is None or self.is_newest:
-            return digest_of([_TABLES, self.fingerprint])
+            return dict(self.fingerprint)
 
         keys = _experiment_keys(self.snapshot.contracts)
         position = keys.index(self.key)
@@ -90,14 +109,22 @@ class Experiment:
         contracts = [contract for contract in self.snapshot.contracts if contract.experiment_key in neighbours]
         records = records_fingerprint(self.lake, replace(self.snapshot.during(days), contracts=contracts))
         metadata = _metadata_before(self.fingerprint["metadata"], max(until for _, until in days.spans))
-        return digest_of([_TABLES, records, metadata])
+        return records | {"metadata": metadata}
 
     def is_current(self, exported: ExportedExperiment) -> bool:
         """Return whether a new comparison would give the exported rows."""
-        follows_clock = exported.is_running and not self.is_removed
-        has_aged = follows_clock and not 0 <= self.inputs.at - exported.inputs.at < MAX_AGE
+        digest, watermarks = self.basis(exported.days)
         is_restored = exported.is_removed and not self.is_removed
-        return exported.digest == self.digest(exported.days) and not has_aged and not is_restored
+        if digest != exported.digest or len(watermarks) != len(exported.watermarks) or is_restored:
+            return False
+
+        moved = [(now, seen) for now, seen in zip(watermarks, exported.watermarks, strict=True) if now != seen.time]
+        if not all(seen.time < now < seen.next_window_end for now, seen in moved):
+            return False
+
+        # Forecasts and waiting times follow the clock and the watermarks.
+        has_forecasts = bool(moved) or (exported.is_running and not self.is_removed)
+        return not has_forecasts or 0 <= self.inputs.at - exported.inputs.at < MAX_AGE
 
     def cost(self, exported: ExportedExperiment | None) -> Duration:
         """Return the CPU time of its last comparison, or else an estimate."""
@@ -112,6 +139,17 @@ class Experiment:
             not pages_are_newer
             and choose_refresh(None, replace(self.inputs, stored=exported.inputs), "store") == "refresh"
         )
+
+
+def _record_offsets(snapshot: LakeSnapshot) -> set[object]:
+    """Return the offsets of a flag's first and last records in each partition. They change with each new record."""
+    return {
+        (manifest.generation, manifest.partition, version, topic, *offsets)
+        for manifest in snapshot.manifests
+        for version, use in manifest.contracts.items()
+        if use.flag_key == snapshot.flag
+        for topic, offsets in use.offsets.items()
+    }
 
 
 def _metadata_before(metadata: FlagMetadata, until: Instant) -> list[object]:

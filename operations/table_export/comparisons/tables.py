@@ -46,6 +46,10 @@ class ComparisonLane:
     """The problems of the present round."""
     tried: set[str] = field(default_factory=set)
     """The experiments that the present round has computed, by the key of their files."""
+    cpu: Duration = 0
+    """The CPU time of all its comparisons so far. A comparison that has failed counts with its duration."""
+    erasure: str | None = None
+    """The last `evidence forget` that it has seen; None while experiments from before that one wait for their turn."""
 
 
 @dataclass
@@ -76,7 +80,7 @@ class ComparisonsExport:
         self._lock = threading.Lock()
 
     def update(self, lane: ComparisonLane, has_time: Callable[[Duration], bool]) -> bool:
-        """Compute the lane's due experiments, the quickest first, and publish them. Return whether none is left.
+        """Compute the lane's due experiments, the longest due first, and publish them. Return whether none is left.
 
         It stops before a comparison for whose cost there is no time, so that the others are published first.
         """
@@ -84,10 +88,15 @@ class ComparisonsExport:
         reads = SharedReads()
         with self._lock, sharing_reads(reads):
             survey = self._survey()
+        if lane.erasure not in {None, survey.state.erasure}:
+            tried.clear()
         if not tried:
             lane.new_problems = {} if lane.speed == "slow" else dict(survey.unreadable)
         costs = {key: each.cost(survey.exported.get(key)) for key, each in survey.experiments.items()}
-        untried = sorted(costs.keys() - tried - survey.current, key=lambda key: (costs[key], key))
+        untried = sorted(
+            costs.keys() - tried - survey.current,
+            key=lambda key: (_due_since(survey.exported.get(key)), costs[key], key),
+        )
         due = [key for key in untried if _is_due(key, survey, lane.speed, costs[key])]
 
         computed: dict[str, tuple[ExportedExperiment, ComparisonFiles]] = {}
@@ -97,10 +106,13 @@ class ComparisonsExport:
                     break
                 tried.add(key)
                 experiment = survey.experiments[key]
+                began = self._clock()
                 try:
                     with sharing_reads(reads):
                         computed[key] = self._compute(lane, experiment, survey.state, Path(scratch))
+                    lane.cpu += computed[key][1].cpu
                 except EvidenceError as error:
+                    lane.cpu += max(self._clock() - began, 0)
                     problem = f"{experiment.key} of {experiment.flag_key} keeps its earlier rows: {error}"
                     lane.new_problems[experiment.flag_key] = problem
                     lane.problems = lane.problems | lane.new_problems
@@ -108,6 +120,8 @@ class ComparisonsExport:
                 with self._lock:
                     self._publish(survey, computed)
 
+        waiting = [survey.exported[key] for key in survey.exported.keys() & {*due} - tried]
+        lane.erasure = survey.state.erasure if all(each.erasure == survey.state.erasure for each in waiting) else None
         if tried.issuperset(due):
             lane.problems = dict(lane.new_problems)
         else:
@@ -172,9 +186,7 @@ class ComparisonsExport:
         for flag_key, inputs in self._inputs.read(newest.values(), self._clock()).items():
             try:
                 snapshot = list_snapshot(self._storage, flag_key)
-                yield from Experiment.all_of(
-                    self._lake, snapshot, inputs, is_removed=flag_key in survey.state.removed_flags
-                )
+                yield from Experiment.all_of(self._lake, snapshot, inputs, survey.state)
             except StorageUnavailable:
                 raise
             except (EvidenceError, FileNotFoundError) as error:
@@ -193,6 +205,7 @@ class ComparisonsExport:
             digest=files.digest,
             inputs=replace(experiment.inputs, present=None, stored=None, cost=cost, duration=duration),
             days=files.days,
+            watermarks=files.watermarks,
             is_running=files.is_running,
             erasure=state.erasure,
             complete_through=state.complete_through,
@@ -224,6 +237,11 @@ class ComparisonsExport:
                 path = Path(scratch, "results.parquet")
                 results.write(path)
                 self._destination.update(RESULTS, existing, {results_file.KEY: path}, kept=())
+
+
+def _due_since(exported: ExportedExperiment | None) -> tuple[Instant, Instant]:
+    """Return a key that sorts experiments by when they were last found current. Those without rows come first."""
+    return (exported.complete_through or 0, exported.inputs.at) if exported else (0, 0)
 
 
 def _is_due(key: str, survey: _Survey, speed: Speed, cost: Duration) -> bool:

@@ -258,6 +258,19 @@ def test_a_deletion_does_not_wait_for_the_next_round(play, tmp_path, monkeypatch
 
 
 @pytest.mark.nightly
+def test_comparisons_rest_to_stay_within_their_share_of_a_core(play, tmp_path, monkeypatch):
+    exported = Exported(play, tmp_path / "out")
+    with process_of(exported, monkeypatch, lambda _children, task: task()._replace(cpu=30 * SECOND)) as process:
+        lane = process.lanes["quick"]
+        until(lane.is_resting)
+        exported.clock.ahead += 4 * 30 * SECOND
+        assert lane.is_resting()
+        exported.clock.ahead += 4 * 30 * SECOND
+        assert not lane.is_resting()
+    assert sum(export_process.CPU_SHARES.values()) <= 1 / 4
+
+
+@pytest.mark.nightly
 def test_a_failing_comparison_is_reported_and_keeps_no_forgotten_unit_beyond_the_deadline(play, tmp_path, monkeypatch):
     def fail(_children, _task):
         raise ReadoutAborted("no memory")

@@ -19,6 +19,7 @@ from operations.table_export.comparisons.tables import ComparisonLane
 from operations.table_export.destination.delta_table import DeltaFiles
 from operations.table_export.export import PUBLISH_AFTER
 from operations.table_export.hours import backlog
+from operations.table_export.lake_state import read_erasure
 from signals.store import SignalStore
 from sinks.committing.commit import recover_partition
 from sinks.committing.contract_store import ContractStore
@@ -28,7 +29,7 @@ from sinks.storage import LocalStorage
 from sinks.worker_reports import write_report
 from tests.support.exported_tables import Exported, expire, forget
 from tests.support.pipeline.reports import worker_report
-from tests.support.readout.releases import Play, at
+from tests.support.readout.releases import COST, SOLVED, Play, at
 from tests.support.signals.example import SIGNAL
 
 pytestmark = pytest.mark.slow
@@ -312,6 +313,83 @@ def test_a_backlog_is_published_in_steps_with_the_newest_hours_first(exported, t
     assert new.ask("SELECT unit_id FROM requests ORDER BY 1", "requests") == [("bob_88",), ("cy_99",)]
     assert new.export.update_events(take_long)
     assert len([name for name in new.versions() if name.startswith(("events_once", "requests"))]) == 6
+
+
+@pytest.mark.nightly
+def test_a_forget_ends_although_no_step_has_time_and_the_newest_hours_are_always_due(exported, monkeypatch):
+    monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 1)
+    play, daily = exported.play, exported.export.daily
+    play.call(0.1, "stays", "control")
+    play.work(close=False)
+    exported.round()
+    forget(play, "ada_77")
+
+    rounds = 0
+    for step in range(8):
+        for hour in range(4):  # one trace has attempts in all of them
+            play.expose(2.2 + hour / 24, "eve", "control", traceId="retried", eventId=f"{step} {hour}")
+        play.work(close=False)
+        rounds += daily.update(lambda: lambda: False)
+
+    assert rounds
+    assert daily.erasure == read_erasure(play.storage)
+    assert exported.ask("SELECT count(*) FROM requests WHERE unit_id = 'ada_77'") == [(0,)]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("variation", ["control", None], ids=["with a flag", "without a flag"])
+def test_only_the_windows_of_its_own_flag_rewrite_the_hours_of_a_correction(exported, variation):
+    play = exported.play
+    for day, version in ((2.2, 0), (2.3, 1)):
+        play.send("outcomes", day, "cy_99", variation, event="done", eventId="order", **{VERSION_MARKER: version})
+    play.work()
+    exported.round()
+
+    add_other_flag(play)
+    call_other_flag(play, 2.5, "eve", "control")
+    play.work(close=False)
+    assert [name for name in exported.round() if name.startswith("events_once")] == [hour_of(2.5)]
+
+    play.edit(metrics={"solved": SOLVED | {"window": "9d"}, "cost": COST})
+    play.call(2.5, "dan", "control")
+    play.work(close=False)
+    assert [name for name in exported.round() if name.startswith("events_once")] == [*map(hour_of, (2.2, 2.3, 2.5))]
+
+
+@pytest.mark.nightly
+def test_the_traffic_of_another_flag_makes_a_flag_due_only_when_a_window_ends(tmp_path):
+    play = Play(tmp_path / "lake", metrics={"solved": SOLVED | {"window": "6h"}, "cost": COST | {"window": "2d"}})
+    add_other_flag(play)
+    play.call(0, "ada", "control")
+    exported = Exported(play, tmp_path / "tables")
+
+    def compare_at(day):
+        call_other_flag(play, day, "eve", "control")
+        play.work(close=False)
+        exported.clock.ahead = -round(play.now * DAY)  # or forecasts would follow the clock
+        is_compared = any(name.startswith("units/first") for name in exported.run())
+        return is_compared, exported.ask("SELECT metric FROM unit_metrics WHERE unit_id = 'ada' ORDER BY 1")
+
+    assert [*map(compare_at, (0.15, 0.2))] == [(True, []), (False, [])]
+    assert compare_at(1.5) == (True, [("solved",)])
+    assert {compare_at(1.5 + step / 100)[0] for step in range(1, 12)} == {False}  # the worker merges segments
+    assert compare_at(2.5) == (True, [("cost",), ("solved",)])
+
+
+@pytest.mark.nightly
+def test_the_comparison_that_is_due_longest_comes_first(exported):
+    play = exported.play
+    add_other_flag(play)
+    call_other_flag(play, 2.2, "eve", "control")
+    compared = []
+    lane = ComparisonLane("quick", lambda task: compared.append(task.experiment.key) or task())
+    for _ in range(4):
+        play.call(play.now + 0.01, "dan", "control")
+        call_other_flag(play, play.now, "eve", "control")
+        play.work(close=False)
+        lane.tried.clear()  # as after a restart
+        exported.export.comparisons.update(lane, lambda _: False)
+    assert compared == ["second", "first", "second", "first"]
 
 
 @pytest.mark.nightly
