@@ -105,6 +105,7 @@ class KnownHours:
         links = self.all_links[np.lexsort((self.all_links["kind"], self.all_links["hour"]))]
         starts = np.flatnonzero(is_run_start(links["hour"]) | is_run_start(links["kind"]))
         hashes = hash_rows(*(links[name].astype(np.int64) for name in ("kind", "day", "hours", "sum")))
+        hashes = np.where(links["kind"] == SubjectKind.CONTINUED, links["sum"].astype(np.int64), hashes)
 
         keys = links[["kind", "hour"]][starts].tolist()
         checksums = np.add.reduceat(hashes, starts).tolist()

@@ -17,6 +17,7 @@ import pyarrow as pa
 from operations.table_export.hours.known_hours import Input, KnownHours
 from operations.table_export.index.file_summaries import Part
 from operations.table_export.index.record_hashes import SubjectKind
+from operations.table_export.index.subjects import hours_near
 from operations.table_export.rows.calls import Calls
 from operations.table_export.rows.hour_rows import read_events, read_stored
 from operations.table_export.rows.request_rows import request_rows
@@ -63,12 +64,29 @@ def event_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
 
 
 def call_inputs(known: KnownHours, hour: int) -> Iterator[Input]:
-    """Yield an hour's calls, and the other attempts of its requests."""
+    """Yield an hour's calls, and the other attempts of the requests that may begin in it.
+
+    Of the hours with these attempts, only the same units' calls count. So while a batch job keeps its trace, the
+    requests of other users change none of its earlier hours.
+    """
+    yield from _all_calls(known, hour)
+
     attempts = known.links(SubjectKind.REQUEST, hour)
     yield attempts
-    for own in (hour, *attempts.hours):
-        for near in _hours_of_pairing(known, own):
-            yield from _calls_in(known, near)
+    for other in attempts.hours:
+        covered = hours_near([other])
+        for near in _hours_of_pairing(known, other):
+            yield Input(hours=[near]) if near in covered else known.rows(Part.CALLS, near)
+            yield from _context_of_calls(known, near)
+            if near in known.counts(Part.UNPAIRED):  # the corrections of other outcomes are linked as calls too
+                yield _corrections(known, near)
+
+    continued = known.links(SubjectKind.CONTINUED, hour)
+    earlier = [other for other in continued.hours if other < hour]
+    yield Input(continued.checksum, earlier)
+    if any(_may_repeat_earlier_call(known, other) for other in earlier):  # then the request may begin here after all
+        for other in continued.hours:
+            yield from _all_calls(known, other)
 
 
 def stored_inputs(spec: TableSpec, part: Part, known: KnownHours, hour: int) -> Iterator[Input]:
@@ -88,14 +106,31 @@ def _hours_of_pairing(known: KnownHours, hour: int) -> list[int]:
     return [hour, *(hour + distance for distance in _NEIGHBOURS)]
 
 
-def _calls_in(known: KnownHours, hour: int) -> Iterator[Input]:
-    """Yield an hour's calls, the outcomes of other hours that name them, and the rules."""
-    yield known.rows(Part.CALLS, hour)
+def _all_calls(known: KnownHours, hour: int) -> Iterator[Input]:
+    """Yield all that decides an hour's attempts, and their outcomes."""
+    for near in _hours_of_pairing(known, hour):
+        yield known.rows(Part.CALLS, near)
+        yield _corrections(known, near)
+        yield from _context_of_calls(known, near)
+
+
+def _context_of_calls(known: KnownHours, hour: int) -> Iterator[Input]:
+    """Yield the outcomes of other hours that name an hour's calls, and the rules."""
     yield known.links(SubjectKind.CALL, hour)
-    yield Input(known.links(SubjectKind.COPY, hour).checksum)  # `events_once` has applied them
     yield known.windows(hour)
     yield known.rules_of_day(hour)
     yield known.damaged_files(REQUESTS.name, hour)
+
+
+def _corrections(known: KnownHours, hour: int) -> Input:
+    """Return an hour's copies and corrections in other hours. They need no reading: `events_once` has applied them."""
+    return Input(known.links(SubjectKind.COPY, hour).checksum)
+
+
+def _may_repeat_earlier_call(known: KnownHours, hour: int) -> bool:
+    """Return whether an hour's attempt may be dropped as the copy of an earlier hour's attempt."""
+    copies = {other for other in known.links(SubjectKind.COPY, hour).hours if other < hour}
+    return bool(copies) and not copies.isdisjoint(known.links(SubjectKind.CALL, hour).hours)
 
 
 def _stored_table(spec: TableSpec, part: Part, lake_tables: Sequence[str]) -> HourlyTable:

@@ -123,13 +123,13 @@ class FileReader:
         self, file: LakeFile, is_open: Booleans | None, describe: Callable[[CallRecords, Records], None] | None = None
     ) -> Records:
         """Return the hashes of a file's events, in their order. `describe` sees each batch of them."""
-        pieces = [Records(np.empty(0, np.uint32), np.empty(0, np.uint32), np.empty((0, 3), np.uint64))]
+        pieces = []
         for rows in map(pa.table, combine_batches(self._read_events(file, is_open))):
             calls = CallRecords(rows)
             pieces.append(self.hasher.hash_events(rows, calls))
             if describe:
                 describe(calls, pieces[-1])
-        return Records._make(map(np.concatenate, zip(*pieces, strict=True)))
+        return Records.concatenate(pieces)
 
     def _read_events(self, file: LakeFile, is_open: Booleans | None) -> Iterator[pa.RecordBatch]:
         if is_open is not None:

@@ -1,8 +1,8 @@
 """What the export knows of a lake without reading it again. It works at two speeds.
 
-A *round* reads the new files, and compares each day that has changed with the days near it. So its cost does not depend
-on the lake's age. A *sweep* compares the changed days with all days, and so finds the rare copy, correction or retry
-that is dated days from its original. For that, it reads the whole lake once.
+A *round* reads the new files, and looks up their subjects among those of the days near them. So its cost depends
+neither on the lake's age nor on the time of day. A *sweep* compares the changed days with all days, and so finds the
+rare copy, correction or retry that is dated days from its original. For that, it reads the whole lake once.
 """
 
 from collections import defaultdict
@@ -17,6 +17,7 @@ import numpy as np
 from contracts.durations import DAY, Duration, Instant
 from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
+from operations.table_export.index.day_links import DaySums
 from operations.table_export.index.file_summaries import (
     FileReader,
     LakeFile,
@@ -26,9 +27,11 @@ from operations.table_export.index.file_summaries import (
     add_up,
     join_sums,
 )
+from operations.table_export.index.hash_store import HashStore
 from operations.table_export.index.links import Links
-from operations.table_export.index.record_hashes import Hasher, HashStore
-from operations.table_export.index.shards import NEAR_DAYS, DaySums, Shard, ShardUpdate, sum_days
+from operations.table_export.index.recent_subjects import RecentSubjects
+from operations.table_export.index.record_hashes import Hasher
+from operations.table_export.index.shards import NEAR_DAYS, Shard, ShardUpdate, sum_days
 from operations.table_export.specs import EVENTS, FACTS, PROBLEMS
 from sinks.formats.arrays import Integers
 from sinks.formats.parquet import writer_partition
@@ -102,16 +105,16 @@ class IndexedShard:
             sums=sums,
             file_of_sum=np.repeat(np.arange(len(pieces)), [*map(len, pieces)]),
             totals=totals,
-            links=shard.links,
-            overused=frozenset(shard.overused),
+            links=shard.links.rows,
+            overused=shard.links.overused,
             traits=traits,
             versioned=versioned,
             damaged=[(update.files[name], error) for name, error in update.damaged.items()],
             unread_events=update.unread_events(),
             first_known_hour=first_known_hour,
-            is_swept=days == shard.swept and not first_known_hour,
+            is_swept=days == shard.links.swept and not first_known_hour,
             has_unswept_versions=any(
-                versions != shard.swept.get(day, (0, 0))[1] for day, (_, versions) in days.items()
+                versions != shard.links.swept.get(day, (0, 0))[1] for day, (_, versions) in days.items()
             ),
         )
 
@@ -133,6 +136,7 @@ class LakeIndex:
         self._clock = clock
         self._hasher = Hasher()
         self._store = HashStore()
+        self._recent: dict[int, RecentSubjects] = {}
         self.state = IndexState("")
         self._indexed: dict[int, tuple[object, IndexedShard]] = {}
         """Each shard after its last update, with what that update has depended on."""
@@ -209,7 +213,7 @@ class LakeIndex:
         return is_wanted and age >= SWEEP_PAUSE_FACTOR * self.state.sweep_cost
 
     def _swept_days(self) -> dict[int, DaySums]:
-        return {number: dict(shard.swept) for number, shard in self.state.shards.items()}
+        return {number: dict(shard.links.swept) for number, shard in self.state.shards.items()}
 
     def _prepare(self, reader: FileReader, progress: Progress) -> dict[int, ShardUpdate]:
         """Return an update for each shard of a snapshot, and drop all other shards and files."""
@@ -217,12 +221,15 @@ class LakeIndex:
         if reader.snapshot.generation > 1 and self.state.shards.keys() - {_ACROSS_PARTITIONS}:
             self.state.swept_at = None  # a change of topics drops the partitions' shards, with their links
         self.state.shards = {number: self.state.shards.get(number) or Shard() for number in parts}
+        self._recent = {number: self._recent.get(number) or RecentSubjects() for number in parts}
         self._indexed = {number: known for number, known in self._indexed.items() if number in parts}
 
         # Records that are a day late are common, and their day is compared with the days before it.
         first_recent_day = self._clock() // DAY - NEAR_DAYS - 1
         updates = {
-            number: ShardUpdate(shard, self._lake, reader, parts[number], self._store, first_recent_day, progress)
+            number: ShardUpdate(
+                shard, self._lake, reader, parts[number], self._store, self._recent[number], first_recent_day, progress
+            )
             for number, shard in self.state.shards.items()
         }
         replaced = set(self._store).difference(*parts.values())

@@ -1,4 +1,4 @@
-"""Reduces the events in a file of the lake to hashes, and keeps those of recent days in the temporary directory.
+"""Reduces the events in a file of the lake to hashes.
 
 A record has up to three *subjects*. A subject is a hash that it shares with the records that can change its rows:
 
@@ -12,15 +12,11 @@ Records without an ID or a version change only records of their own time, so the
 subjects must be at least as wide as the groups of `views.sql` and `corrections.sql`; a property test compares the two.
 """
 
-import shutil
-import weakref
-from collections.abc import Collection, Iterator
-from contextlib import closing, suppress
+from collections.abc import Iterable
+from contextlib import closing
 from enum import IntEnum, IntFlag
 from functools import cached_property
-from pathlib import Path
 from typing import Final, NamedTuple, Self
-from uuid import uuid4
 
 import duckdb
 import numpy as np
@@ -34,14 +30,20 @@ from operations.table_export.rows.request_rules import CallRecords, hash_units
 from operations.table_export.specs import EVENTS
 from sinks.formats.arrays import Booleans, Integers, as_entry_lists, to_microseconds
 from sinks.sql_text import literal, quote_identifier
-from sinks.storage.temporary import process_directory, translate_temporary_file_errors
 from unit_metrics.files.session import open_database
-from unit_metrics.kernel.arrays import NEVER, hash_rows
+from unit_metrics.kernel.arrays import hash_rows
+from unit_metrics.kernel.calls import IS_REQUEST_ID, CallMark, read_reported_marks
 
 HOURS_PER_DAY: Final = DAY // HOUR
 
 CANNOT_LINK: Final = 1
 """The last bit of a subject. The two bits before it are its `SubjectKind`."""
+
+MARK_BITS: Final = 3
+"""The last bits of the hash of a record's content are its `RecordMark`s."""
+
+IS_SURE_ATTEMPT: Final = 1
+"""The last bit of `Records.unit`: the record has a request ID, and names a route, so it is no flag evaluation."""
 
 Hashes = npt.NDArray[np.uint64]
 
@@ -49,6 +51,8 @@ Hashes = npt.NDArray[np.uint64]
 class SubjectKind(IntEnum):
     """What the records with one subject have in common."""
 
+    CONTINUED = 0
+    """Only of links: the attempts of a request that has certainly begun in an earlier hour of the day."""
     COPY = 1
     CALL = 2
     REQUEST = 3
@@ -75,13 +79,26 @@ class Records(NamedTuple):
     content: npt.NDArray[np.uint32]
     subjects: Hashes
     """Three for each record; 0 stands for none."""
+    unit: npt.NDArray[np.uint32]
+    """A hash of the flag and unit of a call or a version, and `IS_SURE_ATTEMPT`; 0 for other records."""
+
+    @classmethod
+    def without_subjects(cls, hour: npt.NDArray[np.uint32], content: npt.NDArray[np.uint32]) -> Self:
+        return cls(hour, content, np.zeros((len(hour), 3), np.uint64), np.zeros(len(hour), np.uint32))
+
+    @classmethod
+    def concatenate(cls, pieces: Iterable["Records"]) -> Self:
+        empty = cls.without_subjects(np.empty(0, np.uint32), np.empty(0, np.uint32))
+        return cls(*map(np.concatenate, zip(empty, *pieces, strict=True)))
 
     @property
     def days(self) -> list[int]:
         return [*np.unique(self.hour // HOURS_PER_DAY).tolist()]
 
     def at(self, is_kept: Booleans) -> Self:
-        return self if is_kept.all() else type(self)(self.hour[is_kept], self.content[is_kept], self.subjects[is_kept])
+        if is_kept.all():
+            return self
+        return type(self)(self.hour[is_kept], self.content[is_kept], self.subjects[is_kept], self.unit[is_kept])
 
 
 _MAPS: Final = ("values", "attributes")
@@ -135,84 +152,18 @@ class Hasher:
 
         marks = hashes["has_version"] * RecordMark.HAS_VERSION.value | calls.is_call * RecordMark.IS_CALL.value
         marks |= calls.is_unpaired * RecordMark.IS_UNPAIRED.value
-        call = SubjectKind.CALL.subjects(hash_units(rows), calls.call_id)
+        units = hash_units(rows)
+        call = SubjectKind.CALL.subjects(units, calls.call_id)
         call_or_row = np.where(calls.names_call, call, hashes["row"])
+
+        is_sure = (calls.request_key & IS_REQUEST_ID > 0) & CallMark.NAMES_ROUTE.is_in(read_reported_marks(rows))
+        unit = (units << 2 | 2 | is_sure * IS_SURE_ATTEMPT) * (calls.names_call | hashes["has_version"])
         return Records(
             hour=(to_microseconds(rows["event_time"]) // HOUR).astype(np.uint32),
             content=hashes["content"].astype(np.uint32) | marks.astype(np.uint32),
             subjects=np.column_stack([hashes["copy"], call_or_row, request_subjects(calls)]),
+            unit=unit.astype(np.uint32),
         )
-
-
-class HashStore:
-    """Keeps hashes between rounds: 8 bytes for each record of a file, and 24 more for the records of some days.
-
-    Files of the lake never change, so their names identify the hashes. Of a segment, it has only the open events.
-    """
-
-    def __init__(self) -> None:
-        self._directory = process_directory() / f"hashes-{uuid4().hex}"
-        self._paths = dict[str, dict[int | None, Path]]()
-        """For each file, the path of each day's subjects. The key None has the hours and contents."""
-        self._open_bits: dict[str, bytes] = {}
-        """For each segment, a bit for each row that is stored."""
-        weakref.finalize(self, shutil.rmtree, self._directory, ignore_errors=True)
-
-    def add(self, name: str, records: Records, since_day: int, is_open: Booleans | None) -> None:
-        """Store a file's hashes, with the subjects from a day on. `is_open` says which rows of a segment they are."""
-        self.trim({name: None})
-        days = records.hour // HOURS_PER_DAY
-        arrays: dict[int | None, npt.NDArray[np.unsignedinteger]] = {None: np.stack([records.hour, records.content])}
-        arrays |= {day: records.subjects[days == day] for day in records.days if day >= since_day}
-
-        paths = {day: self._directory / f"{uuid4().hex}.npy" for day in arrays}
-        with translate_temporary_file_errors():
-            self._directory.mkdir(0o700, parents=True, exist_ok=True)
-            for day, array in arrays.items():
-                np.save(paths[day], array)
-        self._paths[name] = paths
-        if is_open is not None:
-            self._open_bits[name] = np.packbits(is_open).tobytes()
-
-    def read(self, name: str, days: Collection[int]) -> Records | None:
-        """Return all records of a file, but with subjects only on these days; None if some are not stored."""
-        with suppress(KeyError, OSError, ValueError, EOFError):  # some systems clean TMPDIR
-            paths = self._paths[name]
-            hour, content = np.load(paths[None])
-            subjects = np.zeros((len(hour), 3), np.uint64)
-            for day in days:
-                subjects[hour // HOURS_PER_DAY == day] = np.load(paths[day])
-            return Records(hour, content, subjects)
-        return None
-
-    def narrow(self, name: str, is_open: Booleans) -> Records | None:
-        """Drop the events of a segment that a close has decided, and return the rest; None if some are not stored."""
-        days = [day for day in self._paths.get(name, ()) if day is not None]
-        records = self.read(name, days)
-        if records is None:
-            return None
-        was_open = np.unpackbits(np.frombuffer(self._open_bits[name], np.uint8), count=len(is_open)).view(bool)
-        if (is_open > was_open).any():  # as beside a damaged table file
-            return None
-
-        records = records.at(is_open[was_open])
-        self.add(name, records, min(days, default=NEVER), is_open)
-        return records
-
-    def trim(self, since_days: dict[str, int | None]) -> None:
-        """Delete each of these files' subjects before a day. None deletes all its hashes."""
-        for name, since_day in since_days.items():
-            paths = self._paths.get(name, {})
-            for day in [*paths]:
-                if since_day is None or (day is not None and day < since_day):
-                    paths.pop(day).unlink(missing_ok=True)
-            if not paths:
-                self._paths.pop(name, None)
-                self._open_bits.pop(name, None)
-
-    def __iter__(self) -> Iterator[str]:
-        """Yield the names of the files that have hashes."""
-        return iter([*self._paths])
 
 
 def request_subjects(calls: CallRecords) -> Hashes:

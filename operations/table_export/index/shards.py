@@ -14,6 +14,7 @@ from msgspec import structs
 from contracts.durations import HOUR, Instant
 from contracts.errors import DamagedFile
 from operations.table_export.digests import digest_of
+from operations.table_export.index.day_links import DayLinks, DaySums, changed_days
 from operations.table_export.index.file_summaries import (
     FileReader,
     FileSummary,
@@ -26,8 +27,11 @@ from operations.table_export.index.file_summaries import (
     sum_events,
     with_only,
 )
-from operations.table_export.index.links import LINK, Links, find_links
-from operations.table_export.index.record_hashes import HOURS_PER_DAY, HashStore, Records
+from operations.table_export.index.hash_store import HashStore
+from operations.table_export.index.links import find_links
+from operations.table_export.index.recent_subjects import RecentSubjects
+from operations.table_export.index.record_hashes import HOURS_PER_DAY, Records
+from operations.table_export.index.subjects import Entries, scan_for_entries
 from sinks.committing.manifest import FileRef, SegmentRef
 from sinks.formats.arrays import Booleans
 from sinks.snapshot import missing_error
@@ -42,37 +46,17 @@ NEAR_DAYS: Final = 2
 """A round compares a changed day with this many days before and after it. A sweep compares it with all days."""
 
 RECORDS_PER_COMPARISON: Final = 10_000_000
-"""Days are compared together up to this size. Their subjects take 200 MB of memory, and 320 MB of temporary files."""
-
-DaySums = dict[int, tuple[int, int]]
-"""For some days since 1970: the sum of the hashes of their events, and of their versions."""
+"""Days are compared together up to this size. Their subjects take 200 MB of memory, and 360 MB of temporary files."""
 
 
 class Shard(msgspec.Struct):
     """What is known of a shard's files. The cache stores it."""
 
     files: dict[str, FileSummary] = {}
-    packed_links: bytes = b""
-    linked: DaySums = {}
-    """Each day, as it was when it was last compared with the days near it."""
-    swept: DaySums = {}
-    """Each day, as it was when it was last compared with all days."""
-    overused: set[int] = set()
-    erasure: str = ""
-    """The last `evidence forget` that all links reflect."""
-
-    @property
-    def links(self) -> Links:
-        return np.frombuffer(self.packed_links, LINK)
+    links: DayLinks = DayLinks()
 
     def totals(self) -> Sums:
         return add_up(summary.sums for summary in self.files.values())
-
-    def mark_changed(self, days: Iterable[int]) -> None:
-        """Let the next round compare these days again, also with the distant days that they are linked with."""
-        for day in days:
-            self.linked.pop(day, None)
-            self.swept.pop(day, None)
 
 
 @dataclass
@@ -84,8 +68,9 @@ class ShardUpdate:
     reader: FileReader
     files: Mapping[str, LakeFile]
     store: HashStore
+    recent: RecentSubjects
     first_recent_day: int
-    """The hashes from this day on stay in the store."""
+    """Each round follows the changes from this day on."""
     progress: Progress
     damaged: dict[str, DamagedFile] = field(default_factory=dict)
     _is_open: dict[str, Booleans] = field(default_factory=dict)
@@ -97,8 +82,12 @@ class ShardUpdate:
     ) -> None:
         """Follow the changes from a day on, the newest first, while there is time."""
         self._summarize(since_day, has_time)
-        self._link(since_day, erasure, has_time, sweeps=sweeps)
-        self._trim()
+        self.recent.expire((self.first_recent_day - NEAR_DAYS) * HOURS_PER_DAY)
+        for links in self._link(since_day, erasure, sweeps=sweeps):
+            self.shard.links = links
+            self._trim()
+            if not has_time():
+                break
 
     def _summarize(self, since_day: int, has_time: Callable[[], bool]) -> None:
         """Read the new files that may have rows from a day on, while there is time."""
@@ -119,7 +108,7 @@ class ShardUpdate:
                 summaries[file.name], records = self.reader.summarize(file, None)
                 stored_rows += len(records.hour)
                 is_compared_soon = stored_rows <= RECORDS_PER_COMPARISON
-                self._keep(file, records, since_day if is_compared_soon else self.first_recent_day)
+                self._keep(file, records, since_day if is_compared_soon else self._first_stored_day)
             if not has_time():
                 break
 
@@ -135,70 +124,62 @@ class ShardUpdate:
         if summary and (records := self.store.narrow(segment.name, is_open)):
             return structs.replace(summary, packed_sums=sum_events(records).tobytes(), days=records.days)
         summary, records = self.reader.summarize(segment, is_open)
-        self._keep(segment, records, self.first_recent_day)
+        self._keep(segment, records, self._first_stored_day)
         return summary
 
-    def _link(self, since_day: int, erasure: str, has_time: Callable[[], bool], *, sweeps: bool) -> None:
-        """Compare the days that have changed.
+    def _link(self, since_day: int, erasure: str, *, sweeps: bool) -> Iterator[DayLinks]:
+        """Compare the days that have changed, and yield the links after each comparison.
 
         A day with an unread file, as after a compaction, keeps its links and waits. Only a sweep could find its
         distant links again.
         """
-        shard = self.shard
-        all_sums, counts = sum_days(shard.totals())
+        totals = self.shard.totals()
+        all_sums, counts = sum_days(totals)
         unread_days = {day for hours in self.unread_events().values() for day in _days_of(hours)}
         sums = {day: total for day, total in all_sums.items() if day not in unread_days}
-        self._drop_outdated(sums, unread_days, erasure)
+        links = self.shard.links.without_deleted(sums, unread_days, erasure)
 
         compared = set[int]()
-        while days := _next_days(_changed_days(sums, shard.swept if sweeps else shard.linked), counts, since_day):
+        while days := _next_days(changed_days(sums, links.swept if sweeps else links.linked), counts, since_day):
             near = {day + distance for day in days for distance in range(-NEAR_DAYS, NEAR_DAYS + 1)}
-            near |= self._days_linked_with(days - shard.linked.keys())
+            near |= links.days_linked_with(days - links.linked.keys())
             viewed = sums.keys() if sweeps else sums.keys() & near
-            outdated = self._compare(days, others=viewed - days - compared) - days
+            others = viewed - days - compared
+            entries = self._find_entries(days, others, totals, sweeps=sweeps)
+            found = find_links(self.reader.hasher.database, days, entries, links.overused)
 
+            outdated = {day for seen_on in found.overused.values() for day in seen_on} - days
             compared = (compared | days) - outdated
-            shard.linked |= {day: sums[day] for day in days}
-            if viewed == sums.keys() and not any(self._unread()):
-                shard.swept |= {day: sums[day] for day in days}
-            shard.mark_changed(outdated | (near & unread_days))
-            self._trim()
-            if not has_time():
-                break
-
-    def _drop_outdated(self, sums: DaySums, unread_days: set[int], erasure: str) -> None:
-        """Drop what is known of deleted days.
-
-        New records leave a day's links to distant days as they are, until the next sweep. After `evidence forget`, that
-        would be too late: a distant hour may show the attributes of a correction.
-        """
-        shard = self.shard
-        days = sums.keys() | unread_days
-        self._drop_links(lambda own, other: ~np.isin(own, [*days]) | ~np.isin(other, [*days]))
-        shard.mark_changed((shard.linked.keys() | shard.swept.keys()) - days)
-        if erasure != shard.erasure:
-            shard.mark_changed((_changed_days(sums, shard.swept) | unread_days) & self._days_linked_with(days))
-            shard.erasure = erasure
+            is_sweep = viewed == sums.keys() and not any(self._unread())
+            links = links.with_comparison(found, {day: sums[day] for day in days}, others, is_sweep=is_sweep)
+            links = links.with_changed(outdated | (near & unread_days))
+            yield links
+        yield links
 
     def first_known_hour(self) -> int:
         """Return the hour from which on all files are read and all days are compared; 0 if that is true of all."""
         sums, _ = sum_days(self.shard.totals())
-        ends = [(day + 1) * HOURS_PER_DAY for day in _changed_days(sums, self.shard.linked)]
+        ends = [(day + 1) * HOURS_PER_DAY for day in changed_days(sums, self.shard.links.linked)]
         return max([*ends, *(hours.stop for _, hours in self._unread())], default=0)
 
     def unread_events(self) -> dict[str, range]:
         """Return the hours in which each unread file may have events."""
         return {file.name: hours for file, hours in self._unread() if has_events(file)}
 
+    @property
+    def _first_stored_day(self) -> int:
+        """The hashes from this day on stay in the store: yesterday, once `recent` has the subjects of earlier days."""
+        return self.first_recent_day + (0 if self.recent.is_empty else NEAR_DAYS)
+
     def _trim(self) -> None:
         """Delete the hashes that the next round is unlikely to need."""
         names = [name for name in self.store if name in self.files]
-        self.store.trim({name: self.first_recent_day if self._is_recent(name) else None for name in names})
+        self.store.trim({name: self._first_stored_day if self._is_recent(name) else None for name in names})
 
     def _is_recent(self, name: str) -> bool:
         summary = self.shard.files.get(name)
         last_day = max(summary.days, default=0) if summary else 0
-        return isinstance(self.files[name], SegmentRef) or last_day >= self.first_recent_day
+        return isinstance(self.files[name], SegmentRef) or last_day >= self._first_stored_day
 
     def _keep(self, file: LakeFile, records: Records, since_day: int) -> None:
         if isinstance(file, SegmentRef) or (records.hour >= since_day * HOURS_PER_DAY).any():
@@ -235,45 +216,37 @@ class ShardUpdate:
         is_open = self._is_open[segment.name] = np.concatenate(marks)
         return is_open
 
-    def _compare(self, days: Collection[int], others: Collection[int]) -> set[int]:
-        """Replace the links among some days, and between them and others. Return the days whose links are outdated."""
-        shard = self.shard
-        read_own = partial(self._read_days, days, keep_since=min(days))
-        other_records = self._read_days(others, keep_since=self.first_recent_day)
-        found = find_links(self.reader.hasher.database, days, read_own, other_records, shard.overused)
+    def _find_entries(self, days: set[int], others: set[int], totals: Sums, *, sweeps: bool) -> Entries:
+        """Return at least the entries that some days share with each other, or with other days."""
+        own_hours, other_hours = _hours_of(days), _hours_of(others)
+        if sweeps or not self.recent.covers(own_hours | other_hours):
+            return scan_for_entries(own_hours, other_hours, partial(self._read_hours, keep_since=min(days) - NEAR_DAYS))
 
-        own_days, all_days = [*days], [*days, *others]
-        self._drop_links(
-            lambda own, other: (
-                (np.isin(own, own_days) | np.isin(other, own_days)) & np.isin(own, all_days) & np.isin(other, all_days)
-            )
-        )
-        shard.packed_links += found.links.tobytes()
-        shard.overused.update(found.overused)
-        return {day for seen_on in found.overused.values() for day in seen_on}
+        events = totals[(totals["part"] == Part.EVENTS) & np.isin(totals["hour"], [*own_hours, *other_hours])]
+        sums = dict.fromkeys(own_hours | other_hours, 0) | dict(events[["hour", "sum"]].tolist())
+        damaged = len(self.damaged)
+        entries = self.recent.entries(sums, partial(self._read_hours, keep_since=min(days | others)))
+        if len(self.damaged) > damaged:  # it has not seen all records that the sums include
+            self.recent.clear()
+        return entries
 
-    def _read_days(self, days: Collection[int], keep_since: int) -> Iterator[Records]:
-        """Yield the hashes of some days. If a file must be read for them, store its hashes from `keep_since` on."""
-        summaries = self.shard.files
-        wanted = [(file, {*days} & {*summaries[name].days}) for name, file in self.files.items() if name in summaries]
-        wanted = [(file, own_days) for file, own_days in wanted if own_days]
-        for file, own_days in report_each(wanted, len(wanted), self.progress, "Finding copies and requests"):
+    def _read_hours(self, hours: Collection[int], keep_since: int) -> Iterator[Records]:
+        """Yield the hashes of some hours. If a file must be read for them, store its hashes from `keep_since` on."""
+        days = {hour // HOURS_PER_DAY for hour in hours}
+        wanted = [
+            self.files[name]
+            for name, summary in self.shard.files.items()
+            if not days.isdisjoint(summary.days) and not {*summary.sums["hour"].tolist()}.isdisjoint(hours)
+        ]
+        for file in report_each(wanted, len(wanted), self.progress, "Finding copies and requests"):
             with self._noting_damage(file.name):
-                records = self.store.read(file.name, own_days)
+                records = self.store.read(file.name, hours)
                 if records is None:
                     is_open = self._find_open(file) if isinstance(file, SegmentRef) else None
                     records = self.reader.hash_events(file, is_open)
-                    self._keep(file, records, min(keep_since, self.first_recent_day))
-                yield records.at(np.isin(records.hour // HOURS_PER_DAY, [*own_days]))
-
-    def _days_linked_with(self, days: Collection[int]) -> set[int]:
-        links = self.shard.links
-        return {*np.unique(links["day"][np.isin(links["hour"] // HOURS_PER_DAY, [*days])]).tolist()}
-
-    def _drop_links(self, is_dropped: Callable[[np.ndarray, np.ndarray], Booleans]) -> None:
-        """Drop links by their two days."""
-        links = self.shard.links
-        self.shard.packed_links = links[~is_dropped(links["hour"] // HOURS_PER_DAY, links["day"])].tobytes()
+                    self._keep(file, records, min(keep_since, self._first_stored_day))
+                    records = records.at(np.isin(records.hour, [*hours]))
+                yield records
 
     @contextmanager
     def _noting_damage(self, name: str) -> Iterator[None]:
@@ -303,8 +276,8 @@ def _days_of(hours: range) -> range:
     return range(hours[0] // HOURS_PER_DAY, hours[-1] // HOURS_PER_DAY + 1)
 
 
-def _changed_days(sums: DaySums, known: DaySums) -> set[int]:
-    return {day for day, total in sums.items() if known.get(day) != total}
+def _hours_of(days: Iterable[int]) -> set[int]:
+    return {day * HOURS_PER_DAY + hour for day in days for hour in range(HOURS_PER_DAY)}
 
 
 def _next_days(changed: Collection[int], counts: Counter[int], since_day: int) -> set[int]:

@@ -10,9 +10,10 @@ import pytest
 from contracts.durations import DAY
 from contracts.wire.markers import DELETED_MARKER, MOVED_MARKER, SEQUENCE_MARKER, VERSION_MARKER
 from contracts.wire.positions import PositionSet
+from operations.table_export import export
 from operations.table_export.destination.cache_file import CACHE_FOLDER
 from operations.table_export.hours import backlog
-from operations.table_export.index import lake_index, shards
+from operations.table_export.index import lake_index, recent_subjects, shards
 from operations.table_export.rows import calls
 from operations.table_export.specs import EVENTS, FACTS
 from sinks.committing.commit import recover_partition
@@ -100,6 +101,18 @@ class History:
                 self.payments.append((day + chance.choice([2.5, 3000, 9000]) / 86400, unit, self.users[unit], cost))
                 play.send("outcomes", *self.payments[-1][:3], **cost)
 
+    def long_job(self):
+        """Publish the next calls of two jobs that keep their request ID and their trace."""
+        play, chance, unit = self.play, self.chance, next(iter(self.users))
+        for key in chance.choices(["userRequestId", "traceId"], k=6):
+            day = max(play.now + chance.uniform(-0.2, 0.05), 0)
+            name = f"job {len(self.payments)}"
+            play.expose(day, unit, self.users[unit], eventId=name, failed=chance.random() < 0.5, **{key: "long"})
+            identity = chance.choice([{"eventId": f"{name}.call"}, {}])
+            cost = {"event": "ai_model_call", "latencyMs": 2500, "estimatedCost": chance.randrange(100), **identity}
+            self.payments.append((day + chance.choice([2.5, 3000, 12000]) / 86400, unit, self.users[unit], cost))
+            play.send("outcomes", *self.payments[-1][:3], **cost)
+
     def faults(self):
         play, unit = self.play, self.chance.choice([*self.users])
         other = "control" if self.users[unit] == "candidate" else "candidate"
@@ -172,7 +185,7 @@ class History:
     def steps(self):
         """Yield the name of each step after it has happened. Every kind happens, in a random order."""
         kinds = [name for name in vars(History) if not name.startswith("_") and name != "steps"]
-        kinds += ["traffic", "traffic", "attempts", "copies", "corrections"]
+        kinds += ["traffic", "traffic", "attempts", "long_job", "long_job", "copies", "corrections"]
         for kind in ["traffic", "faults", *self.chance.sample(kinds, len(kinds))]:
             getattr(self, kind)()
             self.play.work(close=self.chance.random() < 0.6)
@@ -196,9 +209,13 @@ def spans_days(play):
     return days > shards.NEAR_DAYS
 
 
+@pytest.mark.parametrize("has_time", [True, False], ids=["with time", "without time"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_daily_tables_equal_the_views_at_both_speeds(tmp_path, seed, monkeypatch):
+def test_daily_tables_equal_the_views_at_both_speeds(tmp_path, seed, has_time, monkeypatch):
     """Rounds and sweeps take turns, with restarts and deleted caches. In a young lake, a round suffices."""
+    if not has_time:
+        monkeypatch.setattr(export, "PUBLISH_AFTER", 0)
+    monkeypatch.setattr(recent_subjects, "KEYS_PER_RUN", 100)
     monkeypatch.setattr(lake_index, "SWEEP_INTERVAL", 0)
     monkeypatch.setattr(lake_index, "SWEEP_PAUSE_FACTOR", 0)
     monkeypatch.setattr(backlog, "RECORDS_PER_QUERY", 40)

@@ -170,6 +170,46 @@ def test_an_id_that_a_probe_always_sends_joins_attempts_only_within_an_hour(play
     assert len([name for name in exported.written if name.startswith("requests")]) == 1
 
 
+def written_hours(exported):
+    ask(exported, "FROM requests SELECT 1")
+    assert exported.ask(REQUEST_ROWS, "requests") == requests_of_kernel(exported.play)
+    return [int(name[-2:]) for name in exported.written if name.startswith("requests")]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("names_calls", [True, False], ids=["outcomes with IDs", "outcomes without IDs"])
+@pytest.mark.parametrize("key", ["userRequestId", "traceId"])
+def test_a_long_job_rewrites_only_the_hours_that_it_can_change(play, exported, key, names_calls):
+    def call(hour, unit, **more):
+        play.expose(hour * HOUR, unit, "candidate", eventId=f"{unit} {hour}", **more)
+        measure(play, hour * HOUR + SECOND, unit, f"{unit} {hour}" if names_calls else None, hour)
+
+    for hour in range(10):
+        call(hour + 0.1, "job", **{key: "long"})
+    assert written_hours(exported) == [*range(10)]
+
+    newest = [9] if names_calls else [7, 8, 9]
+    call(9.2, "ada")
+    assert written_hours(exported) == newest
+    call(9.3, "job", **{key: "long"})  # it may show that a trace is a conversation, and so divide all its requests
+    assert written_hours(exported) == ([0, *newest] if key == "userRequestId" else [*range(10)])
+    measure(play, 5.2 * HOUR, "job", "job 5.1" if names_calls else None, 100, **{VERSION_MARKER: 1})
+    assert 0 in written_hours(exported)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("first", ["an evaluation", "a copy", "a copy of an earlier hour"])
+def test_a_request_begins_with_its_first_attempt_that_counts(play, exported, first):
+    if "copy" in first:
+        play.expose((0.5 if "earlier" in first else 1.1) * HOUR, "ada", "candidate", eventId="a", userRequestId="q")
+    more = NO_ROUTE if first == "an evaluation" else {}
+    play.expose(1.5 * HOUR, "ada", "candidate", eventId="a", userRequestId="r", **more)
+    for hour in (3, 7, 11):
+        play.expose(hour * HOUR, "ada", "candidate", eventId=f"e{hour}", userRequestId="r")
+        written_hours(exported)
+    assert exported.ask("SELECT attempts FROM requests WHERE user_request_id = 'r'", "requests") == [(3,)]
+
+
 @pytest.mark.nightly
 def test_each_problem_has_its_reason_and_status_but_no_content(play, exported):
     problems = "SELECT problem, field, status, kind, unit_id, event_id FROM record_problems ORDER BY ALL"
