@@ -7,7 +7,7 @@ version it was read under. `contracts.flag_files.fields` has the fields of the f
 import dataclasses
 import hashlib
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, time
 from itertools import pairwise
@@ -217,6 +217,8 @@ class Metric:
     """Whether a unit's calls share one weight (`each_weighted`): each of a bot's 1,000 requests weighs 1/1,000."""
     quantile_of: str | None = dataclasses.field(default=None, repr=False, compare=False)
     """For a quantile whose values each combine a unit's events: what the values are, such as "users' means"."""
+    presumes_zero: bool = dataclasses.field(default=False, repr=False, compare=False)
+    """Whether `missing` is 0 only because this is a sum. Readouts then allow for lost events, which look like zeros."""
 
     def read(self, values: Mapping[str, float]) -> float | None:
         """Return the metric's field among an event's values, or else its default; 1 if the metric has no field."""
@@ -686,7 +688,8 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
     )
     measured_in = definition.measured_in or (_unit_from_field_name(fields[reads]) if has_amounts else None)
     conditions = tuple(Condition.of(field, values) for field, values in sorted(definition.where.items()))
-    missing = definition.missing if aggregate_traits(aggregate).reads_values else 0.0
+    presumes_zero = _presumes_zero(definition, conditions)
+    missing = definition.missing if aggregate_traits(aggregate).reads_values and not presumes_zero else 0.0
     reads_calls = definition.event == call_event and definition.unit is None
 
     return Metric(
@@ -705,6 +708,7 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         role=role,
         reads=reads,
         missing=missing,
+        presumes_zero=presumes_zero,
         default=None if definition.default is None else float(definition.default),
         margin=definition.margin,
         unit=definition.unit,
@@ -714,6 +718,19 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
         measured_in=measured_in,
         step_rule=step_rule_of(call_field(definition.field), aggregate) if reads_calls else None,
     )
+
+
+def _presumes_zero(definition: MetricDefinition, conditions: Collection[Condition]) -> bool:
+    """Return whether a metric is a sum that is 0 without events, although the flag file does not say so.
+
+    `missing: null` and `where: {FIELD: {not: null}}` declare that only a sample has the event. Each exposure stands for a
+    model call, so an absent cost or token count is unknown. But a `where` may select calls that a unit has never made.
+    """
+    if definition.aggregate != "sum" or "missing" in definition.model_fields_set:
+        return False
+    if Condition.of(definition.field or "value", {"not": None}) in conditions:
+        return False
+    return call_field(definition.field) is None or any(condition.needs_field for condition in conditions)
 
 
 def _describe_quantile_values(definition: MetricDefinition, flag: Flag) -> str | None:

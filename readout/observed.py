@@ -68,6 +68,8 @@ class MetricSample:
     """
     units_with_zero: int = 0
     """The number of units whose rows give the value 0, as when a check found no harm."""
+    cached_units: int = 0
+    """The units that count as 0 in a sum of expenses, and need no rows because a cache answered all their requests."""
     failed_share: float = 0.0
     """The weighted share of the units that have no row, and had a call that failed or was cancelled."""
     unserved_share: float = 0.0

@@ -238,8 +238,8 @@ class MetricDefinition(_Block):
     )
     missing: float | None = Field(
         None,
-        description="Value of units without any event, such as `0` for refunds, which most units do not have. Without "
-        "this field, such units have no value.",
+        description="Value of units without any event. By default, a `sum` is 0 for such units, and other aggregates "
+        "of a field have no value. `null` leaves these units out, as for a sampled event.",
     )
     default: bool | float | None = Field(
         None,

@@ -40,6 +40,36 @@ def is_expense(metric: Metric) -> bool:
     return is_amount and metric.reads == "outcome" and metric.goal == "decrease"
 
 
+def declares_missing(metric: Metric) -> bool:
+    """Return whether the value of a unit without events is certain, so that no event is taken for lost."""
+    return metric.missing is not None and not metric.presumes_zero
+
+
+def is_unknown_without_field(metric: Metric) -> bool:
+    """Return whether a sum is unknown, rather than 0, for a unit whose events all lack the field: an unpriced cost."""
+    return metric.presumes_zero and is_expense(metric)
+
+
+def doubts_free_calls(metric: Metric) -> bool:
+    """Return whether a cost of 0 beside output tokens is doubted. Gateways report 0 for calls without a price."""
+    return metric.reads == "outcome" and call_field(metric.field) == COST_FIELD and not is_declared_free(metric)
+
+
+def is_declared_free(metric: Metric) -> bool:
+    """Return whether the flag file says that an expense may really be 0."""
+    return metric.default == 0 if metric.per_call else declares_missing(metric)
+
+
+def free_fix(metric: Metric) -> str:
+    """Return the addition to a metric after which it `is_declared_free`. A metric of single calls has no `missing`."""
+    return "default: 0" if metric.per_call else "missing: 0"
+
+
+def counts_absent_field_as_zero(metric: Metric) -> bool:
+    """Return whether a unit whose events all lack the metric's field has the value 0."""
+    return metric.field is not None and metric.missing == 0 and not is_unknown_without_field(metric)
+
+
 def is_expected_per_request(metric: Metric) -> bool:
     """Return whether a metric may need an event for every request, as a sum of costs or a safety check does."""
     return metric.aggregate == "sum" or metric.reads == "guardrail"
@@ -73,7 +103,7 @@ def may_ignore_zeros(metric: Metric) -> bool:
     A sum, `max` or `any` with `missing: 0` is right even then.
     """
     traits = aggregate_traits(metric.aggregate)
-    needs_no_zeros = traits.reads_values and traits.reduction.trend == "rises" and metric.missing == 0
+    needs_no_zeros = traits.reads_values and traits.reduction.trend == "rises" and counts_absent_field_as_zero(metric)
     return omissible_field(metric) is not None and not needs_no_zeros
 
 

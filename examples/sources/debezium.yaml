@@ -1,7 +1,7 @@
 # The table `orders` from Debezium's PostgreSQL connector, with Kafka Connect's default JSON converter.
 # With Avro or schemas.enable=false, remove `payload.` from the paths; without schemas, also add `scale: 2` to `total`.
 # Add this metric to the file from `evidence init --unit conversation`:
-#   revenue: {event: order_paid, field: total, kind: mean, aggregate: sum, missing: 0, window: 1d, goal: increase}
+#   revenue: {event: order_paid, field: total, kind: mean, aggregate: sum, window: 1d, goal: increase}
 topic: shop.public.orders
 events:
   - kind: outcome

@@ -33,6 +33,7 @@ events:
       variation: metadata.requester_metadata.variation
       estimatedCost: response_cost
       latencyMs: {from: response_time, times: 1000}  # of a stream: the time to its first token
+      modelCalls: {from: cache_hit, map: {true: 0}, otherwise: 1}  # a cache hit is free, and does not lack a price
       inputTokens: prompt_tokens
       outputTokens: completion_tokens
       truncated: {from: response.choices.0.finish_reason, map: {length: true}, otherwise: false}

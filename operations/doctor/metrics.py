@@ -14,7 +14,9 @@ from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
 from contracts.metrics.request_fields import COST_FIELD
 from contracts.metrics.traits import (
     TOKENS_FIX,
+    counts_absent_field_as_zero,
     counts_single_yes,
+    declares_missing,
     filter_fix,
     filtered_as_false,
     may_ignore_zeros,
@@ -120,7 +122,7 @@ def _explain_no_values(metric: Metric, events: Sequence[SampledEvent], flag: Fla
     """
     has_field = f" has {metric.field}" if metric.field else ""
     # Such events need not happen to every unit, so their absence from a sample proves nothing.
-    is_rare = metric.reads == "guardrail" or metric.field is None or metric.missing is not None or metric.where
+    is_rare = metric.reads == "guardrail" or metric.field is None or declares_missing(metric) or metric.where
     sample_age = flag.topics.now - flag.exposures[0].time if flag.exposures else 0
     if sample_age >= metric.window_us and not is_rare and _proves_missing_field(metric, events, flag):
         fix = f"; {TOKENS_FIX}" if needs_usage(metric) else ""
@@ -297,7 +299,7 @@ def _check_omission(
 
     absent = SampleShare(len(events) - len(present), len(events))
     ignored = absent.part
-    if metric.field and metric.missing == 0:  # a unit that never has the field already counts as 0
+    if counts_absent_field_as_zero(metric):
         ignored -= sum(event.unit not in units_with_field for event in events)
     unanswered = sum(not request.is_answered for request in flag.requests) / max(len(flag.requests), 1)
     if not present or 0 in numbers or ignored < (MIN_LACKING_SHARE + unanswered) * len(events):

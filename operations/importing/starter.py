@@ -105,16 +105,17 @@ class _Metric:
         """Whether the field differs between the variations, or that could not be tested."""
         return self.profile.difference is None or self.difference is not None
 
-    def definition(self, window: str) -> dict[str, str]:
+    def definition(self, window: str) -> dict[str, str | None]:
         """Return the metric's entry for the flag file.
 
-        An unknown aggregate is `mean`, and an unknown goal `increase`.
+        An unknown aggregate is `mean`, and an unknown goal `increase`. An empty cell among costs is unknown, and not 0.
         """
         aggregate = self.aggregate or "mean"
         # The sum or mean of several yes/no values is no longer yes or no.
         kind = "proportion" if self.profile.is_binary and aggregate not in {"sum", "mean"} else "mean"
         shape = {"kind": kind, "aggregate": aggregate, "window": window, "goal": self.goal or "increase"}
-        return {"event": self.event, "field": self.name, **shape}
+        sums_expenses = aggregate == "sum" and self.goal == "decrease"
+        return {"event": self.event, "field": self.name, **shape, **({"missing": None} if sums_expenses else {})}
 
 
 def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices, file: Path) -> StarterFile:

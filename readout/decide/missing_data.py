@@ -21,7 +21,13 @@ from typing import Final, Literal, NamedTuple
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.intervals import ControlAndCandidate
-from contracts.metrics.traits import is_expected_per_request, is_expense
+from contracts.metrics.traits import (
+    declares_missing,
+    is_declared_free,
+    is_expected_per_request,
+    is_expense,
+    is_unknown_without_field,
+)
 from readout.decide.optional_values import is_optional
 from readout.observed import MetricSample, SamplePair
 from readout.statistics import proportions_differ, rates_differ
@@ -40,6 +46,7 @@ MissingKind = Literal[
     "events",  # all events of the metric
     "reports",  # some results of a check that should report on every unit
     "values",  # the values of some units
+    "zeros",  # the events of some units, whose sum counts as 0
     "outcomes",  # the values of some units whose requests were answered
     "fields",  # the metric's field in some events
     "calls",  # the events of some calls
@@ -145,7 +152,8 @@ class _CompletenessCheck:
         if not self.sample.units or not self.reference.units:
             return
 
-        yield from self._check_events() if self._has_default_value else self._check_values()
+        yield from self._check_events() if self._has_default_value else self.check_values()
+        yield from self._check_presumed_zeros()
         yield from self._check_fields()
         yield from self._check_calls()
         yield from self._check_amounts()
@@ -205,7 +213,7 @@ class _CompletenessCheck:
         values = DataShares(accounts.actual * control.value_share, accounts.expected * candidate.value_share)
         return self._bound_missing_units(max(1 - 1 / max_growth, values.missing)).up
 
-    def _check_values(self) -> Iterator[MissingData]:
+    def check_values(self) -> Iterator[MissingData]:
         """Look for units without a value.
 
         Values that control lacks because of failed calls do not count as missing. The candidate gets no such allowance.
@@ -273,6 +281,30 @@ class _CompletenessCheck:
             # The units without a report count as unharmed, so the true value can only be higher.
             yield self._report("reports", shares, _Bounds(up=gap * worst_value, down=0))
 
+    def _check_presumed_zeros(self) -> Iterator[MissingData]:
+        """Look for zeros of a sum that may be lost events, unless the flag file declares that they are real.
+
+        For example, all of control's units have a cost, but only 70% of the candidate's. A lost cost would look like a
+        saving, so these units count as missing values. If few units have the event, as with purchases, zeros are real.
+        """
+        if not isinstance(self.metric, Metric) or not self.metric.presumes_zero:
+            return
+        if self.sample.value_share < self.reference.value_share:  # some units' events lack the field
+            yield from self.check_values()
+
+        sample, reference = map(_with_zeros_as_missing, (self.sample, self.reference))
+        control, candidate = (reference, sample) if self.is_candidate else (sample, reference)
+        if control.value_share < EXPECTED_SHARE and candidate.value_share < NEARLY_ALL_SHARE:
+            return
+
+        usual_total = max(abs(side.summary.value) / side.value_share for side in (sample, reference) if side.summary)
+        for missing in replace(self, sample=sample, reference=reference).check_values():
+            # These bounds are distances from the usual total, but the figure has 0 for the missing units.
+            shift = missing.shares.gap * usual_total
+            up, down = missing.bounds
+            bounds = _Bounds(up + shift, down + shift if sample.may_be_negative else 0)
+            yield replace(missing, kind="responses" if missing.kind == "responses" else "zeros", bounds=bounds)
+
     def _check_fields(self) -> Iterator[MissingData]:
         """Look for events without the metric's field. A sum with missing terms looks like a small sum.
 
@@ -281,7 +313,10 @@ class _CompletenessCheck:
         extra_failures = max(self.sample.excused_field_share - self.reference.excused_field_share, 0)
         excused = 0 if self.is_candidate else extra_failures
         shares = DataShares(1 - self.sample.missing_field_share + excused, 1 - self.reference.missing_field_share)
-        expects_field = not self._has_default_value or shares.expected >= EXPECTED_SHARE
+        may_lack_field = (
+            isinstance(self.metric, Metric) and self._has_default_value and not is_unknown_without_field(self.metric)
+        )
+        expects_field = not may_lack_field or shares.expected >= EXPECTED_SHARE
 
         with_events = [self.sample.units_with_rows, self.reference.units_with_rows]
         without_field = [round((1 - share) * count) for share, count in zip(shares, with_events, strict=True)]
@@ -300,7 +335,7 @@ class _CompletenessCheck:
         This applies only if the other variation has an event for each call.
         """
         is_per_request = all(map(is_expected_per_request, self.metric.parts))
-        expects_events = self._should_report_every_unit or not self._has_default_value
+        expects_events = self._should_report_every_unit or not self._declares_missing
         if not is_per_request or not expects_events:
             return
         if not self.sample.later_call_share or not _has_event_per_call(self.reference):
@@ -318,9 +353,11 @@ class _CompletenessCheck:
             yield self._report("calls", reported, self._bound_missing_readings(missing_share))
 
     def _check_amounts(self) -> Iterator[MissingData]:
-        """Look for a cost or a time that is always 0. Gateways report 0 for a model that they have no price for."""
-        is_amount = isinstance(self.metric, Metric) and self.metric.kind != "proportion" and not self.metric.where
-        zero_looks_good = self.is_candidate and self.metric.goal == "decrease" and not self._has_default_value
+        """Look for a cost or a time that is always 0. Without token counts, only this shows a missing price."""
+        if not isinstance(self.metric, Metric) or is_declared_free(self.metric):
+            return
+        is_amount = self.metric.kind != "proportion" and not self.metric.where
+        zero_looks_good = self.is_candidate and self.metric.goal == "decrease"
         has_enough_units = min(self.sample.units_with_rows, self.reference.units_with_rows) >= MIN_UNITS_FOR_ABSENCE
         if not (is_amount and zero_looks_good and has_enough_units):
             return
@@ -471,8 +508,21 @@ class _CompletenessCheck:
         return isinstance(self.metric, Metric) and self.metric.missing is not None
 
     @property
+    def _declares_missing(self) -> bool:
+        return isinstance(self.metric, Metric) and declares_missing(self.metric)
+
+    @property
     def _reads_guardrail(self) -> bool:
         return isinstance(self.metric, Metric) and self.metric.reads == "guardrail"
+
+
+def _with_zeros_as_missing(sample: MetricSample) -> MetricSample:
+    """Return the sample of a sum, in which only the units with rows or cache hits count as having a value."""
+    share = (sample.units_with_rows + sample.cached_units) / sample.units
+    if sample.summary is None or not share:
+        return replace(sample, summary=None, value_share=0.0)
+    count = round(sample.summary.count * share / sample.value_share)
+    return replace(sample, summary=replace(sample.summary, count=count), value_share=share)
 
 
 def _count_values_and_units(sample: MetricSample) -> tuple[int, int]:

@@ -248,9 +248,9 @@ class Cause(Enum):
     )
     LACKS_PRICES = CauseWording(
         "unfit",
-        "{lacks:share} of {variation}'s values for {metrics} are missing, against {other_lacks:share} of {other}'s: "
-        "does a model have no price?",
-        PRICE_FIX,
+        "{lacks:share} of {variation}'s values for {metrics} are missing, or 0 despite output tokens, against "
+        "{other_lacks:share} of {other}'s: does a model have no price?",
+        PRICE_FIX + " If the model is free, add {free} to the metric.",
     )
     LACKS_CALLS = CauseWording(
         "unfit",
@@ -262,7 +262,7 @@ class Cause(Enum):
     LACKS_AMOUNTS = CauseWording(
         "unfit",
         "Every value of {candidate} for {metrics} is 0, unlike {control}'s values: is a price missing?",
-        "If 0 is right, add missing: 0 to the metric.",
+        "If 0 is right, add {free} to the metric.",
     )
     LACKS_IDS = CauseWording(
         "unfit",
@@ -280,6 +280,12 @@ class Cause(Enum):
         "unfit",
         "{lacks:share} of {variation}'s units have no value for {metrics}, against {other_lacks:share} of {other}'s: "
         "was the field renamed?",
+    )
+    DOUBTED_ZEROS = CauseWording(
+        "unfit",
+        "{lacks:share} of {variation}'s units have no value for {metrics} and count as 0, against {other_lacks:share} "
+        "of {other}'s: are events lost?",
+        "If these zeros are real, add missing: 0 to the metric.",
     )
     LACKS_ANSWERS = CauseWording(
         "unfit",

@@ -27,7 +27,7 @@ from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.times import MAX_TIME
 from contracts.wire.columns import Kind
-from contracts.wire.markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, UNREADABLE_PREFIX, VERSION_MARKER
+from contracts.wire.markers import DELETED_MARKER, SEQUENCE_MARKER, TABLE_MARKER, VERSION_MARKER
 from contracts.wire.numeric_ids import CONTENT_SUFFIX
 from signals.unit_values.observations import (
     ALWAYS_SAMPLED_UNIT,
@@ -49,7 +49,6 @@ from sinks.formats.arrays import (
     map_entries,
     map_lookup,
     meet_conditions,
-    number_lookup,
     to_microseconds,
 )
 from unit_metrics.kernel.arrays import Floats, hash_rows, hash_texts, is_set
@@ -57,7 +56,7 @@ from unit_metrics.kernel.calls import ATTEMPT_COLUMNS
 from unit_metrics.kernel.corrections import has_own_time, hash_subjects
 from unit_metrics.kernel.duplicates import OFFSET_BITS, rank_versions
 from unit_metrics.kernel.eligibility import is_excluded, is_other_unit
-from unit_metrics.kernel.event_readings import read_field
+from unit_metrics.kernel.event_readings import find_unreadable, read_field
 from unit_metrics.kernel.event_rows import ANY_VARIATION, read_event_rows, truncate_unit_hashes
 
 RANDOMISED_STATES: Final = frozenset({"canary", "ab", "decision"})
@@ -279,8 +278,7 @@ def _read_values(metric: Metric, events: pa.Table) -> Floats:
     if aggregate_traits(metric.aggregate).counts_events:
         values = np.where(values == IGNORED, IGNORED, 1.0)
     if metric.field is not None and metric.missing is not None:
-        is_unreadable = number_lookup(events["values"], UNREADABLE_PREFIX + metric.field).is_valid()
-        values = np.where(is_unreadable, UNREADABLE_VALUE, values)
+        values = np.where(find_unreadable(metric, events["values"]), UNREADABLE_VALUE, values)
 
     meets_conditions = np.ones(len(events), bool)
     for condition in metric.where:

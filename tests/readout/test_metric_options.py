@@ -23,7 +23,7 @@ METRICS = {
 }
 SEVERE = {"guardrail": "unsafe", "where": {"severity": "severe", "confirmed": True, "source": "judge"}}
 SEVERE |= {"kind": "mean", "aggregate": "count", "window": "1h", "goal": "decrease"}
-EXPECTED = [("a", 1, 2, 1), ("b", 1, None, 0), ("c", 0, 4, 2), ("d", 0, None, 0)]
+EXPECTED = [("a", 1, 2, 1), ("b", 1, 0, 0), ("c", 0, 4, 2), ("d", 0, 0, 0)]
 
 
 def play_of(root, metrics, **fields) -> Play:
@@ -61,8 +61,8 @@ def test_open_and_closed_units_have_the_same_values_everywhere(play) -> None:
             query = f"SELECT unit_id, escalated, top_cost, returns, severe FROM {view} WHERE unit_id < 'e' ORDER BY 1"  # noqa: S608
             assert play.ask(query) == [(*values, values[0] == "a") for values in EXPECTED]
 
-    facts = "SELECT unit_id, coalesce(escalated, 0), top_cost, coalesce(returns, 0) FROM metrics_route ORDER BY 1"
-    assert play.ask(facts)[:4] == EXPECTED
+    values = "coalesce(escalated, 0), coalesce(top_cost, 0), coalesce(returns, 0)"
+    assert play.ask(f"SELECT unit_id, {values} FROM metrics_route ORDER BY 1")[:4] == EXPECTED  # noqa: S608
     assert audited(play.lab).clean
 
     [under] = read_unit_path(play.root, "c").flags

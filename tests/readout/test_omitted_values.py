@@ -88,7 +88,7 @@ def test_a_field_that_is_only_true_decides_no_kind_of_metric(tmp_path):
         "mean_or_0": solved("mean", "mean", missing=0),
         "each": solved("proportion", "each"),
         "all": solved("proportion", "all"),
-        "sum": solved("mean", "sum"),
+        "sum": solved("mean", "sum", missing=None),
         "median": solved("quantile", "mean", quantile=0.5),
         "ratio": {"kind": "ratio", "numerator": "tasks", "denominator": "sum", "goal": "decrease"},
         "unsolved": metric(None, "proportion", "happened", "decrease", where={"solved": False}),
@@ -96,6 +96,7 @@ def test_a_field_that_is_only_true_decides_no_kind_of_metric(tmp_path):
     right = {
         "any_or_0": solved("proportion", "any", missing=0),
         "sum_or_0": solved("mean", "sum", missing=0),
+        "plain_sum": solved("mean", "sum"),
         "tasks": metric(None, "mean", "count", "increase"),
         "fixed": metric(None, "proportion", "happened", "decrease", where={"solved": [0, None]}),
     }

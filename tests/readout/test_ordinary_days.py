@@ -121,7 +121,9 @@ REFUND = "    refund: {event: refunded, field: amount, kind: mean, aggregate: su
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(("missing", "expected"), [("", "continue"), ("missing: 0, ", "pause")])
+@pytest.mark.parametrize(
+    ("missing", "expected"), [("missing: null, ", "continue"), ("", "pause"), ("missing: 0, ", "pause")]
+)
 def test_tripled_refunds_prevent_an_expansion(tmp_path, missing, expected):
     def outcomes(variation, part, day):
         yield "done", {"solved": day.happens(0.6 if variation == "control" else 0.7)}
@@ -131,7 +133,7 @@ def test_tripled_refunds_prevent_an_expansion(tmp_path, missing, expected):
     metrics = SOLVED + REFUND.replace("window", f"{missing}window")
     _, found, why = proposal(tmp_path, metrics, outcomes, guardrails=["refund"])
     assert found == expected
-    assert ("Count over all units instead, with missing: 0" in why) == (not missing)
+    assert ("Count over all units instead, with missing: 0" in why) == ("null" in missing)
 
 
 def test_a_candidate_whose_calls_all_fail_is_paused(tmp_path):

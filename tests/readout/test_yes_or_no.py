@@ -129,7 +129,7 @@ def test_a_share_of_units_who_say_yes_once_needs_no_edit(tmp_path, aggregate):
 @pytest.mark.nightly
 @pytest.mark.parametrize(("units", "answers", "aggregate"), [(150, 1, "any"), (600, 1, "any"), (600, 3, "sum")])
 def test_only_yes_never_passes_nor_pauses_until_it_is_declared_a_sample(tmp_path, units, answers, aggregate):
-    definition = metric("ok", "mean", aggregate, "increase", margin="30%")
+    definition = metric("ok", "mean", aggregate, "increase", margin="30%", missing=None)
     way = WAYS["an event only for a yes"]._replace(answers_per_unit=answers)
     play, _ = play_way(tmp_path, way, {"ok": definition}, units)
     result = play.read()

@@ -132,7 +132,7 @@ def test_a_unit_gets_its_value_from_its_own_readings_in_its_metric_window():
     seen = EventArrays(*map(np.array, zip(*rows, strict=True)))
     seen.key = seen.time + seen.unit
     detector = detector_of("cost")
-    np.testing.assert_equal(values_at(2 * DAY, seen, detector.metric), [3, np.nan])
+    np.testing.assert_equal(values_at(2 * DAY, seen, detector.metric), [3, 0])
     [watch] = detector.watch(seen, TimeRange(10 * MINUTE, 20 * MINUTE))
     assert watch.units.tolist() == [0, 1]
 

@@ -144,7 +144,7 @@ def model_entry(events, scope):
     for name, aggregate in AGGREGATES.items():
         read = [each for each in outcomes if each.variation in met and each.hours < opener.hours + HOURS[name]]
         values = [each.fields["v"] for each in read if "v" in each.fields]
-        entry[name] = pytest.approx(float(aggregate(values))) if values or name == "count" else None
+        entry[name] = pytest.approx(float(aggregate(values))) if values or name in {"count", "sum"} else None
         if name == "each":
             entry["singles"] = sorted(values) or None
         if name == "sum":

@@ -83,7 +83,7 @@ def test_aggregates_over_events_equal_the_aggregates_in_facts(tmp_path, closed):
     assert asked == carried
     found = {unit: dict(zip(AGGREGATES, values, strict=True)) for unit, *values in asked}
     assert (found["u"]["sum"], found["u"]["count"], found["v"]["last"]) == (3.5, 4, 7)
-    assert (found["z"]["sum"], found["z"]["count"], found["z"]["happened"]) == (None, 0, 0)
+    assert (found["z"]["sum"], found["z"]["count"], found["z"]["happened"]) == (0, 0, 0)
 
 
 def test_a_metric_is_known_when_its_own_window_has_ended(tmp_path):
@@ -182,8 +182,8 @@ def test_an_event_without_a_flag_counts_in_the_window_of_its_unit(tmp_path, clos
     assert lake.ask("SELECT unit_id, variation, sum, mean, count, opened FROM units_route ORDER BY 1") == [
         ("later", "control", None, None, None, None),
         ("u", "control", 30, 6, 3, 6),
-        ("v", "candidate", 9, 9, 1, None),
-        ("w", "control", None, None, 0, None),
+        ("v", "candidate", 9, 9, 1, 0),
+        ("w", "control", 0, None, 0, 0),
     ]
     assert lake.ask("SELECT by_unit, unaccounted FROM account WHERE topic = 'outcomes'") == [(len(ALONE), 0)]
 
@@ -222,9 +222,9 @@ def test_a_metric_may_use_an_exposure_attribute_as_its_unit(tmp_path, closed):
     )
     assert lake.ask("SELECT unit_id, refunds, rating, own FROM units_route WHERE unit_id <> 'later' ORDER BY 1") == [
         ("first", 12, 6, 100),
-        ("other", 0, None, None),
-        ("second", None, None, None),
-        ("unknown", None, None, None),
+        ("other", 0, None, 0),
+        ("second", None, None, 0),
+        ("unknown", None, None, 0),
     ]
 
 
@@ -249,7 +249,7 @@ def computed(sent, begun, hours):
     inside = sorted((each.hour, each.x) for each in sent if -10 <= round((each.hour - begun) * 3600) < hours * 3600)
     values = [x for _, x in inside]
     if not values:
-        return {**dict.fromkeys(AGGREGATES), "count": 0, "happened": 0}
+        return {**dict.fromkeys(AGGREGATES), "sum": 0, "count": 0, "happened": 0}
     return {name: model.AGGREGATES[name](values) for name in AGGREGATES}
 
 

@@ -9,7 +9,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.flags import Metric
-from contracts.metrics.traits import is_expense
+from contracts.metrics.traits import declares_missing, is_expense
 from sinks.formats.arrays import Booleans, Integers
 from unit_metrics.entries.entries import UnitGroup
 from unit_metrics.entries.measuring import ONLY_UNREADABLE
@@ -54,6 +54,8 @@ class GroupValues:
     reports: ReportingCounts | None = None
     """Each unit's counts of events and answered requests; None unless the metric may have an event per request."""
     failures: RequestFailures | None = None
+    is_cached: Booleans | None = None
+    """For a sum that presumes zeros: whether a unit has no rows, and a cache answered all its requests."""
     parts: Sequence["GroupValues"] = ()
     """The numerator and the denominator of a ratio."""
 
@@ -75,6 +77,8 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
     if is_unreadable.any():
         total = np.where(is_unreadable, np.nan, total)
     is_read = ~np.isnan(total)
+    if metric.missing is not None:
+        total = np.where(is_read | is_unreadable, total, metric.missing)
     values = GroupValues(
         is_due,
         is_read,
@@ -90,9 +94,7 @@ def values_of(group: UnitGroup, metric: Metric, is_due: Booleans, *, per_step: b
         size = group.metric_column(metric.name, "_size").astype(float)
         values = replace(values, size=size, is_per_call=True, calls=group.metric_column(metric.name, "_calls"))
         return replace(values, total=values.means, size=None) if metric.shares_unit_weight else values
-    if metric.missing is None:
-        return values
-    return replace(values, total=np.where(is_read | is_unreadable, total, metric.missing))
+    return values
 
 
 def read_ratio(group: UnitGroup, numerator: ReadValues, denominator: ReadValues) -> GroupValues:
@@ -123,9 +125,9 @@ def _excuse_fields(values: GroupValues, group: UnitGroup, count_column: str) -> 
 def _excuse_cache_hits(values: GroupValues, group: UnitGroup, metric: Metric) -> GroupValues:
     """Do not treat the cost or time of a cache hit as missing. Cache hits without a value are left out."""
     hits = group["cache_hits"]
-    if metric.missing is None:
-        has_only_hits = (hits > 0) & (hits + group["retries"] == group["attempts"])
-        values = replace(values, is_due=values.is_due & (values.has_rows | ~has_only_hits))
+    if not declares_missing(metric):
+        is_cached = (hits > 0) & (hits + group["retries"] == group["attempts"]) & ~values.has_rows
+        values = replace(values, is_due=values.is_due & ~(is_cached & np.isnan(values.total)), is_cached=is_cached)
     if values.reports:
         events, answers = values.reports
         with_hits = np.maximum(events, np.minimum(events + hits, answers))

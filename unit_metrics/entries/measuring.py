@@ -11,9 +11,9 @@ import pyarrow as pa
 
 from contracts.durations import Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
-from contracts.metrics.traits import may_ignore_zeros
+from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros
 from contracts.metrics.windows import MetricWindow
-from sinks.formats.arrays import Integers, filter_array, is_run_start
+from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
@@ -174,16 +174,24 @@ def _summarise(column: MetricColumn, windows: EntryWindows, *, with_calls: bool)
     else:
         total = aggregate_ranges(metric, values, known.start, known.stop)
         if column.unreadable_mark:
-            marks = readings.table[f"{column.name}_unreadable"].fill_null(fill_value=False).to_numpy()
-            has_unreadable = in_window.count(marks[readings.rows] & readings.has_value(column.name)) > 0
+            is_unreadable = _is_marked(readings, f"{column.name}_unreadable") & readings.has_value(column.name)
+            has_unreadable = in_window.count(is_unreadable) > 0
             total = np.where(has_unreadable & (known.sizes == 0), ONLY_UNREADABLE, total)
         yield "", total
 
     if needs_every_value(metric) or may_ignore_zeros(metric):
         with_field = in_window.count(~np.isnan(readings[column.name])) if has_steps else known.sizes
+        if doubts_free_calls(metric):
+            with_field = with_field - in_window.count(
+                _is_marked(readings, "is_unpriced") & (readings[column.name] == 0)
+            )
         yield "_lacking", np.divide(read_counts - with_field, np.maximum(read_counts, 1), dtype=np.float32)
     if column.may_report_calls:
         yield "_events", np.minimum(read_counts, MAX_COUNT).astype(np.uint8)
+
+
+def _is_marked(readings: UnitEvents, column: str) -> Booleans:
+    return np.asarray(readings.table[column].fill_null(fill_value=False))[readings.rows]
 
 
 def _find_forms(values: Floats, ranges: EventRanges) -> npt.NDArray[np.uint8]:

@@ -82,6 +82,7 @@ class ReadingConverter:
                 **(_RECOUNT_COLUMNS if self.is_recount else {}),
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
+                "is_unpriced": pa.bool_(),
                 **OUTCOME_COLUMNS,
                 **{column.name: pa.float64() for column in metrics},
                 **{f"{column.name}_unreadable": pa.bool_() for column in metrics if column.unreadable_mark},
@@ -132,6 +133,7 @@ class ReadingConverter:
             "bytes": rows["checksum"].fill_null(0),
             "named": rows["variation"],
             "is_outcome": events.is_outcome,
+            "is_unpriced": events.is_unpriced(),
             **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event), hash_ids),
         }
         if self.is_recount:
@@ -139,8 +141,7 @@ class ReadingConverter:
         for column in self.sources[0].columns:
             columns[column.name] = events.readings(column.metric)
             if column.unreadable_mark:
-                has_mark = ~np.isnan(events.numbers(column.unreadable_mark))
-                columns[f"{column.name}_unreadable"] = events.is_read_by(column.metric) & has_mark
+                columns[f"{column.name}_unreadable"] = events.is_unreadable(column.metric)
         return self._convert(columns, units)
 
     def correct(self, readings: pa.Table, within: Duration) -> CorrectedReadings:

@@ -10,6 +10,8 @@ import pyarrow as pa
 from contracts.flags import Metric
 from contracts.metrics.aggregates import aggregate_traits
 from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS, Condition
+from contracts.metrics.request_fields import COST_FIELD
+from contracts.metrics.traits import is_unknown_without_field
 from contracts.wire.markers import UNREADABLE_PREFIX
 from contracts.wire.spellings import other_spellings
 from sinks.formats.arrays import Booleans, DictionaryColumn, filter_array, map_entries, map_lookup, number_lookup
@@ -76,6 +78,18 @@ class NamedEvents:
                 is_read &= ~has_failed
         return pa.array(values, mask=None if is_read.all() else ~is_read)
 
+    def is_unreadable(self, metric: Metric) -> Booleans:
+        """Return which events have an unknown value, so that the metric's `missing` does not apply to their unit."""
+        is_unreadable = self.is_read_by(metric) & _is_unreadable(metric, self.numbers, len(self.rows))
+        for condition in metric.where:
+            is_unreadable &= self._check(metric, condition) == 1
+        return is_unreadable
+
+    def is_unpriced(self) -> Booleans:
+        """Return which events have output tokens and a cost of 0, but are no cache hits."""
+        is_free = self.numbers(COST_FIELD) == 0
+        return np.asarray(is_free & (self.numbers("outputTokens") > 0) & (self.numbers("modelCalls") != 0))
+
     def _read_column(self, code: int) -> Floats:
         """Return the field with a code. The same pass over the entries reads the fields with neighbouring codes."""
         if code not in self._columns:
@@ -106,7 +120,22 @@ class NamedEvents:
 
 def read_field(metric: Metric, values: pa.ChunkedArray) -> Floats:
     """Return `Metric.read` for a column of events' values, with NaN for None."""
-    return _read_field(metric, lambda field: number_lookup(values, field).fill_null(np.nan).to_numpy(), len(values))
+    return _read_field(metric, partial(_look_up, values), len(values))
+
+
+def find_unreadable(metric: Metric, values: pa.ChunkedArray) -> Booleans:
+    """Return `NamedEvents.is_unreadable` for a column with the values of a metric's events."""
+    return _is_unreadable(metric, partial(_look_up, values), len(values))
+
+
+def _look_up(values: pa.ChunkedArray, field: str) -> Floats:
+    return np.asarray(number_lookup(values, field).fill_null(np.nan))
+
+
+def _is_unreadable(metric: Metric, numbers_of: Callable[[str], Floats], event_count: int) -> Booleans:
+    if is_unknown_without_field(metric):
+        return np.isnan(_read_field(metric, numbers_of, event_count))
+    return ~np.isnan(numbers_of(f"{UNREADABLE_PREFIX}{metric.field}"))
 
 
 def _read_field(metric: Metric, numbers_of: Callable[[str], Floats], event_count: int) -> Floats:

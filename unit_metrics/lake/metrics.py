@@ -6,7 +6,8 @@ from typing import Final
 
 from contracts.flags import DEFAULT_WINDOW, Contract, Metric
 from contracts.metrics.aggregates import AggregateTraits, aggregate_traits
-from contracts.metrics.traits import is_expected_per_request
+from contracts.metrics.request_fields import COST_FIELD
+from contracts.metrics.traits import doubts_free_calls, is_expected_per_request, is_unknown_without_field
 from contracts.metrics.windows import MetricWindow
 from contracts.wire.markers import UNREADABLE_PREFIX
 from unit_metrics.kernel.aggregating import aggregate_sql, as_counted_sql
@@ -55,8 +56,12 @@ class MetricColumn:
         return field_sql(self.metric, in_map if has_maps else in_entries)
 
     def is_unreadable(self, *, has_maps: bool) -> str:
-        """Return the SQL for whether an event has the `unreadable_mark`."""
-        return f"{number_sql(self.unreadable_mark or '', in_map if has_maps else in_entries)} IS NOT NULL"
+        """Return the SQL for whether an event has the `unreadable_mark`, or lacks a field that it must have."""
+        if is_unknown_without_field(self.metric):
+            is_unknown = f"{self.field(has_maps=has_maps)} IS NULL"
+        else:
+            is_unknown = f"{number_sql(self.unreadable_mark or '', in_map if has_maps else in_entries)} IS NOT NULL"
+        return f"{is_unknown} AND ({self.meets(has_maps=has_maps)}) IS TRUE" if self.metric.where else is_unknown
 
     def meets(self, *, has_maps: bool) -> str:
         """Return the SQL for whether an event meets the metric's conditions.
@@ -92,6 +97,14 @@ class MetricGroup:
     def step_events(self) -> list[str]:
         """The names of the outcomes whose steps any of these metrics combines."""
         return sorted({column.metric.event for column in self.columns if column.metric.step_rule})
+
+    @property
+    def is_unpriced(self) -> str:
+        """`NamedEvents.is_unpriced` in SQL, for events without a flag; false if no metric asks for it."""
+        if not any(doubts_free_calls(column.metric) for column in self.columns):
+            return "false"
+        cost, tokens, calls = (number_sql(field, in_map) for field in (COST_FIELD, "outputTokens", "modelCalls"))
+        return f"{cost} = 0 AND {tokens} > 0 AND {calls} IS DISTINCT FROM 0"
 
     @property
     def window(self) -> MetricWindow:

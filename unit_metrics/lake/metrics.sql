@@ -95,6 +95,7 @@ SELECT
     , {{ UNIT_EVENT_ORDER }} AS arrival, event_id, (hash("values", attributes, nullif(event_time, record_time)) >> 33)::INTEGER AS bytes
     , "values"['evidence.version'] AS version, if(kind = 'outcome', event, NULL) AS event
     , list_has_any(map_keys("values"), {{ OWN_TIME_MARKERS | texts }}) AS has_own_time
+    , {{ source.is_unpriced }} AS is_unpriced
     {% endif %}
 FROM {{ corrected("source.unit_records", 'NULL, map_entries("values")', once_within or (with_records and NEVER)) }}
 WHERE false {% for column in source.columns if column.is_by_unit %} OR {{ is_read(column) }}{% endfor %}
@@ -125,7 +126,7 @@ SELECT unit_id, variation, outcomes > 0, window_start, hash(variation, window_st
     {% for column in source.columns %}
     , {{ fact_value(column) }} {{ ", false" if column.unreadable_mark }}
     {% endfor %}
-    {{ ", 0, NULL, 0, NULL, NULL, NULL" if not with_records }}
+    {{ ", 0, NULL, 0, NULL, NULL, NULL, NULL" if not with_records }}
 FROM source.facts
 WHERE flag_key = {{ flag_key | literal }} AND window_start < {{ since }}
 {% endif %}

@@ -9,6 +9,7 @@ from typing import Final
 from contracts.flags import Metric, RatioMetric, margin_problem
 from contracts.metrics.traits import (
     absent_event_fix,
+    free_fix,
     needs_prices,
     needs_usage,
     omission_fix,
@@ -33,6 +34,7 @@ _MISSING_DATA_CAUSES: Final[dict[MissingKind, Cause]] = {
     "events": Cause.LACKS_EVENTS,
     "reports": Cause.LACKS_REPORTS,
     "values": Cause.LACKS_VALUES,
+    "zeros": Cause.DOUBTED_ZEROS,
     "outcomes": Cause.LACKS_OUTCOMES,
     "fields": Cause.LACKS_FIELDS,
     "calls": Cause.LACKS_CALLS,
@@ -418,12 +420,13 @@ def _missing_data_objection(
     refused_share = assessment.refused[missing.is_of_candidate] / units
     missing_share = 1 - missing.shares.actual
 
+    cost_part = _find_cost_part(assessment, metric)
     cause = _MISSING_DATA_CAUSES[missing.kind]
-    if missing.kind == "values" and failed_share > missing_share / 2:
+    if missing.kind in {"values", "zeros"} and failed_share > missing_share / 2:
         cause = Cause.LACKS_ANSWERS
-    elif missing.kind == "values" and refused_share > missing_share / 2:
+    elif missing.kind in {"values", "zeros"} and refused_share > missing_share / 2:
         cause = Cause.LACKS_RECORDS
-    elif missing.kind in {"values", "fields"} and _find_cost_part(assessment, metric) is not None:
+    elif missing.kind in {"values", "fields"} and cost_part is not None:
         cause = Cause.LACKS_PRICES
     return assessment.objection(
         cause,
@@ -435,6 +438,7 @@ def _missing_data_objection(
         other_lacks=1 - missing.shares.expected,
         failed=failed_share,
         unit=metric.unit,
+        free=free_fix(metric.parts[cost_part or 0]),
         assigned=assessment.contract.unit or "assigned unit",
         stops_rollout=missing.pauses_release,
     )

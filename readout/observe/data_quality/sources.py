@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from contracts.flags import Metric, RatioMetric
-from contracts.metrics.traits import filter_fix, filtered_as_false
+from contracts.metrics.traits import declares_missing, filter_fix, filtered_as_false
 from contracts.text.formatting import share
 from contracts.times import to_datetime
 from readout.observed import SourceCoverage, SourceStop
@@ -117,7 +117,7 @@ def _with_delivered_rows(coverage: SourceCoverage, metric: Metric, delivered: _D
     """Add why units have no value although rows arrived: the rows lack the metric's field, or have other IDs."""
     # If the metric has a default value (`missing`), its field may simply be rare. The field then counts as no longer
     # sent only if the newest units lack it too.
-    is_field_expected = metric.table is None and (coverage.has_open_gap or metric.missing is None)
+    is_field_expected = metric.table is None and (coverage.has_open_gap or not declares_missing(metric))
     if is_field_expected and delivered.after_last_field > MIN_EXPECTED_HITS:
         coverage = replace(coverage, lacks_field=True)
     if coverage.has_open_gap and delivered.with_field > MIN_EXPECTED_HITS:

@@ -4,7 +4,7 @@ import numpy as np
 
 from contracts.flags import Metric, RatioMetric
 from contracts.metrics.intervals import ControlAndCandidate
-from contracts.metrics.traits import is_expense, may_ignore_zeros
+from contracts.metrics.traits import counts_absent_field_as_zero, is_expense, may_ignore_zeros
 from readout.observed import FieldUse
 from unit_metrics.cohorts.cohort import Cohort
 from unit_metrics.cohorts.values import ReadValues
@@ -34,7 +34,7 @@ def _sum_field_use(group: UnitGroup, metric: Metric, read_values: ReadValues, ca
     if metric.event == call_event or is_expense(metric):
         excused += np.add(group["retries"], group["cache_hits"], dtype=float) / np.maximum(group["attempts"], 1)
     ignored = np.maximum(absent - excused, 0)
-    if metric.missing == 0 and metric.field:  # a unit that never has the field already counts as 0
+    if counts_absent_field_as_zero(metric):
         ignored *= forms > 0
 
     forms = forms[has_events]

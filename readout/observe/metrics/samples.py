@@ -153,6 +153,7 @@ def sample_from(sums: SampleSums, quantile: float | None = None, calls_up_to: Ra
         value_share=1.0 if sums.values.count == sums.units else sums.values.weight / sums.weight,
         may_be_negative=sums.values.totals.low < 0,
         units_with_zero=sums.units_with_zero,
+        cached_units=sums.cached_units,
         failed_share=failures.some_failed / sums.weight,
         unserved_share=failures.all_failed / sums.weight,
         missing_field_share=_average(fields.missing, fields.units),

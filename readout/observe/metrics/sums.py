@@ -144,6 +144,7 @@ class SampleSums(NamedTuple):
     weight: float = 0.0
     units_with_rows: int = 0
     units_with_zero: int = 0
+    cached_units: int = 0
     failures: FailureSums | None = None
     missing_fields: MissingFieldSums | None = None
     reports: ReportSums | None = None
@@ -174,6 +175,7 @@ def sum_sample(values: GroupValues, weights: Floats, rows: Rows, *, with_distrib
         weight=float(take_rows(weights, rows_of(is_due)).sum()),
         units_with_rows=int(np.count_nonzero(has_rows)),
         units_with_zero=int(np.count_nonzero(has_rows & (totals == 0))),
+        cached_units=0 if values.is_cached is None else int(np.count_nonzero(is_due & values.is_cached[rows])),
         failures=_sum_failures(values, weights, rows, lacks_rows=is_due & ~has_rows),
         missing_fields=_sum_missing_fields(values, rows, has_value, has_rows),
         reports=_sum_reports(values, rows, has_rows),

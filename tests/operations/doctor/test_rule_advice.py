@@ -27,7 +27,7 @@ flag: {key: route, type: string, variations: {control: a, candidate: b}}
 experiment:
   key: first
   metrics:
-    cost: {event: done, field: cost, kind: mean, aggregate: sum, window: 24h, goal: decrease}
+    cost: {event: done, field: cost, kind: mean, aggregate: mean, window: 24h, goal: decrease}
     solved: {event: done, field: solved, kind: proportion, aggregate: last, window: 24h, goal: increase}
   rollbackWhen:
     rule: RULE

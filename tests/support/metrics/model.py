@@ -151,6 +151,14 @@ class Model:
                 yield event
             elif is_read and is_wanted and "default" in metric:
                 yield replace(event, fields=event.fields | {"v": metric["default"]})
+            elif is_read and is_wanted and self.is_unknown_without_field():
+                yield event
+
+    def is_unknown_without_field(self):
+        """Return whether the metric sums expenses, which are unknown if a unit's events have no amount."""
+        metric = self.metric
+        is_expense = "event" in metric and metric["goal"] == "decrease"
+        return is_expense and metric["aggregate"] == "sum" and "missing" not in metric
 
     def last_exposure(self, event):
         own = [
@@ -206,8 +214,14 @@ class Model:
     def aggregate(self, readings):
         aggregate, values = self.metric["aggregate"], [event.fields["v"] for event in readings]
         if not values:
-            missing = 0 if aggregate in {"count", "happened"} else self.metric.get("missing")
+            missing = (
+                0
+                if aggregate in {"count", "happened"}
+                else self.metric.get("missing", 0 if aggregate == "sum" else None)
+            )
             return [] if missing is None else [missing]
+        if not (values := [value for value in values if value is not None or aggregate in {"count", "happened"}]):
+            return []
         if not aggregate.startswith("each"):
             values = [float(AGGREGATES[aggregate](values))]
         return [min(max(value, 0), 1) for value in values] if self.metric["kind"] == "proportion" else values

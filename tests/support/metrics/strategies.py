@@ -81,7 +81,7 @@ def draw_metric(rng, aggregate, source):
     if metric["kind"] == "quantile":
         metric["quantile"] = rng.choice([0.5, 0.9])
     if own.reads_values and aggregate != "each" and rng.random() < 0.4:
-        metric["missing"] = rng.choice([0, 1])
+        metric["missing"] = rng.choice([0, 1, None])
     if rng.random() < 0.4:
         metric["where"] = rng.choice(CONDITIONS + [{"severity": "severe"}] * 3 * ("guardrail" in source))
     if rng.random() < 0.2:
