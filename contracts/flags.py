@@ -723,8 +723,8 @@ def _build_metric(name: str, definition: MetricDefinition, role: Role, flag: Fla
 def _presumes_zero(definition: MetricDefinition, conditions: Collection[Condition]) -> bool:
     """Return whether a metric is a sum that is 0 without events, although the flag file does not say so.
 
-    `missing: null` and `where: {FIELD: {not: null}}` declare that only a sample has the event. Each exposure stands for a
-    model call, so an absent cost or token count is unknown. But a `where` may select calls that a unit has never made.
+    `missing: null` and `where: {FIELD: {not: null}}` declare that only a sample has the event. An exposure stands for
+    a model call, so an absent cost or token count is unknown. But a `where` may select calls that a unit never made.
     """
     if definition.aggregate != "sum" or "missing" in definition.model_fields_set:
         return False

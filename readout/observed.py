@@ -166,6 +166,8 @@ class SourceCoverage:
     unstored_field: str | None = None
     stored_since: datetime | None = None
     """Units that entered earlier are left out, because the lake lacks the `unstored_field` of their events."""
+    was_unsent: bool = False
+    """Whether the service did not send that field yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,6 +335,19 @@ class CurrentSplit:
 
 
 @dataclass(frozen=True, slots=True)
+class SevereFindings:
+    """The severe findings of some guardrails that no metric reads."""
+
+    guardrails: Sequence[str]
+    is_confirmed: bool
+    """Whether only confirmed findings count."""
+    units: SamplePair
+    """The share of the units with a finding. `units_with_rows` is their number."""
+    per_request: SamplePair
+    """Like `units`, but a unit with a finding counts 1/n if it has n answered requests."""
+
+
+@dataclass(frozen=True, slots=True)
 class CandidateStats:
     """The statistics of one candidate and of control."""
 
@@ -351,6 +366,8 @@ class CandidateStats:
     return_days: SamplePair | None = None
     """In an A/B test: on how many days after its first day each unit was active."""
     doubted_ids: Sequence[DoubtedIds] = ()
+    findings: Sequence[SevereFindings] = ()
+    """The first element has all severe findings; empty if there are none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,7 @@ ReasonCode = Literal[
     "import",
     # Safety
     "rollback_rule",
+    "findings",
     "threshold",
     "provisional",
     "segment",

@@ -21,14 +21,14 @@ from contracts.metrics.conditions import WhereValue
 from contracts.metrics.margins import MarginField
 from contracts.releases.plan import ReleaseGoal, ReleasePlan
 
-_MAX_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
+MAX_WINDOW: Final = 90 * DAY  # events stay on disk until their window closes
 
 _DAY_FORM: Final = "^[0-9]{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])$"
 _DAY: Final = re.compile("[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
 def _validate_window(microseconds: Duration) -> Duration:
-    if not 0 < microseconds <= _MAX_WINDOW:
+    if not 0 < microseconds <= MAX_WINDOW:
         raise ValueError("must be longer than 0s and at most 90d")
     return microseconds
 
@@ -298,10 +298,13 @@ AnyMetric = Annotated[
 
 
 class GuardrailRule(_Block):
-    """Roll back when one of these guardrails is reported."""
+    """Roll back when a guardrail reports a finding."""
 
-    guardrails: Annotated[tuple[Name, ...], Field(min_length=1)] = Field(
-        description="Names of guardrail events, such as `unsafe_answer`."
+    guardrails: Annotated[tuple[Name, ...], Field(min_length=1)] | None = Field(
+        None, description="Names of guardrail events, such as `unsafe_answer`. Required without `severity`."
+    )
+    severity: Literal["severe"] | None = Field(
+        None, description="`severe` counts only events of that severity, by default of all guardrails."
     )
     confirmed: bool = Field(default=False, description="Whether only confirmed events count.")
 
@@ -391,6 +394,7 @@ class SegmentRule(_Block):
 
 _RULES: Final = {
     "guardrails": "[guardrail rule]",
+    "severity": "[guardrail rule]",
     "for": "[telemetry rule]",
     "unusable": "[gross harm rule]",
     "latencyFactor": "[gross harm rule]",

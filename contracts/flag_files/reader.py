@@ -511,9 +511,10 @@ def _check_rules(experiment: Experiment, metrics: Collection[str]) -> Iterator[F
             case SegmentRule():
                 if attributes is not None and rule.attribute not in attributes:
                     yield (*path, "attribute"), f"{rule.attribute!r} is not in experiment.attributes; add it there"
-            case (
-                ComparisonRule() | FailureRule() | FallbackRule() | GrossHarmRule() | GuardrailRule() | TelemetryRule()
-            ):
+            case GuardrailRule():
+                if not (rule.guardrails or rule.severity):
+                    yield path, "must have guardrails, or severity: severe"
+            case ComparisonRule() | FailureRule() | FallbackRule() | GrossHarmRule() | TelemetryRule():
                 pass
 
 

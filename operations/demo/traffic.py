@@ -323,7 +323,8 @@ class LiveTraffic:
 def _watched_guardrail(contract: Contract) -> str:
     """Return the name of a guardrail event that a rule of the flag file watches."""
     rules = contract.rollback_rules.values()
-    return next((rule.guardrails[0] for rule in rules if isinstance(rule, GuardrailRule)), "unsafe_answer")
+    names = (name for rule in rules if isinstance(rule, GuardrailRule) for name in rule.guardrails or ())
+    return next(names, "unsafe_answer")
 
 
 def _is_success(metric: Metric) -> bool:

@@ -169,6 +169,7 @@ class StarterFlag:
             "primaryMetric": "solved",
             "guardrailMetrics": ["latency", self.guardrail],
             "rollbackWhen": {
+                "severe_finding": {"severity": "severe", "confirmed": True},
                 "gross_harm": YAML().load(GROSS_HARM_RULE),
                 "unanswered_requests": YAML().load(UNANSWERED_RULE),
                 "fallbacks": {"above": 0.05, "window": "15m", "minimumUnits": 200},

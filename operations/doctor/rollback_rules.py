@@ -107,8 +107,9 @@ def _check_rule(detector: AnyDetector, flag: FlagSample) -> Iterator[str | NotCh
 def _check_guardrails(detector: SevereIssueDetector, flag: FlagSample) -> Iterator[str]:
     """Yield a problem for each watched guardrail that no event has, if a reported guardrail has a similar name."""
     reported = Counter(flag.rows["guardrail"].drop_null().to_pylist())
-    watched = {name for rule in flag.contract.rollback_rules.values() for name in getattr(rule, "guardrails", ())}
-    for guardrail in detector.rule.guardrails:
+    rules = [rule for rule in flag.contract.rollback_rules.values() if isinstance(rule, GuardrailRule)]
+    watched = {name for rule in rules for name in rule.guardrails or ()}
+    for guardrail in detector.rule.guardrails or ():
         if guardrail not in reported and (similar_name := closest_name(guardrail, reported.keys() - watched)):
             count = reported[similar_name]
             yield f"{detector.name}: no guardrail event is named {guardrail}, but {count:,} are named {similar_name}"
@@ -193,14 +194,7 @@ def _without_outliers(observations: Observations) -> Observations:
 
 
 def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
-    """Yield the rules that cannot see their events, because these events are missing or name no flag or variation."""
-    only_without_flag = {
-        event.name
-        for events in flag.topics.without_flag.values()
-        for event in events
-        if event.unit in flag.first_exposures
-    }
-    only_without_flag -= {event.name for event in (*flag.outcomes, *flag.guardrails)}
+    """Yield the rules that cannot see their events, because these events are missing."""
     outcome_names = {event.name for event in flag.outcomes}
     for name, rule in flag.contract.rollback_rules.items():
         match rule:
@@ -209,12 +203,15 @@ def _unseen_by_rules(flag: FlagSample) -> Iterator[NotChecked]:
                 if flag.first_exposures and call_event not in outcome_names:
                     yield NotChecked(f"the rule {name} may miss unusable answers: no outcome is named {call_event}")
                 yield from _unmeasured_by_guard(name, flag)
-            case GuardrailRule():
-                for event in sorted(only_without_flag.intersection(rule.guardrails)):
-                    yield NotChecked(
-                        f"{name}, which does not see {event} because that event lacks flagKey and variation"
-                    )
-            case ComparisonRule() | FailureRule() | FallbackRule() | MetricRule() | SegmentRule() | TelemetryRule():
+            case (
+                ComparisonRule()
+                | FailureRule()
+                | FallbackRule()
+                | GuardrailRule()
+                | MetricRule()
+                | SegmentRule()
+                | TelemetryRule()
+            ):
                 pass
 
 

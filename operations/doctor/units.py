@@ -47,11 +47,11 @@ def shared_id(exposures: Sequence[SampledEvent]) -> str | None:
 
 
 def check_unit_events(sample: TopicsSample) -> Iterator[CheckResult]:
-    """Name the events without a flag that no metric reads."""
+    """Name the outcomes without a flag that no metric reads. Guardrail events need no metric."""
     read_by_metrics = {(metric.reads, metric.event) for flag in sample.flags for metric in flag.contract.plain_metrics}
     sent_events = {(topic.kind, event.name) for topic in sample.topics for event in topic.unit_events}
     sent_events.discard(("outcome", HEARTBEAT_EVENT))
-    if unread := sorted(name for _, name in sent_events - read_by_metrics):
+    if unread := sorted(name for kind, name in sent_events - read_by_metrics if kind == "outcome"):
         yield PassedCheck(f"some events name no flag, and no metric reads them: {', '.join(unread)}")
 
 

@@ -332,6 +332,11 @@ class Cause(Enum):
         "rollback_rule",
         "An acknowledged severe issue blocks {candidate} until its signal ends, 30 minutes after the last report.",
     )
+    MORE_FINDINGS = CauseWording(
+        "findings",
+        "{counts}.",
+        "Fix the candidate. To accept that rate, add a metric with a margin for the guardrail, which then judges it.",
+    )
     RULE_FIRED = CauseWording("rollback_rule", "A rollback rule has fired for {candidate}.")
     TELEMETRY = CauseWording("rollback_rule", "Telemetry is missing: see evidence signals.")
     THRESHOLD = CauseWording(

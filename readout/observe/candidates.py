@@ -18,6 +18,7 @@ from readout.observe.live.values import provisional_values
 from readout.observe.metrics.arrivals import new_customers_per_unit
 from readout.observe.metrics.days import days_with_values
 from readout.observe.metrics.field_use import read_field_use
+from readout.observe.metrics.findings import sample_findings
 from readout.observe.metrics.influential_units import InfluenceFinder
 from readout.observe.metrics.samples import MetricSampler
 from readout.observe.metrics.segments import Segment, find_segments
@@ -81,6 +82,7 @@ class CandidateReader:
             imbalance=find_imbalance(cohort, listed_attributes),
             current_split=current_split(cohort) if population.phase == "canary" else None,
             return_days=sample_return_days(cohort) if population.phase == "ab" else None,
+            findings=[*sample_findings(cohort)],
             moved=count_moved(cohort) if population.phase == "ab" else ControlAndCandidate(0, 0),
         )
         return self._with_recount(stats)

@@ -149,7 +149,7 @@ def _observe(
 
     readers = [detector for detector in detectors if detector.reads_tables]
     if readers and records.has_files("unit_events"):
-        for events in _within(span, records.query("FROM unit_events")):
+        for events in _within(span, records.query("SELECT * EXCLUDE (record_time) FROM unit_events")):
             for detector in readers:
                 store.add([detector.key], detector.observe(events))
     return BacktestEvents(first, last + STEP, count, store)

@@ -20,6 +20,7 @@ from contracts.durations import HOUR, MINUTE, Duration, Instant
 from contracts.flag_files.changes import is_shared_change
 from contracts.flags import Contract
 from signals.evaluation.recent import RecentEvents
+from signals.evaluation.unit_lookups import UnitLookups
 from signals.failures import Failures
 from signals.rule_progress import RuleProgress, kind_of_rule
 from signals.rules.against_control import ControlComparisonDetector
@@ -33,10 +34,12 @@ from signals.unit_values.observations import EventArrays
 from signals.unit_values.warehouse import add_table_rows
 from sinks.committing.contract_store import stored_contracts
 from sinks.committing.lineage import newest_manifests
+from sinks.committing.manifest import Manifest
 from sinks.folders import Folder
 from sinks.storage import Storage
 from sinks.storage.shared_reads import SharedReads, sharing_reads
 from unit_metrics.kernel.arrays import NEVER
+from unit_metrics.kernel.corrections import RANK_OF_TIMES
 
 log = logging.getLogger(__name__)
 
@@ -71,6 +74,7 @@ class ComparisonEvaluator:
         self._signals = signals
         self._lake = lake
         self._recent = RecentEvents(storage, is_clustered=True)
+        self._lookups = UnitLookups(storage)
         self.loading: Mapping[str, Instant] = {}
         """By flag whose history is loading: how far the lake was read at the last step of loading."""
         self._read_until = 0
@@ -145,13 +149,26 @@ class ComparisonEvaluator:
         self, due: Sequence[ControlComparisonDetector[Any]], until: Instant, history_rows: int
     ) -> Iterator[Signal]:
         """Evaluate the due rules, most frequent first. A rule that fails does not stop the others."""
-        events = self._recent.read(newest_manifests(self._storage), [*self._last_looks], until, history_rows)
+        manifests = newest_manifests(self._storage)
+        events = self._recent.read(manifests, [*self._last_looks], until, history_rows)
+        self._lookups.keep_only(events)
         self.loading = {detector.contract.flag_key: until for detector in self._recent.loading}
         loaded = [detector for detector in due if detector in events]
         for detector in sorted(loaded, key=lambda detector: (detector.reads_warehouse, detector.interval)):
             with self._failures.attempt(f"evaluate {detector.full_name}"):
                 self._recent.raise_error(detector)
-                yield from self._evaluate_rule(detector, events[detector], _latest_due_look(detector, until))
+                observations = self._with_originals(detector, events[detector], manifests)
+                yield from self._evaluate_rule(detector, observations, _latest_due_look(detector, until))
+
+    def _with_originals(
+        self, detector: ControlComparisonDetector[Any], observations: EventArrays, manifests: Sequence[Manifest]
+    ) -> EventArrays:
+        """Add the originals of corrections. The lowest version in days of outcomes is that of originals."""
+        if observations.version.any():
+            lowest = int(observations.version[~observations.is_exposure].min())
+            if lowest < RANK_OF_TIMES:
+                self._lookups.find_originals(detector, observations, manifests, above=lowest)
+        return self._lookups.complete(detector, observations)
 
     def _evaluate_rule(
         self, detector: ControlComparisonDetector[Any], observations: EventArrays, look: int

@@ -23,6 +23,7 @@ from signals.evaluation.histories import HistoryKeeper
 from signals.evaluation.new_events import find_offsets
 from signals.evaluation.progress import ReadProgress
 from signals.evaluation.recent import HISTORY_STEP_ROWS, RecentEvents
+from signals.evaluation.unit_lookups import UnitLookups
 from signals.failures import Failures
 from signals.lost_values import is_about_values
 from signals.route_histories import RouteHistories, with_accepted_changes
@@ -34,6 +35,7 @@ from signals.rules.gross_harm import GrossHarmDetector
 from signals.rules.kinds import detectors_of
 from signals.rules.metric_threshold import MAX_OUTCOME_DELAY, MetricThresholdDetector
 from signals.rules.missing_telemetry import MissingTelemetryDetector
+from signals.rules.severe_issue import SevereIssueDetector
 from signals.signal import Signal, SignalScope
 from signals.statistics.windows import SLOW_STEP, STEP
 from signals.store import SignalStore
@@ -122,6 +124,7 @@ class WindowEvaluator:
         self._progress = ReadProgress(out_of_orderness)
         self._recent = RecentEvents(storage, _MAX_EVENTS)
         self._newest = RecentEvents(storage, _MAX_NEWEST_EVENTS, _NEWEST)
+        self._lookups = UnitLookups(storage)
         self._histories = HistoryKeeper(storage)
         self._closures = ClosureKeeper(storage)
         self._unsampled = frozenset[Detector[Any]]()
@@ -307,6 +310,7 @@ class WindowEvaluator:
         if since >= until:
             return
         events = self._recent.read(manifests, detectors, since - MAX_OUTCOME_DELAY, history_rows)
+        self._lookups.keep_only(events)
         prompt = () if self._recent.loading else events  # a step of loading would delay the signal of an outage
         self._unsampled = frozenset(detector for detector in prompt if max(self._recent.one_in(detector)) == 1)
 
@@ -319,8 +323,30 @@ class WindowEvaluator:
                     time_range = time_range._replace(histories=self._histories_of(detector, observations, time_range))
                 elif isinstance(detector, MissingTelemetryDetector):
                     time_range = time_range._replace(closures=self._closures.update(detector, observations, time_range))
-                changes = self._find_changes(detector, observations, time_range, manifests)
+                changes = self._find_confirmed_changes(detector, observations, time_range, manifests)
                 yield from filter(self._signals.record, changes)
+
+    def _find_confirmed_changes(
+        self, detector: Detector[Any], observations: EventArrays, time_range: TimeRange, manifests: Sequence[Manifest]
+    ) -> list[Signal]:
+        """Like `_find_changes`, with the events that the rule lacks in memory.
+
+        A metric's originals are looked up only before a new signal, since some services give every outcome a version.
+        """
+
+        def find_changes() -> list[Signal]:
+            return [
+                *self._find_changes(detector, self._lookups.complete(detector, observations), time_range, manifests)
+            ]
+
+        if isinstance(detector, SevereIssueDetector) and max(self._recent.one_in(detector)) > 1:
+            self._lookups.find_exposures(detector, observations, manifests, time_range.until)
+        changes = find_changes()
+
+        may_be_corrections = isinstance(detector, MetricThresholdDetector) and not all(map(self._signals.has, changes))
+        if may_be_corrections and self._lookups.find_originals(detector, observations, manifests):
+            return find_changes()
+        return changes
 
     def _histories_of(self, detector: GrossHarmDetector, events: Observations, time_range: TimeRange) -> RouteHistories:
         contract = detector.contract

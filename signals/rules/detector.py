@@ -435,6 +435,8 @@ def wait_as_numbers(length: Duration) -> SignalNumbers:
 
 def published_at(events: pa.Table) -> Integers:
     """Return the later of each event's record time and event time, in µs. The record time may be missing."""
+    if "record_time" not in events.column_names:  # as in the files of closed windows
+        return to_microseconds(events["event_time"])
     return np.maximum(
         to_microseconds(pc.coalesce(events["record_time"], events["event_time"])), to_microseconds(events["event_time"])
     )

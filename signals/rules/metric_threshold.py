@@ -93,9 +93,8 @@ class MetricThresholdDetector(ThresholdDetector[MetricRule]):
         when its metric window ends.
         """
         if self._is_bad_without_event or self._improves_with_events:
-            timeline = MetricTimeline(
-                self.contract, self.metric, observations.at(observations.time >= since - self._lead_time)
-            )
+            is_needed = (observations.time >= since - self._lead_time) | observations.has_versions
+            timeline = MetricTimeline(self.contract, self.metric, observations.at(is_needed))
             if self._is_bad_without_event or timeline.is_repeated():
                 return SlidingUnits.of_ended_windows(timeline)
 

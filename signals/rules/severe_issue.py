@@ -1,15 +1,20 @@
-"""Detects severe issues, which guardrail events report: `{guardrails: [unsafe_answer], confirmed: true}`. Pure."""
+"""Detects severe issues, which guardrail events report: `{severity: severe, confirmed: true}`. Pure.
+
+A report without a flag concerns the variation of its unit's last exposure, if that was within `LOOKBACK`.
+"""
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from contracts.durations import MINUTE
+from contracts.durations import HOUR, MINUTE
 from contracts.flag_files.fields import GuardrailRule
-from contracts.flags import Contract
+from contracts.flags import ALLOWED_EARLINESS, Contract
+from contracts.metrics.findings import MIN_FINDING_SCORE
 from contracts.text.formatting import with_article
 from contracts.times import format_time
 from signals.failures import Failures
@@ -20,15 +25,14 @@ from signals.statistics.windows import STEP, count_by_window
 from signals.store import QUIET_PERIOD
 from signals.unit_values.observations import ALWAYS_SAMPLED_UNIT, EventArrays, concatenate
 from signals.unit_values.observing import filter_by_kind, observe_rows
+from signals.unit_values.sliding import LOOKBACK
 from sinks.formats.arrays import Booleans, DictionaryColumn, Integers, map_entries, to_microseconds
 from sinks.sql_text import literal
-from unit_metrics.kernel.arrays import Floats, is_set
+from unit_metrics.kernel.arrays import Floats, is_set, unit_time_keys
+from unit_metrics.kernel.event_rows import ANY_VARIATION
 
 _COLUMNS: Final = {"record_time", "guardrail", "severity", "confirmed", "values"}
 _REPORT_COLUMNS: Final = ["flag_key", "event_time", "variation", "topic", "offset", *_COLUMNS]
-
-_MIN_POSITIVE_SCORE: Final = 0.5
-"""The lowest guardrail value that counts as a report of an issue."""
 
 _MILLISECOND: Final = 1_000
 """The times of signals are stored in whole milliseconds."""
@@ -37,11 +41,20 @@ _OUT_OF_ORDER: Final = 10 * MINUTE
 """Reports can arrive out of order, so a signal includes reports up to this much older than the one that raised it."""
 
 _REPORTS: Final = """\
+WITH flagged AS (  -- also the events after the fact window of their unit
+  FROM (FROM all_events UNION ALL BY NAME FROM unjoined) WHERE flag_key = {flag}
+), unflagged AS (  -- with the variation of their unit's last exposure
+  SELECT unit_events.*, variation
+  FROM unit_events
+  ASOF JOIN (SELECT unit_id, variation, event_time AS exposed_at FROM flagged WHERE kind = 'exposure') AS exposures
+    ON exposures.unit_id = unit_events.unit_id AND exposed_at <= event_time + INTERVAL {earliness} SECOND
+  WHERE kind = 'guardrail' AND event_time < exposed_at + INTERVAL {lookback} HOUR
+)
 SELECT DISTINCT ON (event_time, unit_id, guardrail)
   event_time, variation, unit_id, guardrail, severity, values::VARCHAR AS report
-FROM (FROM all_events UNION ALL BY NAME FROM unjoined)  -- also those after the fact window of their unit
-WHERE flag_key = {flag} AND variation = {variation} AND guardrail IN ({guardrails}){confirmed}
-  AND severity <> 'info' AND abs(map_values(values)[1]) >= 0.5  -- less than a half says no
+FROM (FROM flagged UNION ALL BY NAME FROM unflagged)
+WHERE variation = {variation} AND {conditions}
+  AND abs(map_values(values)[1]) >= {score}  -- less than a half says no
   AND event_time >= '{since}'{until}
 ORDER BY event_time"""
 
@@ -60,7 +73,8 @@ class SevereIssueDetector(Detector[GuardrailRule]):
     """Fires for each variation at the first report."""
 
     kind = "severe_issue"
-    lookback = QUIET_PERIOD + ROLLBACK_LOOKBACK
+    lookback = QUIET_PERIOD + max(ROLLBACK_LOOKBACK, LOOKBACK)
+    reads_tables = True
     columns = _COLUMNS
 
     def is_reported(self, events: pa.Table) -> Booleans:
@@ -68,14 +82,15 @@ class SevereIssueDetector(Detector[GuardrailRule]):
 
         Events with severity `info` do not. Nor do events whose value, a boolean, count or score, is below 0.5 in size.
         """
-        is_issue = DictionaryColumn.encode(events["guardrail"]).where(self.rule.guardrails.__contains__)
-        is_issue &= DictionaryColumn.encode(events["severity"]).where(lambda severity: severity != "info")
+        is_issue = DictionaryColumn.encode(events["severity"]).where(self._accepts_severity)
+        if self.rule.guardrails:
+            is_issue &= DictionaryColumn.encode(events["guardrail"]).where(self.rule.guardrails.__contains__)
         if self.rule.confirmed:
             is_issue &= is_set(events["confirmed"])
 
         _, values, row = map_entries(events["values"])
         is_positive = np.zeros(len(events), bool)
-        is_positive[row[np.abs(values.to_numpy()) >= _MIN_POSITIVE_SCORE]] = True
+        is_positive[row[np.abs(values.to_numpy()) >= MIN_FINDING_SCORE]] = True
         return is_issue & is_positive
 
     @property
@@ -83,19 +98,30 @@ class SevereIssueDetector(Detector[GuardrailRule]):
         return False  # every report counts, whichever units are sampled
 
     def observe(self, events: pa.Table) -> EventArrays:
-        """Return the reports of issues, and the exposures, which are needed to detect a restart of the variation."""
+        """Return the reports of issues, and the exposures, which show a unit's variation and a variation's restart.
+
+        Every report must be sampled, so `subject` has its unit. `rank` has its event time.
+        """
         rows = events.filter(pa.array(self.is_reported(events)))
         reports = observe_rows(self.contract, rows)
-        reports.time = published_at(rows)  # people may confirm an issue days later
-        reports.unit[:] = ALWAYS_SAMPLED_UNIT
-        reports.value[:] = 1
+        reports = replace(
+            reports,
+            time=published_at(rows),  # people may confirm an issue days later
+            unit=np.full(len(rows), ALWAYS_SAMPLED_UNIT),
+            value=np.ones(len(rows)),
+            subject=reports.unit,
+            rank=reports.time,
+        )
+        if "variation" not in events.column_names:
+            return reports
         observations = concatenate([reports, observe_rows(self.contract, filter_by_kind(events, "exposure"))])
         return observations.at(observations.variation >= 0)
 
     def watch(self, observations: EventArrays, time_range: TimeRange) -> Iterator[RuleSeries]:
         windows = time_range.window_ends()
         names = sorted(self.contract.variations)
-        reports = observations.at(~observations.is_exposure)
+        reports = attribute_reports(observations)
+        reports = reports.at(reports.variation != ANY_VARIATION)
         new_reports = count_by_window(reports, reports.time + STEP, len(names), windows)
         recent_reports = count_by_window(reports, reports.time + QUIET_PERIOD, len(names), windows)
 
@@ -116,22 +142,32 @@ class SevereIssueDetector(Detector[GuardrailRule]):
             )
 
     def summary(self, signal: Signal) -> str:
-        return self._name_issue(signal.variation, " or ".join(self.rule.guardrails))
+        return self._name_issue(signal.variation, " or ".join(self.rule.guardrails or ["severe finding"]))
+
+    def _accepts_severity(self, severity: str | None) -> bool:
+        return severity == self.rule.severity if self.rule.severity else severity != "info"
 
     def _name_issue(self, variation: str | None, issue: str) -> str:
         return f"{variation} had {with_article('confirmed ' * self.rule.confirmed + issue)}"
 
     def scale(self) -> ChartScale:
         events = "Confirmed events" if self.rule.confirmed else "Events"
-        return ChartScale(f"{events} of {' or '.join(self.rule.guardrails)}", "events", 1)
+        return ChartScale(f"{events} of {' or '.join(self.rule.guardrails or ['severe findings'])}", "events", 1)
 
     def query(self, signal: Signal) -> str:
         """Return a query for all reports of a signal so far."""
+        conditions = ["severity = 'severe'" if self.rule.severity else "severity <> 'info'"]
+        if self.rule.guardrails:
+            conditions.append(f"guardrail IN ({', '.join(map(literal, self.rule.guardrails))})")
+        if self.rule.confirmed:
+            conditions.append("confirmed")
         return _REPORTS.format(
             flag=literal(signal.flag_key),
             variation=literal(signal.variation or ""),
-            guardrails=", ".join(map(literal, self.rule.guardrails)),
-            confirmed=" AND confirmed" * self.rule.confirmed,
+            conditions=" AND ".join(conditions),
+            score=MIN_FINDING_SCORE,
+            earliness=ALLOWED_EARLINESS // 1_000_000,
+            lookback=LOOKBACK // HOUR,
             since=format_time(signal.evidence.since - _OUT_OF_ORDER),
             until="" if signal.ended is None else f" AND event_time < '{format_time(signal.ended)}'",
         )
@@ -184,6 +220,25 @@ def severe_issues(
                 detector = SevereIssueDetector(contract, name, rule)
                 with failures.attempt(f"look for severe issues with {detector.full_name}"):
                     yield from detector.signal_reports(guardrails, flag_keys, partition)
+
+
+def attribute_reports(observations: EventArrays) -> EventArrays:
+    """Return the reports. Those without a flag get their unit's variation, if it has a recent exposure."""
+    reports = observations.at(~observations.is_exposure)
+    unflagged = np.flatnonzero(reports.variation == ANY_VARIATION)
+    exposures = observations.at(observations.is_exposure & np.isin(observations.unit, reports.subject[unflagged]))
+    if not len(exposures):
+        return reports
+
+    exposures = exposures.by_unit()
+    units, happened_at = reports.subject[unflagged], reports.rank[unflagged]
+    latest_keys = unit_time_keys(units, happened_at + ALLOWED_EARLINESS)
+    last = np.searchsorted(unit_time_keys(exposures.unit, exposures.time), latest_keys, side="right") - 1
+    is_recent = (last >= 0) & (exposures.unit[last] == units) & (happened_at - exposures.time[last] < LOOKBACK)
+
+    variation = reports.variation.copy()
+    variation[unflagged[is_recent]] = exposures.variation[last[is_recent]]
+    return replace(reports, variation=variation)
 
 
 def _is_over(

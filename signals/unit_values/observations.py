@@ -68,6 +68,13 @@ class EventArrays(EventRows):
     def is_exposure(self) -> Booleans:
         return np.isnan(self.value)
 
+    @property
+    def has_versions(self) -> Booleans:
+        """Which outcomes have a version, or share their subject with one that has. They are needed at any age."""
+        if not self.version.any():
+            return np.zeros(len(self), bool)
+        return np.isin(self.subject, self.subject[(self.version > 0) & (self.subject != 0)])
+
 
 @dataclass
 class StepArrays(EventArrays):

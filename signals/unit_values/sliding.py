@@ -151,7 +151,7 @@ def select_recent(metric: Metric, events: EventArrays, since: Instant) -> EventA
     is_context = (events.time >= since - LOOKBACK) & (events.is_exposure | needs_earlier_readings)
     has_readings = np.zeros(_FILTER_SIZE, bool)  # a hash collision only keeps a few extra events
     has_readings[events.unit[is_recent & ~events.is_exposure] & _FILTER_SIZE - 1] = True
-    return events.at(is_recent | (is_context & has_readings.take(events.unit & _FILTER_SIZE - 1)))
+    return events.at(is_recent | events.has_versions | (is_context & has_readings.take(events.unit & _FILTER_SIZE - 1)))
 
 
 def next_window(ends: Integers, time: Integers) -> Integers:

@@ -23,6 +23,7 @@ from unit_metrics.entries.call_rows import CallConverter
 from unit_metrics.entries.chunks import CALLS_PER_CHUNK, as_dropped, estimate_bytes
 from unit_metrics.entries.entries import EntryLayout, EntryTable, into_blocks
 from unit_metrics.entries.entry_query import EntryQuery
+from unit_metrics.entries.findings import FindingBits
 from unit_metrics.entries.measuring import combine_steps, measure
 from unit_metrics.entries.passes import ChunkPasses
 from unit_metrics.entries.reading_rows import ReadingConverter
@@ -221,6 +222,7 @@ class EntryPlan:
             offline=history.spans_of_states(["offline"]),
             events_since=history.traffic.events_since,
             is_recount=self.query.is_recount,
+            findings=FindingBits(()) if self.query.unit else FindingBits.of(history),
         )
 
     @cached_property

@@ -10,10 +10,12 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from contracts.durations import Duration, Instant
+from contracts.flag_files.fields import MAX_WINDOW
 from contracts.flags import ALLOWED_EARLINESS
 from contracts.metrics.traits import doubts_free_calls, may_ignore_zeros
 from contracts.metrics.windows import MetricWindow
 from sinks.formats.arrays import Booleans, Integers, filter_array, is_run_start
+from unit_metrics.entries.findings import combine_findings
 from unit_metrics.kernel.aggregating import aggregate_ranges, as_counted, sum_ranges
 from unit_metrics.kernel.arrays import NEVER, Floats, list_ranges, min_by_group
 from unit_metrics.kernel.first_exposures import FirstExposures
@@ -78,6 +80,11 @@ def measure(  # noqa: PLR0913 - options of the query
         "answered": events.count(readings["is_outcome"]) > 0,
         "variation_mismatch": matched.ranges(of_events, -ALLOWED_EARLINESS).sizes < events.sizes,
     }
+
+    if "findings" in readings.table.column_names:
+        bits = matched.events.table["findings"].fill_null(0).to_numpy()[matched.events.rows]
+        during_test = MetricWindow(longest_window, MAX_WINDOW)
+        measured["findings"] = combine_findings(bits, matched.ranges(during_test, -ALLOWED_EARLINESS))
 
     for column in (column for source in sources for column in source.columns):
         for part, values in _summarise(column, matched, with_calls=with_calls):

@@ -14,6 +14,7 @@ from contracts.metrics.conditions import GUARDRAIL_CONDITION_FIELDS
 from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import DictionaryColumn, Integers, to_microseconds
 from unit_metrics.entries.call_counts import OUTCOME_COLUMNS
+from unit_metrics.entries.findings import FindingBits
 from unit_metrics.entries.measuring import UNNAMED
 from unit_metrics.entries.unit_slice import UnitSlice
 from unit_metrics.entries.updates import find_redated
@@ -63,6 +64,7 @@ class ReadingConverter:
     events_since: Instant
     """Earlier events were deleted because of their age; their facts stand in for them."""
     is_recount: bool
+    findings: FindingBits = FindingBits(())  # noqa: RUF009 - immutable
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -83,6 +85,7 @@ class ReadingConverter:
                 "named": pa.int16(),
                 "is_outcome": pa.bool_(),
                 "is_unpriced": pa.bool_(),
+                **({"findings": pa.int64()} if self.findings.guardrails else {}),
                 **OUTCOME_COLUMNS,
                 **{column.name: pa.float64() for column in metrics},
                 **{f"{column.name}_unreadable": pa.bool_() for column in metrics if column.unreadable_mark},
@@ -95,6 +98,8 @@ class ReadingConverter:
         events = self.sources[0]
         has_conditions = any(column.metric.where for column in events.columns)
         columns: tuple[str, ...] = _EVENT_COLUMNS + _CONDITION_COLUMNS if has_conditions else _EVENT_COLUMNS
+        if self.findings.guardrails and not has_conditions:
+            columns += GUARDRAIL_CONDITION_FIELDS
         if self.is_recount:
             columns += ("generation", "offset")
         kinds = () if events.unit else OUTCOME_KINDS
@@ -106,8 +111,12 @@ class ReadingConverter:
         if not (records.has_files("unit_events") or has_tables or self.events_since):
             return
         variables = {"flag_key": self.contract.flag_key, "events_since": self.events_since, "slice": units}
-        for rows in records.query(render("entries/readings.sql", sources=self.sources, **variables)):
+        with_findings = bool(self.findings.guardrails)
+        query = render("entries/readings.sql", sources=self.sources, with_findings=with_findings, **variables)
+        for rows in records.query(query):
             columns = dict(zip(rows.column_names, rows.columns, strict=True))
+            if with_findings:
+                columns["findings"] = self.findings.of_findings(rows)
             columns |= {name: pa.repeat(0, len(rows)).cast(kind) for name, kind in OUTCOME_COLUMNS.items()}
             columns |= {"name": pa.repeat(0, len(rows)), "position": rows["arrival"]}
             version = rank_versions(rows["version"].to_numpy(zero_copy_only=False))
@@ -136,6 +145,8 @@ class ReadingConverter:
             "is_unpriced": events.is_unpriced(),
             **read_outcome_columns(events, outcome_preferences(self.contract, self.contract.call_event), hash_ids),
         }
+        if self.findings.guardrails:
+            columns["findings"] = self.findings.of_events(events)
         if self.is_recount:
             columns |= _describe_copies(rows)
         for column in self.sources[0].columns:

@@ -5,5 +5,13 @@ WITH readings AS (
     {{ "UNION ALL BY NAME" if not loop.first }}
     ({{ metrics.readings(source, flag_key, "make_timestamptz(" ~ events_since ~ ")", with_records=false) }})
     {% endfor %}
+    {% if with_findings %}
+    UNION ALL BY NAME
+    -- Severe findings without a flag. Each row is its own event, since only their presence counts.
+    SELECT unit_id, false AS is_outcome, event_time, hash(topic, partition, "offset", generation) AS copy, 0 AS checksum,
+        0 AS arrival, 0 AS bytes, guardrail, confirmed
+    FROM unit_events
+    WHERE kind = 'guardrail' AND severity = 'severe' AND abs("values"['value']) >= {{ MIN_FINDING_SCORE }}
+    {% endif %}
 )
 SELECT * FROM readings WHERE {{ slice.contains_sql("unit_id") }}

@@ -25,7 +25,7 @@ from unit_metrics.kernel.duplicates import rank_versions
 
 _HAS_ID: Final = 1
 """The last bit of a subject."""
-_RANK_OF_ONE, _RANK_OF_TIMES = rank_versions(np.array([1, MIN_TIME_VERSION]))
+_RANK_OF_ONE, RANK_OF_TIMES = rank_versions(np.array([1, MIN_TIME_VERSION]))
 
 
 class Corrected(NamedTuple):
@@ -133,7 +133,7 @@ def _find_corrections(version: Integers, subject: Integers, subject_and_time: In
     follows_first = (version > lowest) & (has_id | (lowest <= _RANK_OF_ONE))
 
     lowest_at_time = min_by_group(version, subject_and_time, len(version))[subject_and_time]
-    follows_counter = (version > lowest_at_time) & (lowest_at_time < _RANK_OF_TIMES)
+    follows_counter = (version > lowest_at_time) & (lowest_at_time < RANK_OF_TIMES)
     return np.asarray(follows_first | follows_counter)
 
 

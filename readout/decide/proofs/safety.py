@@ -1,7 +1,7 @@
 """The safety proof, which is called `control` in the JSON.
 
-It requires that no rollback signal blocks the candidate, that no rule's threshold is exceeded, that no provisional
-value is far worse, and that neither a segment nor recent traffic shows harm.
+It requires that no rollback signal blocks the candidate, that it has no excess of severe findings, that no rule's
+threshold is exceeded, that no provisional value is far worse, and that neither a segment nor recent traffic shows harm.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -25,6 +25,7 @@ from readout.decide.assessment import CandidateAssessment
 from readout.decide.comparison import has_enough_values
 from readout.decide.objections import Cause, ReleaseObjection
 from readout.decide.proofs.early_harm import find_early_harm
+from readout.decide.proofs.findings import find_excess_findings, summarise_findings
 from readout.decide.proofs.hidden_harm import find_hidden_harm
 from readout.decide.proofs.proof import Proof, share_metric
 from readout.decide.proofs.returns import find_lost_returns
@@ -43,16 +44,18 @@ class _Threshold(NamedTuple):
 
 
 def prove_safety(assessment: CandidateAssessment) -> Proof:
-    """Check for signals, exceeded thresholds, early harm, harm in segments or recent traffic, and lost visits."""
+    """Check for signals, findings, exceeded thresholds, early harm, harm in segments or lately, and lost visits."""
     objections = [
         *_signal_objections(assessment),
+        *find_excess_findings(assessment),
         *_threshold_objections(assessment),
         *find_early_harm(assessment),
         *find_hidden_harm(assessment),
         *find_lost_returns(assessment),
     ]
     is_complete = _is_compared(assessment, lambda stats: [stats.overall, *stats.recent.values()])
-    return Proof("control", _summarise(assessment, is_complete=is_complete), objections, is_complete)
+    summary = _summarise(assessment, is_complete=is_complete) + summarise_findings(assessment)
+    return Proof("control", summary, objections, is_complete)
 
 
 def _blocks(signal: ObservedSignal, variation: str) -> bool:

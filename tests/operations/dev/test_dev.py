@@ -41,7 +41,7 @@ def describe(contract, kind, *values):
 
 
 def test_the_generated_flag_file_is_short_live_and_passes_all_checks(contract):
-    assert len([line for line in contract.text.splitlines() if line.partition("#")[0].strip()]) <= 31
+    assert len([line for line in contract.text.splitlines() if line.partition("#")[0].strip()]) <= 32
     assert timedelta() <= NOW - to_datetime(contract.live_since) < timedelta(minutes=1)
     checked = run({}, "contracts", "check", contract.file)
     assert "0 errors, 0 warnings" in checked.stdout

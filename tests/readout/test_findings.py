@@ -1,0 +1,92 @@
+"""The safety proof compares severe findings, with or without a rule or a flag."""
+
+import pytest
+
+from tests.support.readout.releases import MINUTE, Play, said, split, status
+from tests.support.readout.scenarios import better
+
+pytestmark = pytest.mark.slow
+
+SEVERE = {"event": "review", "guardrail": "unsafe_answer", "value": True, "severity": "severe"}
+
+
+def checked(root, control, candidate, *, has_flag=True, delay=MINUTE, **fields):
+    """Play a better candidate, in which these shares of the users have a guardrail event."""
+    play = Play(root)
+    for number, (day, unit, variation, rate) in enumerate(better(play, count=1_200)):
+        play.call(day, unit, variation, rate)
+        if number % 100 < 100 * (candidate if variation == "candidate" else control):
+            play.send("guardrails", day + delay, unit, has_flag and variation, **SEVERE | fields)
+    return play
+
+
+def safety(result):
+    return next(proof.text for proof in result.proofs if proof.name == "control")
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize("fields", [{"confirmed": True}, {}, {"value": -3}, {"delay": 0.5}])
+def test_an_excess_of_severe_findings_holds_a_better_candidate(tmp_path, has_flag, fields):
+    play = checked(tmp_path, 0, 0.1, has_flag=has_flag, **fields)
+    result = play.read()
+    assert (result.proposal, status(result, "control")) == ("pause", "broken")
+    assert ("Confirmed severe findings" in said(result)) == ("confirmed" in fields)
+    assert "findings of unsafe answer: " in said(result)
+    assert f"of candidate's {result.units['candidate']} users, against 0 of {result.units['control']}" in said(result)
+
+
+@pytest.mark.parametrize("fields", [{"value": False}, {"value": 0.2}, {"severity": "warning"}])
+def test_passed_checks_and_warnings_hold_nothing(tmp_path, fields):
+    result = checked(tmp_path, 0, 0.1, **fields).read()
+    assert result.proposal == "expand"
+    assert "findings" not in safety(result)
+
+
+@pytest.mark.parametrize("shares", [(0.05, 0.05), (0.1, 0)])
+def test_findings_that_control_has_as_often_are_stated_and_hold_nothing(tmp_path, shares):
+    result = checked(tmp_path, *shares).read()
+    assert result.proposal == "expand"
+    assert "Severe findings of unsafe answer: " in safety(result)
+
+
+def test_a_noisy_guardrail_does_not_hide_another(tmp_path):
+    play = Play(tmp_path)
+    for number, (day, unit, variation, rate) in enumerate(better(play, count=1_200)):
+        play.call(day, unit, variation, rate)
+        if number % 2:
+            play.send("guardrails", day, unit, variation, **SEVERE | {"guardrail": "noisy"})
+        if variation == "candidate" and number % 11 == 0:
+            play.send("guardrails", day, unit, variation, **SEVERE)
+    assert "Severe findings of unsafe answer: " in said(play.read())
+
+
+def test_more_requests_with_the_same_rate_of_findings_hold_nothing(tmp_path):
+    play = Play(tmp_path)
+    for day, unit, variation, rate in better(play, count=1_500):
+        for turn in range(4 if variation == "candidate" else 1):
+            play.call(day + turn * MINUTE, unit, variation, rate)
+            if play.rng.random() < 0.05:
+                play.send("guardrails", day + turn * MINUTE, unit, variation, **SEVERE)
+    assert status(play.read(), "control") == "shown"
+
+
+def test_a_check_that_begins_when_the_split_grows_holds_nothing(tmp_path):
+    play = Play(tmp_path, allocation=split(0.1))
+    play.traffic(0, 4, 2_000, split(0.1))
+    play.edit(allocation=split(0.5), day=4)
+    for day, unit, variation in play.units(4, 6, 1_000):
+        play.call(day, unit, variation)
+        if play.rng.random() < 0.3:
+            play.send("guardrails", day, unit, variation, **SEVERE)
+    assert status(play.read(), "control") == "shown"
+
+
+def test_a_metric_alone_judges_the_guardrail_that_it_reads(tmp_path):
+    play = checked(tmp_path, 0, 0.05)
+    assert play.read().proposal == "pause"
+
+    unsafe = {"guardrail": "unsafe_answer", "kind": "proportion", "aggregate": "happened", "window": "1h"}
+    metrics = play.fields["metrics"] | {"unsafe": unsafe | {"goal": "decrease", "margin": 0.2}}
+    play.edit(metrics=metrics, guardrailMetrics=["cost", "unsafe"])
+    play.traffic(5, 5.01, 4)
+    assert play.read().proposal == "expand"

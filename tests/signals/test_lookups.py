@@ -1,0 +1,109 @@
+"""Running rules and backtests attribute findings without a flag, and corrections that are dated when sent."""
+
+import pytest
+
+from contracts.records import TopicOffsets
+from contracts.times import to_microseconds
+from signals.backtest import read_history
+from signals.evaluation import windows
+from signals.evaluation.comparisons import ComparisonEvaluator
+from signals.evaluation.windows import WindowEvaluator
+from signals.explanation import explain_signal
+from signals.rules.detector import TimeRange
+from signals.rules.kinds import detectors_of
+from signals.store import SignalStore
+from tests.support.readout.releases import MINUTE, SOLVED, Play, at
+
+pytestmark = pytest.mark.slow
+
+HOUR = 60 * MINUTE
+FINDING = {"event": "review", "guardrail": "unsafe_answer", "value": True, "severity": "severe", "confirmed": True}
+
+
+def fired(play, day, *, close=False):
+    """Return the signals of a worker that evaluates the rules at a time."""
+    play.work(close=close)
+    now = to_microseconds(at(day))
+    offsets = {topic: TopicOffsets(topic, 1, {0: 0}, {0: len(log)}) for topic, log in play.lab.logs.items()}
+    signals = SignalStore(play.storage)
+    evaluator = WindowEvaluator(play.storage, signals, topics=lambda: offsets, clock=lambda: now, out_of_orderness=0)
+    found = [*evaluator.evaluate([play.contract()])]
+    assert not any(evaluator.problems.values())
+    return [*found, *ComparisonEvaluator(play.storage, signals).evaluate([play.contract()], evaluator.read_through)]
+
+
+@pytest.mark.parametrize("max_events", [250_000, 20], ids=["all units in memory", "a sample"])
+@pytest.mark.parametrize(
+    ("exposures", "finding", "variations"),
+    [
+        ([(1, "candidate")], {}, ["candidate"]),
+        ([(2.9, "candidate")], {}, ["candidate"]),
+        ([(2, "candidate"), (1, "control")], {}, ["control"]),
+        ([(3.1, "candidate")], {}, []),
+        ([], {}, []),
+        ([(1, "candidate")], {"value": False}, []),
+        ([(1, "candidate")], {"confirmed": None}, []),
+        ([(1, "candidate")], {"severity": "warning"}, []),
+    ],
+)
+def test_a_finding_without_a_flag_fires_for_the_variation_of_the_last_three_hours(
+    tmp_path, monkeypatch, *, max_events, exposures, finding, variations
+):
+    monkeypatch.setattr(windows, "_MAX_EVENTS", max_events)
+    play = Play(tmp_path, rollbackWhen={"severe": {"severity": "severe", "confirmed": True}})
+    play.traffic(1 - 4 * HOUR, 1 + 2 * MINUTE, 200)
+    for hours_ago, variation in exposures:
+        play.expose(1 - hours_ago * HOUR, "ada", variation)
+    play.send("guardrails", 1, "ada", None, **FINDING | finding)
+
+    signals = fired(play, 1 + 2 * MINUTE)
+    assert [signal.variation for signal in signals] == variations
+    for signal in signals:
+        assert signal.summary == f"{signal.variation} had a confirmed severe finding"
+        assert [report["unit_id"] for report in explain_signal(tmp_path, signal)["incidents"]["first"]] == ["ada"]
+
+    [detector] = detectors_of(play.contract())
+    span = 0, to_microseconds(at(2))
+    past = read_history(tmp_path, [detector], play.contract().version, *span)
+    watched = detector.watch(past.observations[detector.key], TimeRange(past.since, past.until))
+    assert [series.variation for series in watched if series.fires.any()] == variations
+
+
+RULES = {
+    "threshold": {"metric": "solved", "below": 0.4, "window": "15m", "minimumUnits": 50},
+    "comparison": {"metric": "solved", "worseBy": "10%"},
+}
+
+
+@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("has_flag", [True, False])
+@pytest.mark.parametrize(
+    ("original", "later", "fires"),
+    [
+        pytest.param({}, {"evidence.version": 1}, False, id="corrections"),
+        pytest.param({"evidence.version": 1}, {"evidence.version": 2}, False, id="corrections of versions"),
+        pytest.param({"evidence.version": 1}, {"evidence.version": 1, "eventId": "new"}, True, id="new versioned"),
+        pytest.param({}, {"eventId": "new"}, True, id="new outcomes"),
+    ],
+)
+def test_corrections_of_old_outcomes_fire_no_rule_even_if_their_users_have_returned(
+    tmp_path, *, rule, has_flag, original, later, fires
+):
+    metrics = {"solved": SOLVED | {"window": "10m"}}
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=[], rollbackWhen={rule: RULES[rule]})
+
+    def request(day, unit, variation, **fields):
+        play.expose(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, has_flag and variation, event="done", **{"eventId": "task"} | fields)
+
+    for number in range(300):
+        request(number / 1_000, f"old {number}", "candidate", solved=True, **original)
+    play.expose(5, "later", "control")
+    play.work()
+    for number in range(300):
+        day = 20 + number * MINUTE / 10
+        request(day, f"new {number}", "control", solved=number % 10 > 0, **original)
+        request(day, f"old {number}", "candidate", solved=False, **later)
+    play.expose(20 + 50 * MINUTE, "last", "control")
+
+    assert bool(fired(play, 20 + 50 * MINUTE)) == fires
