@@ -111,8 +111,10 @@ class LakeSnapshot:
             return self
         return replace(
             self,
-            files=[file for file in self.files if selection.has_file(file, self.fact_window)],
-            segments=[(manifest, segment) for manifest, segment in self.segments if selection.has_segment(segment)],
+            files=[file for file in self.files if selection.has_file(file, self.fact_window, self.flag)],
+            segments=[
+                (manifest, segment) for manifest, segment in self.segments if selection.has_segment(segment, self.flag)
+            ],
             selection=selection,
         )
 
@@ -387,7 +389,8 @@ def _select_files(
 
 def _may_overlap(file: FileRef, since: Instant, until: Instant) -> bool:
     if file.min_event_time is not None and file.max_event_time is not None:
-        return file.max_event_time >= since and file.min_event_time <= until
+        may_have_corrections = bool(file.version_tags)  # they may be dated when they were sent
+        return file.max_event_time >= since and (file.min_event_time <= until or may_have_corrections)
     return day_of(file) + DAY >= since  # it is stored by arrival, and a backfill arrives long after its events
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from contracts.durations import DAY, Duration, Instant
 from contracts.flags import ALLOWED_EARLINESS
 from sinks.committing.manifest import FileRef, SegmentRef
+from sinks.formats.file_index import may_have_flag
 from sinks.formats.tables import day_of
 
 
@@ -28,17 +29,27 @@ class TimeSelection:
 
     The result then depends on the times of events, and not on which file has them.
     """
+    corrections_since: Instant | None = None
+    """If set, the files that may have corrections from this time on are selected too."""
 
-    def has_segment(self, segment: SegmentRef) -> bool:
-        return self._overlaps(segment.min_event_time, segment.max_event_time)
+    def has_segment(self, segment: SegmentRef, flag: str | None = None) -> bool:
+        return self._has_corrections(segment, segment.max_event_time, flag) or self._overlaps(
+            segment.min_event_time, segment.max_event_time
+        )
 
-    def has_file(self, file: FileRef, fact_window: Duration) -> bool:
+    def has_file(self, file: FileRef, fact_window: Duration, flag: str | None = None) -> bool:
         """Return whether a table file is selected, given the longest window of the flag's facts."""
         if file.table == "unit_events" and self.with_later_versions:
             arrived_until = day_of(file) + DAY
             if any(arrived_until > since for since, _ in self.spans):
                 return True
-        return self._overlaps(*event_times_of(file, fact_window))
+        first, last = event_times_of(file, fact_window)
+        return self._has_corrections(file, last, flag) or self._overlaps(first, last)
+
+    def _has_corrections(self, file: FileRef | SegmentRef, last_event: Instant, flag: str | None) -> bool:
+        if self.corrections_since is None or last_event < self.corrections_since or not file.version_tags:
+            return False
+        return may_have_flag(file.version_tags, flag) or may_have_flag(file.version_tags, None)
 
     def _overlaps(self, first: Instant, last: Instant) -> bool:
         return any(first < until and last >= since for since, until in self.spans)

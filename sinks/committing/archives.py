@@ -63,7 +63,7 @@ _RANGES: Final = pa.schema(
 
 ARCHIVE_SCHEMAS: Final[dict[ArchivedListName, pa.Schema]] = {
     "files": pa.schema(
-        [("table", pa.string()), ("name", pa.string()), ("flag_tags", pa.string())]
+        [(name, pa.string()) for name in ("table", "name", "flag_tags", "version_tags")]
         + [(name, pa.int64()) for name in ("rows", "size", "crc32", "columns", "min_event_time", "max_event_time")]
     ),
     "closes": pa.schema(

@@ -140,6 +140,8 @@ class SegmentRef(BlockedFile):
     """The bytes of the index at the start of a segment that is sorted by due time; 0 for other segments."""
     batch_rows: NonNegativeInt = 0
     """The rows in each full batch of a sorted segment."""
+    version_tags: str | None = None
+    """As in `FileRef`."""
 
 
 class ResidueRef(BlockedFile):
@@ -159,6 +161,8 @@ class FileRef(StoredFile):
     """The number of columns in the file; 0 for files of lake format 1, which use `Manifest.columns` instead."""
     flag_tags: str | None = None
     """Hashes of the flag keys in the file; see `sinks.formats.file_index`. None for files from before format 3."""
+    version_tags: str | None = None
+    """Like `flag_tags`, for the outcomes that may be corrections. None if there are none, and before format 11."""
     min_event_time: Instant | None = None
     """The earliest event time in the file.
 

@@ -31,6 +31,7 @@ from contracts.wire.partitioners import unit_hashes
 from sinks.committing.manifest import ResidueRef, SegmentRef
 from sinks.formats import version_1
 from sinks.formats.arrays import Integers
+from sinks.formats.file_index import flags_with_versions, join_tags
 from sinks.formats.parquet import BUFFER_BYTES, FileOrigin, coalesce_tables
 from sinks.storage import BlockedFile, Storage, StoredFile
 from sinks.storage.blocks import BlockReader
@@ -234,7 +235,14 @@ def _write_events(
     storage: Storage, name: str, groups: Iterator[pa.Table], index: pa.Buffer | None = None
 ) -> SegmentRef | None:
     aggregates = [(column, end) for column in ("event_time", "offset") for end in ("min", "max")]
-    written = _write(storage, name, groups, SEGMENT, ["flag_key", "topic", "origin_generation"], aggregates, index)
+    versioned_flags: set[str | None] = set()
+
+    def note_versions(group: pa.Table) -> pa.Table:
+        versioned_flags.update(flags_with_versions(group))
+        return group
+
+    keys = ["flag_key", "topic", "origin_generation"]
+    written = _write(storage, name, map(note_versions, groups), SEGMENT, keys, aggregates, index)
     if written is None:
         return None
 
@@ -248,6 +256,7 @@ def _write_events(
         flags=_latest_by_flag(spans, "event_time_max"),
         offsets={topic: (first, last) for topic, first, last in zip(*offsets.to_pydict().values(), strict=True)},
         has_carried=len(this_generation) < len(spans),
+        version_tags=join_tags(versioned_flags) or None,
     )
 
 

@@ -171,6 +171,21 @@ def play(tmp_path_factory):
     return played(tmp_path_factory.mktemp("corrections"), USERS)
 
 
+def test_a_second_correction_keeps_the_time_of_an_original_that_the_join_has_dropped(tmp_path):
+    play = Play(tmp_path, **FIELDS)
+    for number in range(20):  # the checksum decides which copy of the same time the join keeps
+        play.expose(0, f"u{number}", "control")
+        for day, amount, version in ((MINUTE, 100, None), (0.25, 10, 1), (MINUTE, 1, 2)):
+            fields = {"eventId": "a", "amount": amount, VERSION_MARKER: version}
+            play.send("outcomes", day, f"u{number}", "control", event="paid", **fields)
+
+    for close in (False, True):
+        play.work(close=close)
+        columns = "epoch_us(event_time), values['amount'], count(*)"
+        rows = play.ask(f"SELECT {columns} FROM events_once WHERE event = 'paid' GROUP BY ALL")
+        assert rows == [(to_microseconds(at(MINUTE)), 1, 20)]
+
+
 def read_rule_values(play):
     """Return the candidate's values in the order of entry, and those of the rule's query by user."""
     contract = play.contract()

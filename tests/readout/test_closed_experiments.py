@@ -37,24 +37,24 @@ def costs(exported):
 
 
 @pytest.mark.parametrize("ending", ["successor", "cleanup"])
-def test_a_correction_counts_until_the_close_in_any_file_and_on_any_day(tmp_path, ending):
+def test_a_correction_counts_whenever_it_comes_in_any_file_and_on_any_day(tmp_path, ending):
     play = finished_play(tmp_path / "lake", ending, "control")
     play.traffic(END, 6, 20)
     play.work()
     kept = Exported(play, tmp_path / "kept")
     assert costs(kept) == {"ada": 1, "bob": 1}
 
-    correct(play, CLOSE - MINUTE, "ada", "control")
-    correct(play, CLOSE + MINUTE, "bob", "control")
-    play.work(close=False)  # one segment has both
+    correct(play, CLOSE + MINUTE, "ada", "control")
+    play.work(close=False)  # it is in a segment
     assert costs(kept) == {"ada": 9, "bob": 1}
 
-    for since, until in ((6.1, 6.5), (6.5, 20)):  # one table file has both; at first, it is of the flag's latest day
+    for since, until in ((6.1, 6.5), (6.5, 20)):  # it is in a table file; at first, of the flag's latest day
         play.traffic(since, until, 20)
         play.work()
         assert costs(kept) == costs(Exported(play, tmp_path / f"new{until}")) == {"ada": 9, "bob": 1}
 
-    correct(play, 1.01, "bob", "control")
+    correct(play, 20, "bob", "control")
+    play.traffic(20, 40, 20)
     play.work()
     assert costs(kept) == {"ada": 9, "bob": 9}
 
@@ -67,12 +67,23 @@ def test_a_correction_without_a_flag_follows_the_same_rule(tmp_path, ending):
     correct(play, CLOSE + MINUTE, "bob", None)
     play.work()
     kept = Exported(play, tmp_path / "kept")
-    assert costs(kept) == {"ada": 1, "bob": 1}
+    assert costs(kept) == {"ada": 1, "bob": 9}
 
-    correct(play, CLOSE - MINUTE, "ada", None)  # once such outcomes have versions, all later versions count
     play.traffic(6.1, 20, 20)
+    correct(play, 60, "ada", None)  # long after the flag's last traffic
     play.work()
     assert costs(kept) == costs(Exported(play, tmp_path / "new")) == {"ada": 9, "bob": 9}
+
+
+def test_a_correction_of_a_later_use_of_the_id_leaves_a_finished_experiment_alone(tmp_path):
+    play = finished_play(tmp_path / "lake", "successor", "control")
+    play.traffic(END, 15, 20)
+    play.send("outcomes", 15, "ada", "control", event="done", eventId="ada", cost=5)
+    play.work()
+    play.traffic(15, 20, 20)
+    correct(play, 20, "ada", "control")
+    play.work()
+    assert costs(Exported(play, tmp_path / "new")) == {"ada": 1, "bob": 1}
 
 
 def test_a_past_experiment_lists_the_newest_one_without_reading_it(tmp_path):
@@ -91,19 +102,19 @@ def test_a_past_experiment_lists_the_newest_one_without_reading_it(tmp_path):
     assert observe(tmp_path, "route", at(25), experiment="first").experiments[-1].from_ is None
 
 
-def test_a_pause_before_the_successors_first_call_does_not_move_the_close(tmp_path):
+def test_a_correction_counts_in_a_pause_before_the_successors_first_call(tmp_path):
     play = finished_play(tmp_path / "lake", "successor", None)
     correct(play, CLOSE + 1, "bob", None)
     play.work()
     kept = Exported(play, tmp_path / "kept")
-    assert costs(kept) == {"ada": 1, "bob": 1}
+    assert costs(kept) == {"ada": 1, "bob": 9}
 
     play.traffic(10, 40, 10)
     play.work()
-    assert costs(kept) == costs(Exported(play, tmp_path / "new")) == {"ada": 1, "bob": 1}
+    assert costs(kept) == costs(Exported(play, tmp_path / "new")) == {"ada": 1, "bob": 9}
 
 
-def test_a_successor_does_not_move_the_close_after_a_cleanup(tmp_path):
+def test_a_correction_counts_between_a_cleanup_and_a_successor(tmp_path):
     play = finished_play(tmp_path / "lake", "cleanup", "control")
     correct(play, CLOSE - MINUTE, "ada", "control")
     correct(play, CLOSE + MINUTE, "bob", "control")
@@ -111,11 +122,11 @@ def test_a_successor_does_not_move_the_close_after_a_cleanup(tmp_path):
     play.edit(day=8, key="next", states=[("ab", 8)], prompt="p2")
     play.traffic(8, 20, 10)
     play.work()
-    assert costs(Exported(play, tmp_path / "tables")) == {"ada": 9, "bob": 1}
+    assert costs(Exported(play, tmp_path / "tables")) == {"ada": 9, "bob": 9}
 
 
 @pytest.mark.parametrize("delay", [3, 7])
-def test_the_close_follows_a_late_deploy_of_the_successor(tmp_path, delay):
+def test_a_correction_counts_after_a_late_deploy_of_the_successor(tmp_path, delay):
     play = finished_play(tmp_path / "lake", "late successor", "control")
     play.traffic(END, END + delay, 10)
     play.call(END + delay, "last", "control")
@@ -124,7 +135,7 @@ def test_the_close_follows_a_late_deploy_of_the_successor(tmp_path, delay):
     correct(play, CLOSE + delay + MINUTE, "bob", "control")
     play.traffic(END + delay + 0.1, 40, 20)
     play.work()
-    assert costs(Exported(play, tmp_path / "tables")) == {"ada": 9, "bob": 1}
+    assert costs(Exported(play, tmp_path / "tables")) == {"ada": 9, "bob": 9}
 
 
 @pytest.mark.parametrize(("last_day", "last_shown"), [(5, 4), (30, END + 0.25)])

@@ -124,8 +124,7 @@ def test_events_from_before_a_service_sent_both_answers_are_not_a_no(tmp_path, e
         play.send("outcomes", day + MINUTE, unit, None, event="billed", **fields)
 
     result = play.read()
-    since_edit = 2 / 3 if edit_day == 1 else 0.5  # after the edit, an absent field is a no
-    assert [row(result, name).value for name in added] == pytest.approx([*[since_edit] * 3, 0.75, 0.9], abs=0.02)
+    assert [row(result, name).value for name in added] == pytest.approx([0.5, 0.5, 0.5, 0.75, 0.9], abs=0.02)
     assert said(result).count("begins with the units") == 3
 
 
@@ -137,12 +136,11 @@ def test_events_from_before_a_service_sent_both_answers_are_not_a_no(tmp_path, e
         pytest.param(0, 700, 0, id="a late filter"),
         pytest.param(0, 790, 0, id="a filter after the deploy"),
         pytest.param(300, 40, 0, id="probes after the filter"),
-        pytest.param(760, 40, 40, id="a new field"),
+        pytest.param(760, 40, 760, id="a new field"),
+        pytest.param(800, 40, 0, id="no probe at all"),
     ],
 )
-def test_an_explicit_false_drops_no_event_after_the_edit_and_none_beside_probes(
-    tmp_path, first_probe, edit, first_counted
-):
+def test_an_explicit_false_drops_the_earlier_events_only_if_true_is_new_too(tmp_path, first_probe, edit, first_counted):
     play = Play(tmp_path)
     for number in range(800):
         if number == edit:
@@ -154,6 +152,26 @@ def test_an_explicit_false_drops_no_event_after_the_edit_and_none_beside_probes(
 
     solved = row(play.read())
     assert solved.control_units + solved.units == pytest.approx(800 - first_counted, abs=8)
+
+
+@pytest.mark.parametrize(
+    ("excluding", "listing", "good", "bad"),
+    [({"not": True}, [False, None], False, True), ({"not": "escalated"}, ["closed", None], "closed", "escalated")],
+)
+def test_a_metric_of_the_first_flag_file_begins_with_its_field_unless_it_lists_null(
+    tmp_path, excluding, listing, good, bad
+):
+    metrics = {"solved": SOLVED, "calm": happened(state=excluding), "listed": happened(state=listing)}
+    play = Play(tmp_path, metrics=metrics, guardrailMetrics=[])
+    for number in range(800):
+        day, unit, variation = number / 200, f"u{number}", ("control", "candidate")[number % 2]
+        fields = {"state": bad if number % 4 == 1 else good} if day >= 3 else {}
+        play.call(day, unit, variation)
+        play.send("outcomes", day + MINUTE, unit, variation, event="closed", **fields)
+
+    result = play.read()
+    assert [row(result, name).value for name in ("calm", "listed")] == pytest.approx([0.5, 0.875], abs=0.02)
+    assert "the field state did not come before" in said(result)
 
 
 @pytest.mark.nightly

@@ -3,8 +3,9 @@
 These are the experiment's own days, and the metric windows of its last units. The newest experiment also needs the
 flag's latest traffic. For example, a readout of the 10th of 52 weekly releases reads week 10, and most of week 11.
 
-A finished experiment *closes* after `CORRECTION_PERIOD` and a metric window. Later corrections are left out, also if a
-selected file has them, so that neither the files' layout, later traffic nor the next experiment changes its result.
+A finished experiment *closes* after `CORRECTION_PERIOD` and a metric window, or after the last correction of its
+outcomes. Later versions are left out, also if a selected file has them, so that neither the files' layout, later
+traffic nor the next experiment changes its result.
 
 The flag files give a first estimate. If the traffic does not show the neighbouring experiments at its edges, the
 margin grows until it does, or until all files are read.
@@ -25,6 +26,7 @@ from sinks.storage import open_storage
 from sinks.time_selection import TimeSelection
 from unit_metrics.history.calendar import RECENT, ExperimentCalendar, cleanup_start
 from unit_metrics.history.history import ExperimentHistory, newest_contract
+from unit_metrics.history.late_corrections import find_last_correction
 from unit_metrics.history.survey import FlagSurvey
 from unit_metrics.history.traffic import TrafficQuery
 from unit_metrics.kernel.spans import ALL_TIME, TimeSpan
@@ -36,10 +38,7 @@ FIRST_MARGIN: Final = 12 * HOUR
 _MARGIN_GROWTH: Final = 6
 
 CORRECTION_PERIOD: Final = 4 * DAY
-"""How long after its end an experiment accepts corrections that are dated when they are sent.
-
-Only reading a day finds its corrections. So each day adds to the cost of its readouts, and of the export's rounds.
-"""
+"""How long after its end an experiment reads all files. Manifests name the files with corrections since format 11."""
 
 
 @contextmanager
@@ -59,6 +58,7 @@ def open_experiment(
 
     with open_engine() as engine:
         while True:
+            days = days.with_late_corrections(flag)
             with SnapshotReader.open(flag, lambda: nullcontext(engine), progress, days.selection) as reader:
                 history = ExperimentHistory.read(reader, calendar, days.contract, days.covered)
                 wider = days.widened_for(history)
@@ -129,6 +129,7 @@ class _ExperimentDays:
     margin_before: Duration
     margin_after: Duration
     with_later_versions: bool = False
+    corrected_until: Instant = 0
 
     @classmethod
     def estimate(cls, calendar: ExperimentCalendar, experiment: str | None, snapshot: LakeSnapshot) -> Self:
@@ -158,6 +159,16 @@ class _ExperimentDays:
         else:
             spans = [TimeSpan(since, until + self._window), self._latest]
         return TimeSelection(spans, self.with_later_versions, self._closed_at)
+
+    def with_late_corrections(self, flag: LakePart) -> Self:
+        """Return an estimate that reaches to the last correction of the experiment's outcomes.
+
+        The days before that correction are needed too, since a later use of the same ID would be its original.
+        """
+        if self._closed_at is None:
+            return self
+        last_correction = find_last_correction(flag, TimeSpan(self.covered.since, self._earliest_close))
+        return self if last_correction is None else replace(self, corrected_until=last_correction + 1)
 
     def widened_for(self, history: ExperimentHistory) -> Self | None:
         """Return a wider estimate; None if the traffic confirms this estimate."""
@@ -208,7 +219,11 @@ class _ExperimentDays:
 
         It does not follow `margin_after`, which depends on when the next experiment gets its first traffic.
         """
-        return None if self.ended_at == ALL_TIME.until else self.ended_at + CORRECTION_PERIOD + self._window
+        return None if self.ended_at == ALL_TIME.until else max(self._earliest_close, self.corrected_until)
+
+    @property
+    def _earliest_close(self) -> Instant:
+        return self.ended_at + CORRECTION_PERIOD + self._window
 
     @property
     def _read_until(self) -> Instant:

@@ -10,8 +10,8 @@ boolean or for `null`: an earlier `"error": 429` was stored, but "timeout" was n
 open or unjoined events, which still have the attributes that `experiment.attributes` does not list.
 
 `escalated: {not: true}` takes an absent field for a no. That is right for a mark that only some events have. But if the
-service has begun to send the field, with *answers* that meet the condition such as `false`, the events before the edit
-are unknown. Later events always count: the filter's author has declared what an absent field means.
+service begins to send the field during the test, with *answers* that meet the condition such as `false`, the earlier
+events are unknown, whenever the filter was written. `escalated: [false, null]` declares that an absent field is a no.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,6 +23,8 @@ import numpy as np
 from contracts.durations import MINUTE, Instant
 from contracts.flags import Contract, Metric
 from contracts.metrics.added_fields import AddedField, find_added_fields
+from contracts.metrics.conditions import Condition
+from contracts.metrics.traits import custom_conditions
 from sinks.formats.arrays import Integers
 from unit_metrics.history.silences import MIN_EXPECTED_HITS, is_negligible
 from unit_metrics.kernel.arrays import Floats
@@ -41,22 +43,14 @@ _VERSION_SPANS: Final = """
 _FORMS: Final = """
     -- A row is a form that a field had before the flag file named it, or 'text' if any event has a text that was not
     -- always kept.
-    SELECT CASE
+    SELECT DISTINCT CASE
         WHEN is_earlier IS NOT TRUE THEN if(is_text AND NOT is_number, 'text', NULL)
         WHEN is_text AND keeps_attribute THEN 'attribute'
         WHEN is_number THEN 'number'
         WHEN is_text THEN 'text'
         ELSE 'absent'
-    END, bool_or(is_answer)
+    END
     FROM forms
-    GROUP BY ALL
-"""
-
-_MINUTES: Final = """
-    SELECT max(time), count(*), count(*) FILTER (is_number), count(*) FILTER (is_answer)
-    FROM forms
-    WHERE time >= $since
-    GROUP BY time // $minute
 """
 
 
@@ -65,6 +59,8 @@ class UnstoredField(NamedTuple):
 
     until: Instant
     name: str
+    was_unsent: bool = False
+    """Whether the service did not send the field yet. Otherwise workers did not store it."""
 
 
 def has_added_fields(metrics: Iterable[Metric], versions: Sequence[Contract]) -> bool:
@@ -75,8 +71,16 @@ def find_unstored_field(
     reader: SnapshotReader, metric: Metric, used: Mapping[Contract, TimeSpan]
 ) -> UnstoredField | None:
     """Return the field of a metric that the lake lacks for longest. `used` has the span of each version's exposures."""
+    if not used:
+        return None
     fields = (_check_field(reader, metric, field, used) for field in find_added_fields(metric, used))
-    return max(filter(None, fields), default=None)
+    unknown = max(filter(None, fields), default=None)
+
+    for condition in custom_conditions(metric):
+        if condition.is_negated and not condition.has_null:
+            since = unknown.until if unknown else min(span.since for span in used.values())
+            unknown = _find_first_sent(reader, metric, condition, since) or unknown
+    return unknown
 
 
 def find_stored_since(
@@ -106,13 +110,11 @@ def _check_field(
         metric=metric,
         field=field,
         number=number_sql(name, in_entries),
-        meets_condition=conditions_sql(replace(metric, where=(condition,)), in_entries),
         keeping=keeping,
         edited_by=max(until, next_exposure),
     )
 
-    rows = reader.query(events + _FORMS)
-    forms = {form for form, _ in rows}
+    forms = {form for (form,) in reader.query(events + _FORMS)}
     if "absent" not in forms:
         return None
 
@@ -120,35 +122,46 @@ def _check_field(
     is_number = field.is_absence_known or ("number" in forms and may_be_number)
     needs_texts = "text" in forms and (condition.has_null or "number" not in forms)
     is_stored = "attribute" in forms or (is_number and not needs_texts)
-
-    if field.is_absence_known and any(has_answers for _, has_answers in rows):
-        since = min(span.since for span in used.values())
-        is_stored = is_stored and not _is_newly_sent(reader, events, since)
     return None if is_stored else UnstoredField(until, name)
 
 
-def _is_newly_sent(reader: SnapshotReader, events: str, since: Instant) -> bool:
-    """Return whether the service began to send a field with answers after `since`.
+def _find_first_sent(
+    reader: SnapshotReader, metric: Metric, condition: Condition, since: Instant
+) -> UnstoredField | None:
+    """Return when the service began to send a condition's field with answers; None unless that was after `since`.
 
     A field is a mark if its excluded values came earlier too: 1% of all events have `synthetic: true`, and the others
     now get `false`. So is a field that has stopped again, such as the error code of an outage.
     """
-    minutes = sorted(reader.query(events + _MINUTES, {"since": since, "minute": MINUTE}))
+    query = render(
+        "history/field_minutes.sql",
+        flag_key=reader.flag.snapshot.flag,
+        metric=metric,
+        field=condition.field,
+        number=number_sql(condition.field, in_entries),
+        meets_condition=conditions_sql(replace(metric, where=(condition,)), in_entries),
+    )
+    minutes = sorted(reader.query(query, {"since": since, "minute": MINUTE}))
     if not minutes:
-        return False
+        return None
     counts = np.array(minutes, np.int64)[:, 1:]
     starts = _find_starts(counts)
     if not len(starts):
-        return False
+        return None
 
     # Of all possible starts, take the start up to which the field is most overdue.
     earlier_events, earlier_fields, _ = counts.cumsum(axis=0).T
     field_share = earlier_fields[-1] / earlier_events[-1]
     overdue_fields = earlier_events * field_share - earlier_fields
-    earlier, later = np.split(counts, [starts[overdue_fields[starts].argmax()] + 1])
+    start = starts[overdue_fields[starts].argmax()]
+    earlier, later = np.split(counts, [start + 1])
 
     has_stopped = len(_find_starts(np.flipud(later))) > 0
-    return not has_stopped and bool(is_negligible(_excluded_share(earlier), _excluded_share(later)))
+    is_new = _excluded_share(later) > 0 and is_negligible(_excluded_share(earlier), _excluded_share(later))
+    last_earlier_event, *_ = minutes[start]
+    return (
+        UnstoredField(last_earlier_event + 1, condition.field, was_unsent=True) if is_new and not has_stopped else None
+    )
 
 
 def _excluded_share(counts: Integers) -> Floats:

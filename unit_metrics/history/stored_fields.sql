@@ -11,8 +11,7 @@ WITH all_events AS (
     FROM source.current_unit_events
 ),
 forms AS (
-    SELECT is_earlier, keeps_attribute, epoch_us(event_time) AS time, {{ number }} IS NOT NULL AS is_number,
-        is_number AND {{ meets_condition }} AS is_answer,
+    SELECT is_earlier, keeps_attribute, {{ number }} IS NOT NULL AS is_number,
         source.value_of(attributes, {{ field.condition.field | literal }}) IS NOT NULL AS is_text
     FROM all_events
     WHERE kind = '{{ metric.reads }}' AND coalesce(guardrail, event) = {{ metric.event | literal }}

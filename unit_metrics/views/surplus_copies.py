@@ -21,6 +21,7 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
 from contracts.durations import DAY
+from contracts.wire.markers import VERSION_MARKER
 from sinks.formats.arrays import equals_neighbour
 from sinks.query_streams import stream_batches
 from sinks.snapshot import group_partitions
@@ -113,8 +114,18 @@ def _find_surplus(records: LakeRecords, condition: str) -> Iterator[pa.RecordBat
             FROM source.records
             WHERE {condition} AND ({" OR ".join(is_on_day)}) AND ({repeated.hash_sql}) IN (FROM repeated)
         ),
+        dropped_originals AS (
+            -- The join may have kept a correction with its original's time, and called the original a duplicate.
+            SELECT copies.* REPLACE ([] AS "values")
+            FROM copies
+            SEMI JOIN (
+                FROM unjoined WHERE {condition} AND reason = 'duplicate' AND "values"['{VERSION_MARKER}'] IS NULL
+            ) USING (flag_key, unit_id, event, event_id, event_time)
+            WHERE source.value_of("values", '{VERSION_MARKER}') IS NOT NULL
+        ),
+        versions AS MATERIALIZED (FROM copies UNION ALL FROM dropped_originals),
         counted AS (
-            FROM source.corrected('copies', flag_key, "values", max_gap := source.longest_window(flag_key, event))
+            FROM source.corrected('versions', flag_key, "values", max_gap := source.longest_window(flag_key, event))
             QUALIFY 1 = row_number() OVER (PARTITION BY flag_key, unit_id, copy, reused_at ORDER BY {COPY_ORDER})
         ),
         judged AS (

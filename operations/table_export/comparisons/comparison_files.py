@@ -153,7 +153,7 @@ def _own_days(reader: SnapshotReader, history: ExperimentHistory) -> TimeSelecti
     if selection is None:
         return None
     spans = [(max(since - look_back(history.contract), 0), until) for since, until in selection.spans]
-    return TimeSelection(spans, selection.with_later_versions)
+    return TimeSelection(spans, selection.with_later_versions, corrections_since=selection.closed_at)
 
 
 def _with_texts(pieces: Iterable[pa.Table], **texts: str | None) -> Iterator[pa.Table]:

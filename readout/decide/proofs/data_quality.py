@@ -76,9 +76,12 @@ def describe_gaps(assessment: CandidateAssessment) -> Iterator[str]:
 
     for name, stats in assessment.stats.metrics.items():
         if stored_since := stats.coverage.stored_since:
+            why = "was not stored before the flag file named it."
+            if stats.coverage.was_unsent:
+                why = "did not come before. To count events without it, list the wanted values and null in the where."
             yield (
                 f"The data for {plain(name)} begins with the units that enter after {moment(stored_since)} UTC: "
-                f"the field {stats.coverage.unstored_field} was not stored before the flag file named it."
+                f"the field {stats.coverage.unstored_field} {why}"
             )
 
     metrics_by_gaps: dict[str, list[str]] = {}

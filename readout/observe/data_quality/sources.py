@@ -109,7 +109,8 @@ def _with_unstored_field(coverage: SourceCoverage, cohort: Cohort, metric: Metri
     unstored = max(filter(None, fields), default=None)
     entered = entry_span(cohort.units)
     if unstored and entered and entered.since < unstored.until:
-        return replace(coverage, unstored_field=unstored.name, stored_since=to_datetime(unstored.until))
+        since = to_datetime(unstored.until)
+        return replace(coverage, unstored_field=unstored.name, stored_since=since, was_unsent=unstored.was_unsent)
     return coverage
 
 
