@@ -2,8 +2,12 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import Literal
 
 import msgspec
+
+Excuse = Literal["copied", "unread", "outside", "other_variation", "foreign", "unrelated"]
+"""Why a rejected record does not matter to a test."""
 
 
 class DeadLetterCount(msgspec.Struct, frozen=True):

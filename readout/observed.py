@@ -14,6 +14,7 @@ from contracts.flag_files.exclusions import Exclusion
 from contracts.flags import Contract, Metric, RatioMetric, Role, Route
 from contracts.metrics.intervals import ControlAndCandidate, SummaryStats
 from contracts.releases.summaries import ReleaseSummary
+from readout.dead_letter_result import Excuse
 from readout.live_result import ModelHealth, ProtectionStatus, ProvisionalMetric, RecentActivity
 from readout.release_result import ObservedPlan
 from readout.result import ExperimentRow, GateResult, PeriodRow, ReleaseTimeline, TraceRow
@@ -449,6 +450,8 @@ class RecordLosses:
     """The reasons of the `refused` and `unassigned` records that name the flag."""
     examples_without_flag: Sequence[str] = ()
     """For each fault of the `refused` records that do not name the flag, the position of one such record."""
+    excused: Mapping[Excuse, int] = field(default_factory=dict)
+    """The number of rejected records that are neither replayed nor waived, but do not matter."""
 
 
 @dataclass(frozen=True, slots=True)

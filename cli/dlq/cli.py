@@ -247,14 +247,15 @@ def waive(  # noqa: PLR0913, PLR0917
     until: Until = None,
     field: Fields = None,
     like: Like = None,
+    all_flags: Annotated[bool, typer.Option("--all-flags", help="Allow a waiver that concerns several flags.")] = False,
     undo: Annotated[bool, typer.Option("--undo", help="Count waived records as missing again.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the matching dead letters.")] = False,
 ) -> None:
     """State that rejected records were published again, or do not matter. Readouts stop counting them as missing.
 
-    Covers the records that the lake has now, of all flags unless you choose some. Needs no Kafka.
+    Covers the records that the lake has now. Needs no Kafka.
     """
-    from operations.dead_letters.selection import select_for_waiver
+    from operations.dead_letters.selection import require_one_flag, select_for_waiver
 
     why = safe_text(decode_argument(why).strip())
     if not (why or undo or dry_run):
@@ -270,6 +271,8 @@ def waive(  # noqa: PLR0913, PLR0917
     if positions and dry_run:
         print_table(output.groups_table(groups, now))
     elif positions:
+        if not (flag or at or all_flags or undo):
+            require_one_flag(lake, {group.flag for group in groups})
         write_waiver(open_storage(lake), Waiver(now, why, positions, is_undo=undo))
     result = f"{'would be ' if dry_run else ''}{'counted as missing again' if undo else 'waived'}"
     print_result(f"{count_of(len(positions), 'dead letter')} {result}")

@@ -1,9 +1,12 @@
 """Selects dead letters from both places that have them: their topics first, and then the lake."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 
 from contracts.dead_letters import DeadLetter
+from contracts.errors import SettingsError
+from contracts.text.one_line import safe_text, shorten
+from contracts.wire.limits import MAX_MESSAGE_LENGTH
 from contracts.wire.positions import PositionSet
 from operations.dead_letters.lake_letters import LakeLetters
 from operations.dead_letters.reading import DeadLetterFilter, former_topics, read_letters
@@ -11,6 +14,7 @@ from pipeline.runtime.kafka.topic_reader import TopicReader
 from pipeline.runtime.settings import Settings
 from sinks.committing.lineage import newest_manifests
 from sinks.replay_ledger import replayed_into
+from sinks.snapshot import known_flag_keys
 from sinks.storage import open_storage
 from sinks.waivers import waived_positions
 
@@ -63,3 +67,13 @@ def select_for_waiver(lake: str, chosen: DeadLetterFilter) -> Iterator[DeadLette
     in_lake.discard(replayed_into(storage, newest_manifests(storage)))
     in_lake.discard_with_exposure()
     yield from in_lake
+
+
+def require_one_flag(lake: str, named: Collection[str | None]) -> None:
+    """Raise SettingsError if letters that name these flags concern several. A letter without a flag concerns all."""
+    flags = {flag for flag in named if flag}
+    if not all(named):
+        flags |= known_flag_keys(newest_manifests(open_storage(lake)))
+    if len(flags) > 1:
+        listed = shorten(safe_text(", ".join(sorted(flags))), MAX_MESSAGE_LENGTH)
+        raise SettingsError(f"this waiver concerns several flags ({listed}); choose with --flag, or add --all-flags")

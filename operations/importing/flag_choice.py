@@ -8,6 +8,7 @@ from typing import Final
 import pyarrow as pa
 
 from contracts.errors import SettingsError, UnreadableTable
+from contracts.flag_files.generated import is_starter
 from contracts.flags import Contract, ContractBook
 from contracts.text.one_line import shorten
 from contracts.wire.limits import MAX_MESSAGE_LENGTH
@@ -16,7 +17,6 @@ from operations.importing.destinations import LocalLake
 from operations.importing.history import choices_of
 from operations.importing.names import snake_case
 from operations.importing.plan import interpret_tables
-from operations.importing.starter import is_starter
 from operations.importing.tables import TableImport
 from sinks.imports import ImportRecord
 from unit_metrics.files.sheets import DataSheet

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from contracts.durations import Instant
 from contracts.errors import SettingsError, UnreadableTable
+from contracts.flag_files.generated import is_unedited
 from contracts.flags import Contract, ContractBook
 from contracts.text.one_line import shorten
 from contracts.wire.columns import Kind
@@ -25,7 +26,7 @@ from operations.importing.history import ImportHistory, choices_of, distinct_fil
 from operations.importing.inputs import ImportInputs
 from operations.importing.plan import ImportPlan, plan_for_flag, plan_new_flag
 from operations.importing.spool import EventSpool, ImportOverlap, SkippedRow, SpooledEvent
-from operations.importing.starter import generate_starter, has_guesses, is_unedited, save_starter
+from operations.importing.starter import ask_about_new_events, generate_starter, has_guesses, save_starter
 from pipeline.flags.directory import load_contracts
 from pipeline.runtime.settings import Settings
 from sinks.committing.contract_store import ContractStore
@@ -213,6 +214,8 @@ class ImportJob:
                 plan.questions += plan.starters[-1].questions
             elif flag_key not in self._book.flags:
                 continue
+            elif self._has_guessed_metrics(flag_key):
+                plan.questions += ask_about_new_events(self._book.flags[flag_key], profile)
             self._result.flags.append(flag_key)
         if not inputs.sheets:
             return plan
@@ -225,6 +228,12 @@ class ImportJob:
             table_plan = plan_new_flag(inputs.sheets, flag_key, flag_choice.file_of(flag_key), choices)
         self._result.flags = [*dict.fromkeys([*self._result.flags, flag_key])]
         return ImportPlan(table_plan.tables, plan.starters + table_plan.starters, table_plan.questions + plan.questions)
+
+    def _has_guessed_metrics(self, flag_key: str) -> bool:
+        """Return whether an earlier import of this lake has chosen a flag's metrics, without a person's word."""
+        earlier = [*map(choices_of, self._history.of_flags([flag_key]))]
+        has_options = any(choices.metrics or choices.ignored for choices in earlier)
+        return bool(earlier) and not has_options and is_unedited(self._book.flags[flag_key])
 
     def _needs_starter(self, flag_key: str) -> bool:
         """Return whether a flag has no file, or a generated file that this import should write again."""
@@ -330,7 +339,8 @@ class ImportJob:
 
             def batches() -> Iterator[tuple[Kind, pa.RecordBatch]]:
                 done = 0
-                for kind, rows in spool.batches():
+                # In Kafka, a placeholder that follows all events of an old test would seem unrelated to that test.
+                for kind, rows in spool.batches(undated_first=not self._lake):
                     yield kind, rows
                     done += len(rows)
                     progress(done, total)

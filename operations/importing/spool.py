@@ -189,9 +189,10 @@ class EventSpool:
         is_restated = is_partly_repeated or is_mostly_matched
         return ImportOverlap(known_count, omitted, is_restated)
 
-    def batches(self) -> Iterator[tuple[Kind, pa.RecordBatch]]:
+    def batches(self, *, undated_first: bool) -> Iterator[tuple[Kind, pa.RecordBatch]]:
         """Yield all events by time, since a running worker closes windows as event time advances."""
-        events = self._connection.sql("SELECT file, line, kind, unit_id, value FROM spool ORDER BY time")
+        order = "time NULLS FIRST" if undated_first else "time NULLS LAST"
+        events = self._connection.sql(f"SELECT file, line, kind, unit_id, value FROM spool ORDER BY {order}")
         for batch in stream_batches(events, _BATCH_ROWS):
             for kind in KINDS:
                 yield kind, batch.filter(pc.equal(batch["kind"], kind))

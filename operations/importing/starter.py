@@ -1,6 +1,5 @@
 """Generates a first flag file, the starter, from imported data. Asks about everything that the data leaves open."""
 
-import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -11,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from contracts.durations import Duration, parse_duration
 from contracts.errors import SettingsError
 from contracts.flag_files.fields import Goal
+from contracts.flag_files.generated import add_checksum_header, is_unedited
 from contracts.flags import Contract, load_contract
 from contracts.text.formatting import duration
 from contracts.text.lookalikes import hidden_in_name
@@ -23,7 +23,6 @@ from operations.new_flag_file import format_flag_file, quality_rule, save_flag_f
 from unit_metrics.files.text import cite
 
 _WINDOWS: Final = ("1h", "24h", "7d", "30d", "90d")
-_HEADER: Final = "# Written by `evidence import` ({}), which may write it again until you edit it."
 _MAX_METRIC_QUESTIONS: Final = 3  # with more questions than this, first ask which columns are outcomes
 _OPEN_QUESTION_PREFIX: Final = "# Open, and only guessed below: "
 
@@ -145,7 +144,7 @@ def generate_starter(flag_key: str, profile: FlagProfile, choices: ImportChoices
 
     open_questions = "".join(f"{_OPEN_QUESTION_PREFIX}{safe_text(question.text)}\n" for question in questions)
     text = open_questions + format_flag_file(flag, experiment)
-    return StarterFile(load_contract(_add_checksum_header(text), str(file), is_new=True), questions, options)
+    return StarterFile(load_contract(add_checksum_header(text), str(file), is_new=True), questions, options)
 
 
 def _usable_variations(profile: FlagProfile) -> list[str]:
@@ -165,14 +164,16 @@ def _usable_variations(profile: FlagProfile) -> list[str]:
     raise SettingsError(f"a test needs 2 to {MAX_VARIATIONS} variations, and the data has {listed}; check --variation")
 
 
-def is_starter(contract: Contract) -> bool:
-    """Return whether `evidence import` generated a flag file, even if it was edited since."""
-    return contract.text.startswith(_HEADER.partition("(")[0])
-
-
-def is_unedited(contract: Contract) -> bool:
-    """Return whether a file is an unchanged starter. Editing a starter confirms its guesses."""
-    return contract.text == _add_checksum_header(contract.text.partition("\n")[2])
+def ask_about_new_events(contract: Contract, profile: FlagProfile) -> Iterator[ImportQuestion]:
+    """Ask about the events with numbers that a starter's first import lacked, such as corrected rows."""
+    new_events = {event for event, _ in profile.fields} - {metric.event for metric in contract.plain_metrics}
+    if new_events:
+        names = shorten(", ".join(map(cite, sorted(new_events))), MAX_MESSAGE_LENGTH)
+        text = (
+            f"No metric reads {names}, which the first import lacked. Import all files together with --replace, "
+            f"or edit {contract.file} and import this file again."
+        )
+        yield ImportQuestion(text, [], "unused")
 
 
 def has_guesses(contract: Contract) -> bool:
@@ -200,11 +201,6 @@ def save_starter(starter: StarterFile) -> str:
             role = "primary metric" if metric.role == "primary" else metric.role
             lines.append(f"  {metric.name} should {metric.goal} ({role}; {metric.aggregate} per unit)")
     return "\n".join(lines)
-
-
-def _add_checksum_header(body: str) -> str:
-    """Prepend the starter's header line, whose checksum of the body later shows whether the file was edited."""
-    return f"{_HEADER.format(hashlib.sha256(body.encode()).hexdigest()[:8])}\n{body}"
 
 
 def _chosen_control(chosen: str | None, variations: Sequence[str]) -> str | None:

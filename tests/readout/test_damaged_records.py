@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.support.readout.damage import SECOND, DamagePlay, waive_as_advised
-from tests.support.readout.releases import row, said
+from tests.support.readout.releases import MODELS, row, said
 
 pytestmark = pytest.mark.slow
 
@@ -21,6 +21,8 @@ READABLE = {
     "time_0": lambda event: event | {"timestamp": 0},
     "far_future": lambda event: event | {"timestamp": "2099" + event["timestamp"][4:]},
     "local_date": lambda event: event | {"timestamp": "08.06.2026 10:00"},
+    "variation_case": lambda event: event | {"variation": event["variation"].title()},
+    "flag_case": lambda event: event | {"flagKey": event["flagKey"].title()},
     "variation_typo": lambda event: event | {"variation": "candidat"},
     "no_variation": lambda event: without(event, "variation"),
     "flag_typo": lambda event: event | {"flagKey": event["flagKey"] + "x"},
@@ -105,8 +107,17 @@ def test_an_event_that_no_metric_reads_holds_nothing_if_its_name_is_readable(tmp
     assert_expands(play, at_once=fault in READABLE)
 
 
+@pytest.mark.parametrize("fault", ["flag_typo", "no_name"])
+def test_another_teams_readable_records_about_the_same_users_do_not_matter(tmp_path, fault):
+    play = DamagePlay(tmp_path)
+    for day, unit, _ in play.better_users():
+        play.publish(day, unit, FAULTS[fault](play.event(day + 20 * SECOND, unit, "candidate", flagKey="theirs")))
+    result = play.read()
+    assert (result.next_step, "120 of another flag" in str(result.proofs)) == ("expand", True)
+
+
 @pytest.mark.nightly(except_for=["quote"])
-@pytest.mark.parametrize("fault", ["flag_typo", *UNREADABLE])
+@pytest.mark.parametrize("fault", [fault for fault in UNREADABLE if fault != "no_name"])
 def test_another_teams_junk_about_the_same_users_is_only_a_note(tmp_path, fault):
     play = DamagePlay(tmp_path)
     for day, unit, _ in play.better_users():
@@ -116,3 +127,120 @@ def test_another_teams_junk_about_the_same_users_is_only_a_note(tmp_path, fault)
     assert result.next_step == "expand"
     assert "name no known flag: 60 of control and 60 of candidate" in said(result)
     assert "no record that names the flag is missing" in str(result.proofs)
+
+
+def exposure(play, day, unit, variation, **fields):
+    route = {"modelRoute": MODELS[variation], "promptVersion": "p1", "fallbackUsed": False}
+    return play.event(day, unit, variation, event="answer", assignmentUnit="user", **route) | fields
+
+
+EXPOSURE_FAULTS = {
+    name: damage for name, damage in READABLE.items() if name not in {"zero_time", "flag_typo", "no_flag"}
+} | {
+    "other_name": lambda event: event | {"variation": "treatment"},
+    "case_after_a_fallback": lambda event: event | {"variation": "CANDIDATE ", "modelRoute": MODELS["control"]},
+}
+
+
+@pytest.mark.nightly(except_for=["other_name"])
+@pytest.mark.parametrize("fault", EXPOSURE_FAULTS)
+def test_damaged_first_exposures_of_users_who_never_return_make_no_winner(tmp_path, fault):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.better_users():
+        if variation == "candidate":
+            failed = exposure(play, day, f"gone {unit}", variation, failed=True)
+            play.publish(day, f"gone {unit}", EXPOSURE_FAULTS[fault](failed), "exposures")
+    result = play.read()
+    assert result.next_step == "pause"
+    assert "0 of control and 60 of candidate" in said(result)
+    assert_expands(play, at_once=False)
+
+
+def test_failures_without_a_flag_a_unit_or_a_key_make_no_winner(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.users():
+        for number, task in enumerate(play.tasks(day, unit, variation, is_better=False)):
+            event = without(without(task, "flagKey"), "variation")
+            is_damaged = variation == "candidate" and number >= 3
+            play.publish(day, "" if is_damaged else unit, without(event, "unitId") if is_damaged else event)
+    result = play.read()
+    assert result.next_step == "continue"
+    assert "120 without a variation" in said(result)
+    assert_expands(play, at_once=False)
+
+
+def test_users_outside_the_test_who_get_controls_route_hold_nothing(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, _ in play.better_users():
+        play.publish(
+            day, f"out {unit}", exposure(play, day, f"out {unit}", "control") | {"variation": "off"}, "exposures"
+        )
+    result = play.read()
+    assert result.next_step == "expand"
+    assert "Rejected records that do not matter: 120 of a variation outside the test." in str(result.proofs)
+
+
+@pytest.mark.nightly(except_for=["-12"])
+@pytest.mark.parametrize("hours", [-12, -5, 2, 14])
+def test_failures_whose_kafka_time_is_local_too_make_no_winner(tmp_path, hours):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.users():
+        for number, task in enumerate(play.tasks(day, unit, variation, is_better=False)):
+            is_damaged = variation == "candidate" and number >= 3
+            play.publish(day + is_damaged * hours / 24, unit, FAULTS["no_zone"](task) if is_damaged else task)
+    assert "0 of control and 120 of candidate" in said(play.read())
+
+
+@pytest.mark.nightly(except_for=["control-treatment"])
+@pytest.mark.parametrize("their_variations", ["on", "control", "candidate", "control-treatment", "control-candidate"])
+def test_the_exposures_of_a_flag_without_a_file_hold_no_candidate_with_fewer_turns(tmp_path, their_variations):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.better_users():
+        theirs = str(play.rng.choice(their_variations.split("-")))
+        for turn in range(3 if variation == "control" else 1):
+            evaluation = {"event": "flag_evaluated", "flagKey": "dark_mode", "assignmentUnit": "user"}
+            play.publish(day, unit, play.event(day + turn * SECOND, unit, theirs, **evaluation), "exposures")
+    result = play.read()
+    assert result.next_step == "expand"
+    assert "Rejected records that do not matter: 240 of another flag." in str(result.proofs)
+
+
+@pytest.mark.nightly(except_for=["flagless-50"])
+@pytest.mark.parametrize("day", [3, 12, 50])
+@pytest.mark.parametrize("names", [{"flagKey": None, "variation": None}, {}], ids=["flagless", "with a flag"])
+def test_a_bad_deploy_long_after_a_test_changes_nothing(tmp_path, names, day):
+    play = DamagePlay(tmp_path)
+    for _, unit, variation in [*play.better_users()][1::2]:
+        play.publish(day, unit, FAULTS["no_zone"](play.event(day, unit, variation) | names))
+    assert play.read().next_step == ("pause" if day == 3 else "expand")  # a judge may take a day
+
+
+@pytest.mark.nightly
+def test_damaged_failures_in_a_backfill_of_an_old_test_make_no_winner(tmp_path):
+    play = DamagePlay(tmp_path)
+    for day, unit, variation in play.users():
+        for number, task in enumerate(play.tasks(day, unit, variation, is_better=False)):
+            play.publish(50, unit, FAULTS["no_zone"](task) if variation == "candidate" and number >= 3 else task)
+    assert play.read().next_step == "pause"
+
+
+def test_the_readout_says_why_open_dead_letters_do_not_matter(tmp_path):
+    play = DamagePlay(tmp_path)
+    day, unit, variation = [*play.better_users()][-1]
+    event = play.event(day, unit, variation, eventId="again")
+    for record in (
+        FAULTS["no_zone"](event),
+        event,
+        FAULTS["no_zone"](event | {"event": "plan_shown"}),
+        play.event(0.5, unit, "off"),
+        play.event(day + 0.2, unit, variation),
+        play.event(day, "outsider", "off"),
+        play.event(day, unit, "on", flagKey="dark_mode"),
+    ):
+        play.publish(day, record["unitId"], record)
+    play.publish(day, "stranger", b"{")
+    assert (
+        "no record that the test needs is missing. Rejected records that do not matter: 1 with a valid copy, "
+        "1 of an event that no metric reads, 2 from outside their unit's metric windows, "
+        "1 of a variation outside the test, 1 of another flag and 1 without the flag or a unit of the test."
+    ) in next(proof.text for proof in play.read().proofs if proof.name == "evidence")

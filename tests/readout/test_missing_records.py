@@ -1,6 +1,7 @@
 """Which rejected records count as missing, and which look alike but do not."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -219,14 +220,53 @@ def test_skipped_events_with_numeric_ids_are_missing_until_a_corrected_import(tm
     user.imports("x.jsonl", *as_events(lambda event: event | damage))
     assert "0 of control and 60 of candidate" in said(user.readout("x"))
     user.imports("corrected.jsonl", *as_events())
-    assert "no row was skipped" in str(user.readout("x").proofs)
+    assert "no row that the test needs is missing" in str(user.readout("x").proofs)
 
 
 @pytest.mark.parametrize(("name", "is_missing"), [("plan_shown", False), ("done", True), ("", True)])
 def test_a_skipped_event_is_missing_unless_no_metric_reads_its_name(tmp_path, name, is_missing):
     user = User(tmp_path)
-    user.imports("x.jsonl", *as_events(lambda event: event | UNDATED | {"event": name}))
+    events = as_events(lambda event: event | UNDATED | {"event": name})
+    user.imports("x.jsonl", *events)
+    assert "0 of control and 60 of candidate" in said(user.readout("x"))  # the import has chosen the metrics
+
+    flag_file = Path(user.contract("x").file)
+    flag_file.write_text(flag_file.read_text() + "# Reviewed.\n")
+    user.imports("x.jsonl", replaces=True)
     assert ("0 of control and 60 of candidate" in said(user.readout("x"))) == is_missing
+
+
+def with_bills(**damage):
+    """Return an export whose candidate solves more tasks, and costs three times as much in an event of its own."""
+    events = []
+    for number, row in enumerate(tickets(240)):
+        is_candidate = row["variation"] == "candidate"
+        names = {"flagKey": "x", "unitId": row["ticket"], "variation": row["variation"], "timestamp": row["time"]}
+        events += [
+            names | {"event": "answer", "assignmentUnit": "ticket", "modelRoute": "ab"[is_candidate]},
+            names | {"event": "done", "solved": number % 10 < (9 if is_candidate else 4)},
+            names | {"event": "billed", "eventId": f"b{number}", "cost": number % 7 + 20 * is_candidate} | damage,
+        ]
+    return [*map(json.dumps, events)]
+
+
+@pytest.mark.nightly(except_for=["corrected.jsonl"])
+@pytest.mark.parametrize("corrected", ["x.jsonl", "corrected.jsonl"])
+def test_costs_that_a_first_import_has_skipped_hold_a_dearer_candidate_until_a_metric_reads_them(tmp_path, corrected):
+    user = User(tmp_path)
+    user.imports("x.jsonl", *with_bills(**UNDATED))
+    assert "Many rows were skipped, 120 of control and 120 of candidate" in said(user.readout("x"))
+
+    user.imports(corrected, *with_bills())
+    if corrected != "x.jsonl":
+        held = user.readout("x")
+        assert held.next_step is None
+        assert "No metric reads 'billed', which the first import lacked" in said(held)
+        user.imports(corrected, replaces=True)
+    assert {metric.name: metric.verdict for metric in user.readout("x").metrics} == {
+        "solved": "better",
+        "cost": "worse",
+    }
 
 
 def test_a_row_that_was_first_skipped_without_its_name_counts_once(tmp_path, monkeypatch):
@@ -252,7 +292,7 @@ def test_only_a_later_import_replaces_a_units_rows_without_a_time(tmp_path):
         user.imports(name, *rows_with_several_tasks(""), flag="x")
         assert "0 of control and 120 of candidate" in said(user.readout("x"))
     user.imports("corrected.csv", *rows_with_several_tasks(), flag="x")
-    assert "no row was skipped" in str(user.readout("x").proofs)
+    assert "no row that the test needs is missing" in str(user.readout("x").proofs)
 
 
 def test_skipped_rows_can_be_waived_until_the_import_is_replaced(tmp_path):

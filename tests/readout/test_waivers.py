@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from contracts.flags import load_contract
 from readout.decide.readout import readout
 from readout.observe.lake import observe
 from readout.observe.saved import read_saved, text_to_save
@@ -68,14 +69,33 @@ def test_one_readout_has_the_commands_for_all_faults_and_not_for_junk(play):
         play.publish(day, unit, play.event(day, unit, variation, flagKey="ruote"))
         play.publish(day, unit, play.event(day, unit, variation, flagKey=None, timestamp="noon"))
     for day, unit, _ in play.candidates[:2]:
-        play.publish(day, unit, play.event(day, unit, "on", flagKey="theirs"))
+        play.publish(day, unit, play.event(day, unit, "on", flagKey="theirs", eventId="t"))
     held = play.read()
-    assert "--like waives such records for all flags" in said(held)
+    assert said(held).count("--all-flags") == 3
 
     waive_as_advised(play.root, held)
     result = play.read()
     assert result.next_step == "expand"
-    assert "name no known flag: 0 of control and 2 of candidate" in said(result)
+    assert "2 of another flag" in str(result.proofs)
+
+
+def test_a_waiver_of_several_flags_needs_a_word(play):
+    theirs = play.contract(key="theirs").text.replace('"route"', '"theirs"')
+    play.lab.contracts += (load_contract(theirs, "theirs.yaml"),)
+    play.expose(3, "ada", "control", flagKey="theirs")
+    play.publish(1, "ada", play.event(1, "ada", "control", flagKey="theirs", timestamp="noon"))
+    play.publish(1, "ada", b"{")
+    play.work()
+
+    refusal = "this waiver concerns several flags (route, theirs); choose with --flag, or add --all-flags"
+    for options in ((), ("--field", "timestamp"), ("--reason", "not_json")):
+        assert refusal in dlq(play.root, "waive", "--why", "fixed", *options, code=2)
+    assert dlq(play.root, "waive", "--dry-run").endswith("63 dead letters would be waived\n")
+    assert not play.storage.list("replays")
+
+    assert dlq(play.root, "waive", "--why", "ours", "--flag", "theirs") == "1 dead letter waived\n"
+    assert play.read().next_step == "pause"
+    assert dlq(play.root, "waive", "--why", "all", "--all-flags") == "62 dead letters waived\n"
 
 
 @pytest.mark.nightly

@@ -17,6 +17,7 @@ from contracts.metrics.traits import (
     optional_fix,
 )
 from contracts.text.formatting import amount, count_of, share
+from readout.dead_letter_result import Excuse
 from readout.decide.assessment import CandidateAssessment
 from readout.decide.missing_data import MissingData, MissingKind
 from readout.decide.objections import Cause, ReleaseObjection
@@ -42,6 +43,15 @@ _MISSING_DATA_CAUSES: Final[dict[MissingKind, Cause]] = {
     "ids": Cause.LACKS_IDS,
     "exposures": Cause.LACKS_EXPOSURES,
     "responses": Cause.LACKS_RESPONSES,
+}
+
+_EXCUSES: Final[dict[Excuse, str]] = {
+    "copied": "with a valid copy",
+    "unread": "of an event that no metric reads",
+    "outside": "from outside their unit's metric windows",
+    "other_variation": "of a variation outside the test",
+    "foreign": "of another flag",
+    "unrelated": "without the flag or a unit of the test",
 }
 
 
@@ -163,6 +173,10 @@ def _summarise(assessment: CandidateAssessment, metrics: Sequence[Metric | Ratio
         text += f" That leaves out the first units for {shortlist([*map(plain, added)])}, whose data begins later."
     if unexposed := sum(assessment.unexposed):
         text += f" Units with outcomes before any exposure: {unexposed:,}."
+    if excused := assessment.observed.losses.excused:
+        records = "Rejected records" if assessment.observed.imported is None else "Skipped rows"
+        counts = join_names(f"{count:,} {_EXCUSES[excuse]}" for excuse, count in excused.items())
+        text += f" {records} that do not matter: {counts}."
     return text
 
 
@@ -188,6 +202,14 @@ def _describe_missing_records(assessment: CandidateAssessment) -> str:
         return f"{count_of(missing, 'record', 'were')} rejected or lost"
     if losses.waived:
         return f"{count_of(losses.waived, 'skipped row' if is_import else 'rejected record', 'were')} waived"
+    return _describe_no_loss(assessment)
+
+
+def _describe_no_loss(assessment: CandidateAssessment) -> str:
+    """Say that nothing is missing. If there are dead letters, the claim leaves them out."""
+    is_import = assessment.observed.imported is not None
+    if assessment.observed.losses.excused:
+        return f"no {'row' if is_import else 'record'} that the test needs is missing"
     scope = " that names the flag" if assessment.strays.groups else ""
     return f"no row{scope} was skipped" if is_import else f"no record{scope} is missing"
 
@@ -264,10 +286,8 @@ def _describe_waiving(assessment: CandidateAssessment) -> str:
     if losses.reasons or not examples:  # readouts that version 0.13.0 saved have neither
         reasons = "".join(f" --reason {reason}" for reason in losses.reasons)
         selections.append(f"--flag {shlex.quote(assessment.contract.flag_key)}{reasons}")
-    selections += [f"--like {example}" for example in examples]
-
-    commands = join_names(f"evidence dlq waive {selection} --why TEXT" for selection in selections)
-    return f"{commands} (--like waives such records for all flags)" if examples else commands
+    selections += [f"--like {example} --all-flags" for example in examples]
+    return join_names(f"evidence dlq waive {selection} --why TEXT" for selection in selections)
 
 
 def _verdict_objection(assessment: CandidateAssessment, metric: Metric | RatioMetric) -> ReleaseObjection | None:  # noqa: C901, PLR0911 - one per cause

@@ -3,12 +3,13 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, get_args
 
 from contracts.durations import DAY, Instant
 from contracts.metrics.intervals import ControlAndCandidate
 from contracts.text.formatting import count_of
 from contracts.times import to_datetime
+from readout.dead_letter_result import Excuse
 from readout.format import day, join_names, label, moment, plain, shortlist
 from readout.observe.data_quality.late_lake import find_time_before_lake
 from readout.observe.data_quality.refused.counts import ANY_FAULT, LetterCount, MissingLetters
@@ -75,7 +76,7 @@ def explain_uncounted_records(population: ExperimentPopulation) -> Iterator[str]
     reasons = Counter[str]()
     letters = MissingLetters(population).count(population.reader, [ALL_TIME])
     for group in letters:
-        if group.why is None and group.stray_entry is None:
+        if group.standing in {"missing", "unexposed"}:
             reasons[group.reason] += group.records
     if reasons:
         counts = join_names(f"{count:,} {plain(reason)}" for reason, count in sorted(reasons.items()))
@@ -158,14 +159,14 @@ def _sum_letters(letters: Sequence[LetterCount], population: ExperimentPopulatio
     strays = defaultdict[str | None, list[LetterCount]](list)  # by fault
     rejected = []
     units_without_exposure = Counter[str]()
+    records = Counter[str]()  # by standing
     for group in letters:
-        if group.why is not None:
-            continue
-        if group.stray_entry is not None:
+        records[group.standing] += group.records
+        if group.standing == "stray":
             strays[group.fault].append(group)
-        elif group.reason == "no_exposure" and group.variation is not None:
+        elif group.standing == "unexposed" and group.variation is not None:
             units_without_exposure[group.variation] += group.units
-        else:
+        elif group.standing == "missing":
             rejected.append(group)
 
     refused = Counter[str | None]()
@@ -173,6 +174,7 @@ def _sum_letters(letters: Sequence[LetterCount], population: ExperimentPopulatio
         refused[group.variation] += group.records
 
     compared = [group for group in rejected if _is_compared(group, population)]
+    records["other_variation"] = records["missing"] - sum(group.records for group in compared)
 
     any_fault = strays.pop(ANY_FAULT, [])
     # One unit's records cannot differ significantly, and a wrong flag may be different for each unit.
@@ -186,7 +188,8 @@ def _sum_letters(letters: Sequence[LetterCount], population: ExperimentPopulatio
         strays_by_fault={
             name: [_sum_strays(groups, cohort) for groups in by_fault] for name, cohort in cohorts.items()
         },
-        waived=sum(group.records for group in letters if group.why is not None),
+        waived=records["waived"],
+        excused={excuse: records[excuse] for excuse in get_args(Excuse) if records[excuse]},
         reasons=sorted({group.reason for group in compared if group.fault is None}),
         examples_without_flag=sorted({group.fault: group.example for group in compared if group.fault}.values()),
     )

@@ -4,49 +4,58 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from importlib.resources import files
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import duckdb
 import pyarrow as pa
 
-from contracts.durations import MINUTE, Instant
+from contracts.durations import DAY, MINUTE, Instant
 from contracts.flag_files.fields import GrossHarmRule
+from contracts.flag_files.generated import is_unedited
 from contracts.flags import ALLOWED_EARLINESS, Contract
 from contracts.wire.forms import standard_only_fields
 from contracts.wire.positions import BLOCK_SIZE, PositionSet
+from readout.dead_letter_result import Excuse
 from readout.observe.data_quality.dead_letters import POSITION_BLOCK
+from readout.observe.data_quality.orphans import MAX_CLOCK_ERROR
 from sinks.imports import import_findings
 from sinks.replay_ledger import replayed_into
-from sinks.snapshot import known_flag_keys
+from sinks.snapshot import known_flag_keys, longest_window_of
 from sinks.sql_text import string_list
 from sinks.storage import Storage, open_storage
 from sinks.waivers import waivers_in_force
 from unit_metrics.cohorts.population import ExperimentPopulation
 from unit_metrics.kernel.call_outcomes import outcome_preferences
 from unit_metrics.kernel.eligibility import is_excluded_sql
-from unit_metrics.kernel.spans import TimeSpan
+from unit_metrics.kernel.spans import TimeSpan, is_during
 from unit_metrics.lake.connection import table_query
 from unit_metrics.lake.records import LakeRecords
 from unit_metrics.tasks.reader import SnapshotReader
 
-_STEPS: Final = ("unresolved", "entries", "uncopied", "in_test", "counts")
+_STEPS: Final = ("unresolved", "entries", "copies", "in_test", "counts")
 
 _ANY_LETTER: Final = """
     SELECT EXISTS ({refused}) OR EXISTS (FROM unjoined WHERE flag_key = $flag_key AND reason IN ('no_exposure', 'late'))
 """
 
+_MAX_PUBLISHING_DELAY: Final = 7 * DAY
+"""How long after a test's last metric window its events may still be published, as by a weekly job."""
+
+Standing = Literal["missing", "stray", "unexposed", "waived", Excuse]
+"""What a dead letter means for a test.
+
+A *stray* record may not belong to the test: it is unreadable, names no known flag, or has an unknown variation, such as
+`off`, before its unit's entry. An *unexposed* record is valid, but precedes all exposures of its unit.
+"""
 
 ANY_FAULT: Final = ""
 """The `LetterCount.fault` of the rows that count each unit's stray records again, whatever their faults."""
 
 
 class LetterCount(NamedTuple):
-    """The units of one variation that have equally many missing dead letters, with the same fault and waiver.
+    """The units of one variation that have equally many dead letters, with the same standing, fault and waiver."""
 
-    A *stray* record may not belong to the test: it is unreadable, names no known flag, or has an unknown variation,
-    such as `off`, before its unit's entry.
-    """
-
+    standing: Standing
     variation: str | None
     reason: str
     fault: str | None
@@ -72,7 +81,7 @@ class MissingLetters:
     population: ExperimentPopulation
 
     def count(self, reader: SnapshotReader, spans: Sequence[TimeSpan]) -> list[LetterCount]:
-        """Count the dead letters of these spans that are neither replayed nor replaced by a valid copy."""
+        """Count the dead letters that are not replayed, by their standing in a test of these spans."""
         history = self.population.history
         contract = history.contract
         other_flags = sorted(known_flag_keys(reader.flag.snapshot.manifests) - {contract.flag_key})
@@ -80,14 +89,24 @@ class MissingLetters:
             return []
 
         declared = history.calendar.span_of(contract.experiment_key)  # `history.span` ends with the last call
+        traffic = history.traffic
+        last_call = int(traffic.last[is_during(spans, traffic.last)].max(initial=spans[0].since))
+        last_window_end = last_call + longest_window_of(contract)
         parameters = {
             "flag_key": contract.flag_key,
             "variations": sorted({name for version in history.calendar.versions for name in version.variations}),
+            "spellings": _spellings(history.calendar.versions),
+            "shares": self._shares_of_units(),
             "metrics": self._describe_metrics(),
+            "has_chosen_metrics": not is_unedited(contract),  # an import chooses them from the valid rows alone
             "read_outcomes": _read_outcomes(contract),
             "outcome_fields": sorted(standard_only_fields("outcome")),
             "spans": [span._asdict() for span in spans],
             "next_experiment": max(history.span.until, declared.until),
+            "longest_window": longest_window_of(contract),
+            "last_window_end": last_window_end,
+            "published_until": last_window_end + _MAX_PUBLISHING_DELAY,
+            "max_clock_error": MAX_CLOCK_ERROR,
             "is_import": import_findings(self._storage, contract.flag_key) is not None,
             "earliness": ALLOWED_EARLINESS,
             "minute": MINUTE,
@@ -111,6 +130,12 @@ class MissingLetters:
             tables.append(_blocks_with_why(waiver.letters, waiver.why))
         return pa.concat_tables(tables)
 
+    def _shares_of_units(self) -> list[dict[str, object]]:
+        """Return each variation's share of the test's units."""
+        counts = {name: len(units) for name, units in self.population.units_by_variation().items()}
+        total = max(sum(counts.values()), 1)
+        return [{"named": name, "share": count / total} for name, count in counts.items()]
+
     def _describe_metrics(self) -> list[dict[str, object]]:
         """Return the rows of `metrics` in `entries.sql`."""
         return [
@@ -128,13 +153,24 @@ class MissingLetters:
         ]
 
 
-def run_step(
+def _run_step(
     connection: duckdb.DuckDBPyConnection, step: str, parameters: Mapping[str, object], **fragments: str
 ) -> None:
     """Run the statements of an SQL file, each with the parameters that it names. `fragments` fill its braces."""
     script = (files(__package__) / f"{step}.sql").read_text(encoding="utf-8").format(**fragments)
     for statement in connection.extract_statements(script):
         connection.execute(statement, {name: parameters[name] for name in statement.named_parameters})
+
+
+def _spellings(versions: Sequence[Contract]) -> list[dict[str, str]]:
+    """Return the rows of `spellings` in `unresolved.sql`. A name beats a value, and a newer flag file an older one."""
+    by_name = {name.lower(): name for version in versions for name in version.variations}
+    by_value: dict[str, str] = {}
+    for version in versions:
+        served = version.flag.variations
+        values = [*served.values()]
+        by_value |= {str(value).lower(): name for name, value in served.items() if values.count(value) == 1}
+    return [{"spelling": text, "spelt_variation": name} for text, name in (by_value | by_name).items()]
 
 
 def _read_outcomes(contract: Contract) -> list[str]:
@@ -170,7 +206,7 @@ def _count_missing(
     connection.begin()
     try:
         for step in _STEPS:
-            run_step(connection, step, parameters, **fragments)
+            _run_step(connection, step, parameters, **fragments)
         return [*connection.fetchall()]
     finally:
         connection.rollback()  # drops the steps' tables

@@ -1,4 +1,4 @@
--- A row is a span of the test. All times are in µs.
+-- A row is a span of the test.
 CREATE TEMP TABLE spans AS
 SELECT unnest($spans::STRUCT(since BIGINT, until BIGINT)[], recursive := true);
 
@@ -13,7 +13,7 @@ CREATE TEMP TABLE exposures AS
 SELECT attribute, if(attribute IS NULL, unit_id, source.value_of(attributes, attribute)) AS unit, variation,
     epoch_us(event_time) AS time, window_start IS NULL AS is_late, {is_excluded} AS is_excluded
 FROM source.records, (SELECT attribute FROM metrics UNION SELECT NULL)
-WHERE flag_key = $flag_key AND kind = 'exposure' AND unit IN (SELECT unit_id FROM unresolved);
+WHERE flag_key = $flag_key AND kind = 'exposure' AND unit IN (SELECT unit_id FROM unresolved WHERE NOT is_unread);
 
 -- A row is such a unit in the test, with the variation that it met first, and its next call or the next experiment.
 CREATE TEMP TABLE entries AS

@@ -1,11 +1,15 @@
--- A row is a rejected record of the flag or of a unit of the test, without a valid copy.
-CREATE TEMP TABLE uncopied AS
+-- A row is a rejected record of the flag or of a unit of the test, which a figure could have read.
+CREATE TEMP TABLE rejections AS
 WITH rejected AS MATERIALIZED (
-    -- A row is a rejected record of the flag or of such a unit. Without an ID, `nth` tells apart the rows of one import.
+    -- Without an ID, `nth` tells apart the rows of one import.
     SELECT *, min("offset") OVER (PARTITION BY unit_id, kind, key) AS first_rejection,
         row_number() OVER (PARTITION BY unit_id, kind, key, record_time ORDER BY "offset") AS nth
     FROM unresolved
-    WHERE stage <> 'close' AND (names_flag OR unit_id IN (SELECT unit FROM entries))
+    WHERE stage <> 'close' AND NOT is_unread AND (
+        names_flag OR unit_id IN (SELECT unit FROM entries)
+        -- A metric's event without a flag or a unit could be about any unit.
+        OR (flag_key IS NULL AND unit_id IS NULL AND event IN (SELECT event FROM metrics WHERE reads_flagless))
+    )
 ),
 arrived AS (
     -- A row counts the different valid events of a unit that have a key, a name and a version.
@@ -35,4 +39,4 @@ copied AS (
     GROUP BY position, key, first_rejection
     HAVING key ^@ 'id ' OR (key ^@ 'time ' AND sum(events) = 1) OR ($is_import AND max(last_offset) > first_rejection)
 )
-FROM rejected ANTI JOIN copied USING (position);
+SELECT *, position IN (FROM copied) AS has_copy FROM rejected;
